@@ -41,7 +41,7 @@ def check_finite(
     """
     if all_finite(values):
         return
-    suspects = [*_from_dynamics(state, outcome), (f"the {kind}", values)]
+    suspects = [*_dynamics_arrays(state, outcome), (f"the {kind}", values)]
     name, array = next((name, array) for name, array in suspects if not all_finite(array))
     index = tuple(np.argwhere(~(np.abs(array) <= FLOAT32_MAX))[0])
     agent = repr(agent_ids[index[1]]) if array.ndim > 1 and array.shape[1] == len(agent_ids) else "all agents"
@@ -51,7 +51,7 @@ def check_finite(
     )
 
 
-def _from_dynamics(state: EnvironmentState, outcome: Outcome | None) -> Iterator[tuple[str, np.ndarray]]:
+def _dynamics_arrays(state: EnvironmentState, outcome: Outcome | None) -> Iterator[tuple[str, np.ndarray]]:
     """Yield the arrays (B or 1, N or 1, ...) that the dynamics returned, by name."""
     for name in ("most", "pending", "price", "features"):
         if (array := getattr(state.offer, name)) is not None and np.ndim(array):

@@ -372,7 +372,7 @@ class VectorEnvironment:
         self.state = build_state(
             self.dynamics, draw, state.time + 1, state.weights, step_outcome.world, step_outcome
         )
-        result = self._result(
+        result = self._build_result(
             rewards, active, truncated, {**step_outcome.arrays(state), "values": values, **extra}
         )
         result.rewards_by_resource = by_resource
@@ -392,7 +392,7 @@ class VectorEnvironment:
         order = self._contention_model.order(state.offer.order, state.weights, rng)
         return Step(self.dynamics, self._contention_model, state, order, agree)
 
-    def _result(
+    def _build_result(
         self, rewards: np.ndarray, active: np.ndarray, truncated: bool, info: dict[str, np.ndarray]
     ) -> StepResult:
         """Build the step's result, and autoreset if the episodes have ended."""

@@ -230,14 +230,14 @@ def problems(draw: st.DrawFn, disjoint: bool) -> Problem:
     )
 
 
-def holding(name: str, *wanted: Holds) -> list[str]:
+def strategies_with(name: str, *wanted: Holds) -> list[str]:
     """Return the strategies whose entry for a property is one of those wanted."""
     return [strategy for strategy in STRATEGIES if PROPERTIES[strategy][name] in wanted]
 
 
 def assert_holds(problem: Problem, *wanted: Holds) -> None:
     for name, check in CHECKS.items():
-        for strategy in holding(name, *wanted):
+        for strategy in strategies_with(name, *wanted):
             distance = check(strategy, problem)
             assert distance <= TOLERANCE * max(problem.size, 1e-9), f"{strategy} is not {name}"
 
@@ -333,7 +333,9 @@ def test_counterexample_violates_its_property(strategy: str, name: str) -> None:
 
 def test_every_property_has_a_check_and_every_exception_a_counterexample() -> None:
     assert all(set(row) == set(CHECKS) for row in PROPERTIES.values())
-    refuted = {(strategy, name) for name in CHECKS for strategy in holding(name, Holds.DISJOINT, Holds.NEVER)}
+    refuted = {
+        (strategy, name) for name in CHECKS for strategy in strategies_with(name, Holds.DISJOINT, Holds.NEVER)
+    }
     assert set(COUNTEREXAMPLES) == refuted
 
 

@@ -14,13 +14,13 @@ from tests.environment.problems import problem
 INF = np.inf
 
 
-def built(**section: Any) -> Constraints:
+def build_constraints(**section: Any) -> Constraints:
     """Return the constraints of 4 agents that share 40 cpu and 8 memory."""
     return Constraints.from_config(problem(constraints=section))
 
 
 def test_one_pool_is_the_default() -> None:
-    constraints = built()
+    constraints = build_constraints()
     np.testing.assert_array_equal(constraints.membership, np.ones((1, 4)))
     np.testing.assert_array_equal(constraints.capacity, [[40.0, 8.0]])
     np.testing.assert_array_equal(constraints.fair_share, [[10.0, 2.0]] * 4)
@@ -42,7 +42,7 @@ def test_explicit_groups_are_added_to_the_pool() -> None:
         {"name": "cell", "agents": [0, "agent_1"], "limits": {"cpu": 6.0}},
         {"name": "feeder", "agents": [1], "limits": {"cpu": 50.0, "memory": 1.0}},
     ]
-    constraints = built(groups=groups)
+    constraints = build_constraints(groups=groups)
     assert constraints.num_groups == 3
     assert constraints.group_names == ("pool", "cell", "feeder")
     np.testing.assert_array_equal(constraints.membership, [[1, 1, 1, 1], [1, 1, 0, 0], [0, 1, 0, 0]])
@@ -51,14 +51,14 @@ def test_explicit_groups_are_added_to_the_pool() -> None:
 
 
 def test_agent_limits_and_access_are_applied() -> None:
-    constraints = built(agent_limits={"memory": 1.5}, access={"cpu": [0, "agent_3"]})
+    constraints = build_constraints(agent_limits={"memory": 1.5}, access={"cpu": [0, "agent_3"]})
     np.testing.assert_array_equal(constraints.agent_limit, [[INF, 1.5]] * 4)
     np.testing.assert_array_equal(constraints.access, [[1, 1], [0, 1], [0, 1], [1, 1]])
     np.testing.assert_array_equal(constraints.fair_share, [[20.0, 2.0]] * 4)  # among agents with access
 
 
 def test_zero_capacity_group_removes_its_members_access() -> None:
-    constraints = built(groups=[{"name": "cell", "agents": [0, 1], "limits": {"cpu": 0.0}}])
+    constraints = build_constraints(groups=[{"name": "cell", "agents": [0, 1], "limits": {"cpu": 0.0}}])
     np.testing.assert_array_equal(constraints.access, [[0, 1], [0, 1], [1, 1], [1, 1]])
     np.testing.assert_array_equal(constraints.fair_share[2:], [[20.0, 2.0]] * 2)
     assert (constraints.fair_share > 0.0).all()
@@ -73,4 +73,4 @@ def test_fair_share_is_the_agent_limit_if_no_group_binds() -> None:
 def test_racks_and_explicit_groups_are_mutually_exclusive() -> None:
     message = r"give num_groups \(equal racks\) or groups \(explicit\), not both, got num_groups 2 and 1 gr"
     with pytest.raises(ConfigurationError, match=message):
-        built(num_groups=2, groups=[{"name": "a", "agents": [0], "limits": {}}])
+        build_constraints(num_groups=2, groups=[{"name": "a", "agents": [0], "limits": {}}])

@@ -24,7 +24,7 @@ MEMBERSHIPS: dict[str, Any] = {
 }
 
 
-def resolved(
+def resolve_random_requests(
     capacity: Any, membership: Any, now: Any = None, contention: float = 1.0
 ) -> tuple[Resolution, np.ndarray]:
     """Return the resolution of random requests, and the requests (B, N, R).
@@ -45,8 +45,8 @@ def resolved(
 @pytest.mark.parametrize("scale", [0.5, 3.0, 100.0])
 def test_fast_path_matches_the_mechanism(membership: Any, contention: float, scale: float) -> None:
     capacity = np.outer(np.arange(1, len(membership) + 1), [1.0, math.inf]) * scale
-    fast, _ = resolved(capacity, membership, contention=contention)
-    general, _ = resolved(capacity, membership, now=capacity, contention=contention)
+    fast, _ = resolve_random_requests(capacity, membership, contention=contention)
+    general, _ = resolve_random_requests(capacity, membership, now=capacity, contention=contention)
     np.testing.assert_allclose(fast.grants, general.grants, rtol=1e-12, atol=1e-12)
 
 
@@ -55,7 +55,7 @@ def test_granted_share_matches_the_mechanism(membership: Any) -> None:
     capacity = np.outer(
         np.arange(1, len(membership) + 1), [1.0, 20.0]
     )  # the first overloaded, not the second
-    now, requests = resolved(capacity, membership, now=capacity, contention=0.0)
+    now, requests = resolve_random_requests(capacity, membership, now=capacity, contention=0.0)
     for k, row in enumerate(np.array(membership, bool)):
         alone = requests * row[:, None]
         groups = Constraints.build(np.ones((1, AGENTS)), capacity[[k]]).groups
@@ -66,6 +66,6 @@ def test_granted_share_matches_the_mechanism(membership: Any) -> None:
 @pytest.mark.parametrize(("nominal", "now"), [(0.0, None), (5.0, 0.0)], ids=["never", "not in this step"])
 def test_zero_capacity_grants_nothing(nominal: float, now: float | None) -> None:
     pool = MEMBERSHIPS["one pool"]
-    now, _ = resolved([[nominal, 5.0]], pool, now=None if now is None else [[now, 5.0]])
+    now, _ = resolve_random_requests([[nominal, 5.0]], pool, now=None if now is None else [[now, 5.0]])
     assert (now.grants[..., 0] == 0.0).all()
     assert (now.grants[..., 1] > 0.0).all()

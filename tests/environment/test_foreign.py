@@ -88,7 +88,7 @@ def small_pursuit() -> Any:
     return pursuit(max_cycles=15, x_size=6, y_size=6, n_evaders=2, n_pursuers=3)
 
 
-def sampled(env: ForeignVectorEnvironment, rng: np.random.Generator) -> np.ndarray:
+def sample_actions(env: ForeignVectorEnvironment, rng: np.random.Generator) -> np.ndarray:
     """Return random actions of the right shape."""
     space = env.single_action_space
     cells = (env.num_envs, len(env.agent_ids))
@@ -99,9 +99,9 @@ def sampled(env: ForeignVectorEnvironment, rng: np.random.Generator) -> np.ndarr
     return rng.uniform(space.low, space.high, (*cells, *space.shape)).astype(np.float32)
 
 
-def played(env: ForeignVectorEnvironment, steps: int, rng: np.random.Generator) -> list[Any]:
+def run_random_steps(env: ForeignVectorEnvironment, steps: int, rng: np.random.Generator) -> list[Any]:
     """Take random steps and return their results."""
-    return [env.step(sampled(env, rng)) for _ in range(steps)]
+    return [env.step(sample_actions(env, rng)) for _ in range(steps)]
 
 
 def same(one: Any, other: Any) -> bool:
@@ -148,7 +148,7 @@ def test_results_match_the_unwrapped_environments(space: Callable[[], spaces.Spa
     offset = -1 if isinstance(space(), spaces.Discrete) else 0
     for _ in range(40):
         living = [list(walk.agents) for walk in reference]
-        actions = sampled(env, rng)
+        actions = sample_actions(env, rng)
         result = env.step(actions)
         done = []
         for copy, walk in enumerate(reference):
@@ -176,7 +176,7 @@ def test_results_match_the_unwrapped_environments(space: Callable[[], spaces.Spa
 def test_individually_truncated_agent_keeps_its_last_observation() -> None:
     env = ForeignVectorEnvironment(lambda: Walk(cut=3), seed=0)
     env.reset()
-    results = played(env, LENGTH, np.random.default_rng(0))
+    results = run_random_steps(env, LENGTH, np.random.default_rng(0))
     last = results[2].observations[0, 1]
     assert last[1] == 3
     assert not results[2].terminated.any()
@@ -198,7 +198,7 @@ def test_episode_ends_without_truncation_when_all_agents_terminate() -> None:
 
     env = ForeignVectorEnvironment(Doomed, num_envs=2)
     env.reset()
-    result = played(env, 4, np.random.default_rng(0))[-1]
+    result = run_random_steps(env, 4, np.random.default_rng(0))[-1]
     assert result.done.all()
     assert result.terminated.all()
     assert not result.truncated.any()
@@ -224,10 +224,10 @@ def test_late_agents_are_absent_until_they_join() -> None:
     rows = env.reset()
     assert env.present.tolist() == [[True, False, True]]
     assert not rows[0, 1].any()
-    results = played(env, 3, np.random.default_rng(0))
+    results = run_random_steps(env, 3, np.random.default_rng(0))
     assert [result.active[0, 1] for result in results] == [False, False, True]
     assert results[1].observations[0, 1].tolist() == [0.5, 2.0, 1.0]
-    ended = played(env, LENGTH - 3, np.random.default_rng(0))[-1]
+    ended = run_random_steps(env, LENGTH - 3, np.random.default_rng(0))[-1]
     assert ended.done[0]
     assert ended.final_observations[0, 1].any()
     assert not ended.observations[0, 1].any()  # nothing of the old episode is left in the new one
@@ -269,13 +269,13 @@ def test_seeded_runs_are_reproducible_and_parallel_environments_differ() -> None
         env = ForeignVectorEnvironment(lambda: Walk(deadly=3.0), num_envs=2, seed=seed)
         rows = env.reset()
         assert not np.array_equal(rows[0], rows[1])
-        runs.append(played(env, 30, np.random.default_rng(0)))
+        runs.append(run_random_steps(env, 30, np.random.default_rng(0)))
     assert all(same(one, other) for one, other in zip(runs[0], runs[1], strict=True))
     assert not same(runs[0][0], runs[2][0])
     env.reset(seed=3)
     assert all(
         same(one, other)
-        for one, other in zip(runs[0], played(env, 30, np.random.default_rng(0)), strict=True)
+        for one, other in zip(runs[0], run_random_steps(env, 30, np.random.default_rng(0)), strict=True)
     )
 
 
@@ -288,12 +288,14 @@ def test_saved_state_resumes_exactly(space: Callable[[], spaces.Space], steps: i
     env, other = (ForeignVectorEnvironment(factory, num_envs=2, seed=seed) for seed in (0, 9))
     env.reset()
     rng = np.random.default_rng(0)
-    played(env, steps, rng)
+    run_random_steps(env, steps, rng)
     state = env.get_state()
     other.set_state(state)
     assert np.array_equal(other.present, env.present)
     ahead = np.random.default_rng(1), np.random.default_rng(1)
-    for one, two in zip(played(env, 20, ahead[0]), played(other, 20, ahead[1]), strict=True):
+    for one, two in zip(
+        run_random_steps(env, 20, ahead[0]), run_random_steps(other, 20, ahead[1]), strict=True
+    ):
         assert same(one, two)
 
 
@@ -311,7 +313,7 @@ def test_unrestorable_state_is_rejected() -> None:
 
     env = ForeignVectorEnvironment(Careless, num_envs=2)
     env.reset()
-    played(env, 2, np.random.default_rng(0))
+    run_random_steps(env, 2, np.random.default_rng(0))
     with pytest.raises(EpisodesLostError, match="same under the same seed"):
         env.set_state(env.get_state())
 
@@ -324,7 +326,7 @@ def test_unrestorable_state_is_rejected() -> None:
     kinds = iter([Walk, Shorter])
     first, second = (ForeignVectorEnvironment(next(kinds)) for _ in range(2))
     first.reset()
-    played(first, 3, np.random.default_rng(0))
+    run_random_steps(first, 3, np.random.default_rng(0))
     with pytest.raises(EpisodesLostError, match="same under the same seed"):
         second.set_state(first.get_state())
     assert second.reset().shape == (1, 3, 3)
@@ -348,9 +350,9 @@ def test_invalid_action_error_names_the_agent_and_environment(
 ) -> None:
     env = ForeignVectorEnvironment(lambda: Walk(space()), num_envs=2)
     with pytest.raises(ActionError, match=r"call reset\(\) first"):
-        env.step(sampled(env, np.random.default_rng(0)))
+        env.step(sample_actions(env, np.random.default_rng(0)))
     env.reset()
-    actions = sampled(env, np.random.default_rng(0)).astype(float)
+    actions = sample_actions(env, np.random.default_rng(0)).astype(float)
     actions[1, 1] = wrong
     with pytest.raises(ActionError, match=message):
         env.step(actions)
@@ -361,7 +363,7 @@ def test_invalid_action_error_names_the_agent_and_environment(
 def test_actions_of_absent_agents_are_ignored() -> None:
     env = ForeignVectorEnvironment(lambda: Walk(SPACES[2](), cut=1))
     env.reset()
-    played(env, 1, np.random.default_rng(0))
+    run_random_steps(env, 1, np.random.default_rng(0))
     actions = np.zeros((1, 3, 2))
     actions[0, 1] = np.nan
     env.step(actions)
@@ -372,7 +374,7 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
         def observation_space(self, agent: str) -> spaces.Space:
             return spaces.Dict({"observation": self._view, "action_mask": spaces.MultiBinary(4)})
 
-    class Written(Walk):
+    class VariableLength(Walk):
         def observation_space(self, agent: str) -> spaces.Space:
             return spaces.Tuple([self._view, spaces.Sequence(self._view)])
 
@@ -384,7 +386,7 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
         def action_space(self, agent: str) -> spaces.Space:
             return spaces.Box(-np.inf, 1, (2 if agent == "green" else 1,))
 
-    class Nobody(Walk):
+    class NoAgents(Walk):
         def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
             super().reset(seed)
             self.agents = []
@@ -397,7 +399,7 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
 
     for factory, message in [
         (Masked, r"entry for each action .* got shapes \[\(4,\)\] and Discrete.* for 'red'"),
-        (Written, r"observation space of 'red' must have a fixed size, .* got Tuple"),
+        (VariableLength, r"observation space of 'red' must have a fixed size, .* got Tuple"),
         (Mixed, r"one kind, got Discrete\(3\) for 'red' and Box\(.*\) for 'green'"),
         (Unbounded, "finite bounds, got Box.* for 'red'"),
         (lambda: Walk(spaces.Text(3)), "'red' must be Discrete, MultiDiscrete or Box, got Text"),
@@ -411,15 +413,15 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
         with pytest.raises(ConfigurationError, match=message):
             ForeignVectorEnvironment(factory, num_envs=2)
     with pytest.raises(ConfigurationError, match="at least one agent after reset"):
-        ForeignVectorEnvironment(Nobody).reset()
+        ForeignVectorEnvironment(NoAgents).reset()
 
 
 def test_exception_in_step_is_reported_with_the_environment_name() -> None:
-    class Loose(Walk):
+    class Failing(Walk):
         def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
             raise OSError("a sensor is lost")
 
-    env = ForeignVectorEnvironment(Loose)
+    env = ForeignVectorEnvironment(Failing)
     env.reset()
     message = r"step\(\) of Loose must return .* raised OSError: a sensor is lost \(.*test_foreign.py, line"
     with pytest.raises(ConfigurationError, match=message):
@@ -440,7 +442,7 @@ def test_observation_masks_are_required_for_all_agents_or_none() -> None:
 def test_episodes_are_truncated_at_max_steps() -> None:
     env = ForeignVectorEnvironment(lambda: Walk(deadly=-np.inf), num_envs=2, max_steps=4)
     env.reset()
-    results = played(env, 8, np.random.default_rng(0))
+    results = run_random_steps(env, 8, np.random.default_rng(0))
     assert [result.done.all() for result in results] == [False, False, False, True] * 2
     cut = results[3]
     assert cut.truncated.all()
@@ -451,7 +453,7 @@ def test_episodes_are_truncated_at_max_steps() -> None:
     assert cut.present.all()
     whole = ForeignVectorEnvironment(Walk, max_steps=LENGTH)  # the environment's own end comes first
     whole.reset()
-    assert played(whole, LENGTH, np.random.default_rng(0))[-1].truncated.all()
+    assert run_random_steps(whole, LENGTH, np.random.default_rng(0))[-1].truncated.all()
 
 
 def test_return_per_agent_counts_only_participating_agents() -> None:
@@ -463,18 +465,18 @@ def test_return_per_agent_counts_only_participating_agents() -> None:
 
     env = ForeignVectorEnvironment(Alone)
     env.reset()
-    last = played(env, LENGTH, np.random.default_rng(0))[-1]
+    last = run_random_steps(env, LENGTH, np.random.default_rng(0))[-1]
     assert last.episodes[0]["return_per_agent"] == pytest.approx(last.episodes[0]["reward"] / 2)
 
 
 def test_without_autoreset_finished_environments_are_idle_until_reset() -> None:
     env = ForeignVectorEnvironment(Walk, num_envs=2, autoreset=False)
     first = env.reset()
-    last = played(env, LENGTH, np.random.default_rng(0))[-1]
+    last = run_random_steps(env, LENGTH, np.random.default_rng(0))[-1]
     assert last.done.all()
     assert not last.present.any()
     assert np.array_equal(last.observations, last.final_observations)
-    empty = played(env, 1, np.random.default_rng(0))[0]
+    empty = run_random_steps(env, 1, np.random.default_rng(0))[0]
     for nothing in (empty.active, empty.done, empty.rewards):
         assert not nothing.any()
     assert not np.array_equal(env.reset(), first)
@@ -514,9 +516,9 @@ def test_later_steps_do_not_modify_returned_observations() -> None:
     env = ForeignVectorEnvironment(Walk)
     rows = env.reset()
     before = rows.copy()
-    result = played(env, 1, np.random.default_rng(0))[0]
+    result = run_random_steps(env, 1, np.random.default_rng(0))[0]
     kept = result.observations.copy()
-    played(env, 3, np.random.default_rng(0))
+    run_random_steps(env, 3, np.random.default_rng(0))
     assert np.array_equal(rows, before)
     assert np.array_equal(result.observations, kept)
 
@@ -532,7 +534,7 @@ def test_termination_takes_precedence_over_truncation() -> None:
 
     for env, expected in ((early, False), (ForeignVectorEnvironment(Last), True)):
         env.reset()
-        result = played(env, 1, np.random.default_rng(0))[0]
+        result = run_random_steps(env, 1, np.random.default_rng(0))[0]
         assert result.terminated[0, 0]
         assert bool(result.done[0]) == expected
         assert not result.truncated[0]

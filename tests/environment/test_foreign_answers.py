@@ -63,7 +63,7 @@ class Scripted:
         return changes.get("answer", tuple(changes.get(name, part) for name, part in usual.items()))
 
 
-def play(script: dict[int, dict[str, Any]], space: spaces.Space = LINE) -> list[Any]:
+def run_episode(script: dict[int, dict[str, Any]], space: spaces.Space = LINE) -> list[Any]:
     """Return the results of one episode."""
     env = ForeignVectorEnvironment(lambda: Scripted(script, space))
     env.reset()
@@ -97,7 +97,7 @@ def test_non_finite_observations_are_rejected(
     with pytest.raises(
         ConfigurationError, match=rf"observation of 'b' must be finite.*step {step} .* seed \d"
     ):
-        play(script, space)
+        run_episode(script, space)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ def test_non_finite_observations_are_rejected(
 )
 def test_observations_must_fit_their_space(space: spaces.Space, seen: Any, message: str) -> None:
     with pytest.raises(ConfigurationError, match=f"{message}.*in step 2"):
-        play({2: {"observations": {"a": space.sample(), "b": seen}}}, space)
+        run_episode({2: {"observations": {"a": space.sample(), "b": seen}}}, space)
 
 
 def test_observations_are_laid_out_as_gymnasium_flattens_them() -> None:
@@ -153,7 +153,7 @@ def test_write_rejects_a_non_finite_observation() -> None:
 )
 def test_a_reward_must_be_one_finite_number(reward: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"reward of 'b' must be one number, finite.*in step 2"):
-        play({2: {"rewards": {"a": 1.0, "b": reward}}})
+        run_episode({2: {"rewards": {"a": 1.0, "b": reward}}})
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ def test_a_reward_must_be_one_finite_number(reward: Any) -> None:
 )
 def test_malformed_results_are_rejected(step: int, changes: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=f"{message}.*step {step} of the episode"):
-        play({step: changes})
+        run_episode({step: changes})
 
 
 def test_possible_agents_must_be_unique() -> None:
@@ -210,7 +210,7 @@ def test_unambiguous_api_violations_warn_once(
     script: dict[int, Any], total: float, message: str, warnings: Callable[[], list[str]]
 ) -> None:
     for _ in range(2):
-        results = play(script)
+        results = run_episode(script)
         assert results[-1].episodes[0]["reward"] == total
         assert all(np.isfinite(result.observations).all() for result in results)
     (warning,) = warnings()
@@ -232,7 +232,7 @@ def test_unambiguous_api_violations_warn_once(
 def test_harmless_deviations_do_not_warn(
     script: dict[int, Any], total: float, warnings: Callable[[], list[str]]
 ) -> None:
-    assert play(script)[-1].episodes[0]["reward"] == total
+    assert run_episode(script)[-1].episodes[0]["reward"] == total
     assert not warnings()
 
 
@@ -245,7 +245,7 @@ def test_harmless_deviations_do_not_warn(
     ],
 )
 def test_the_key_for_all_agents_ends_the_episode(changes: dict[str, Any], terminated: list[bool]) -> None:
-    (result,) = play({1: changes})
+    (result,) = run_episode({1: changes})
     assert result.terminated[0].tolist() == terminated
     assert result.truncated[0] == (not all(terminated))
 
@@ -260,5 +260,5 @@ def test_deep_copy_continues_like_the_original() -> None:
 @pytest.mark.parametrize(("reported", "returns"), [({"b": False}, False), ({"a": False, "b": False}, True)])
 def test_a_terminated_agent_that_stays_in_agents_returns_only_if_reported_as_running(reported, returns):
     later = {"rewards": {"b": 1.0}, "terminations": reported, "truncations": reported}
-    results = play({1: {"terminations": {"a": True, "b": False}}, 2: later})
+    results = run_episode({1: {"terminations": {"a": True, "b": False}}, 2: later})
     assert [result.active[0].tolist() for result in results] == [[True, True], [False, True], [returns, True]]

@@ -191,7 +191,7 @@ def test_rendering_follows_the_render_mode(capsys: pytest.CaptureFixture[str]) -
         assert env.agents == []
 
 
-class Forgetful(ParallelEnvironment):
+class Nondeterministic(ParallelEnvironment):
     """Injects unseeded randomness in step 7, which the whole-episode seed test must detect."""
 
     def step(self, actions: dict[str, Any]) -> Any:
@@ -202,7 +202,7 @@ class Forgetful(ParallelEnvironment):
 
 
 def test_the_whole_episode_seed_test_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(globals(), "parallel_env", Forgetful)
+    monkeypatch.setitem(globals(), "parallel_env", Nondeterministic)
     first = list(whole_episodes(SMALL, 3))
     second = list(whole_episodes(SMALL, 3))
     assert not all(data_equivalence(one, other) for one, other in zip(first, second, strict=True))

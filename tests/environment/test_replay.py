@@ -56,7 +56,7 @@ def demand(tmp_path: Path) -> str:
     return write(tmp_path / "demand.csv", ROWS)
 
 
-def begun(config: dict[str, Any], num_envs: int = 1, seed: int = 0) -> VectorEnvironment:
+def make_reset_env(config: dict[str, Any], num_envs: int = 1, seed: int = 0) -> VectorEnvironment:
     """Return a freshly reset environment."""
     env = VectorEnvironment(config, num_envs=num_envs)
     env.reset(seed)
@@ -74,7 +74,7 @@ def replay_of(config: dict[str, Any]) -> ReplayDynamics:
 
 
 def test_episode_replays_the_trace(demand: str) -> None:
-    env = begun(problem(demand, 5))
+    env = make_reset_env(problem(demand, 5))
     arrivals = []
     for _ in range(5):
         arrivals.append(env.state.draw.arrivals[0].tolist())
@@ -100,7 +100,8 @@ def test_nothing_arrives_after_the_last_step(demand: str) -> None:
 def test_row_order_does_not_matter(tmp_path: Path, demand: str) -> None:
     shuffled = write(tmp_path / "shuffled.csv", ROWS[::-1])
     steps = [
-        begun(problem(path, 5)).dynamics.draw(np.random.default_rng(0), 3) for path in (demand, shuffled)
+        make_reset_env(problem(path, 5)).dynamics.draw(np.random.default_rng(0), 3)
+        for path in (demand, shuffled)
     ]
     assert steps[0].arrivals.tolist() == steps[1].arrivals.tolist()
 
@@ -117,7 +118,7 @@ def test_prices_and_capacities_are_replayed(tmp_path: Path, demand: str) -> None
             "price_base": 0.25,
         },
     )
-    dynamics = begun(config).dynamics
+    dynamics = make_reset_env(config).dynamics
     rng = np.random.default_rng(0)
     draws = [dynamics.draw(rng, t) for t in range(6)]
     assert [draw.price[0].tolist() for draw in draws] == [[0.25, t / 2] for t in (0, 1, 2, 3, 4, 4)]
@@ -129,16 +130,16 @@ def test_recorded_capacity_is_split_among_racks_and_does_not_affect_other_groups
 ) -> None:
     capacities = [f"{10 * t},cpu,{2 + t}" for t in range(5)]
     replay = {"capacity": write(tmp_path / "capacity.csv", capacities, "timestamp,resource_type,amount")}
-    racks = begun(problem(demand, 5, replay, constraints={"num_groups": 2}))
+    racks = make_reset_env(problem(demand, 5, replay, constraints={"num_groups": 2}))
     assert racks.dynamics.draw(np.random.default_rng(0), 2).capacity[0].tolist() == [[2.0, 4.0]] * 2
     cell = {"name": "cell", "agents": [0], "limits": {"cpu": 1.0}}
-    groups = begun(problem(demand, 5, replay, constraints={"groups": [cell]}))
+    groups = make_reset_env(problem(demand, 5, replay, constraints={"groups": [cell]}))
     drawn = groups.dynamics.draw(np.random.default_rng(0), 2).capacity[0]
     assert drawn.tolist() == [[4.0, 8.0], [1.0, np.inf]]
 
 
 def test_without_a_capacity_trace_capacities_are_nominal(demand: str) -> None:
-    env = begun(problem(demand))
+    env = make_reset_env(problem(demand))
     assert env.state.offer.capacity is None
 
 
@@ -146,7 +147,7 @@ def test_without_a_capacity_trace_capacities_are_nominal(demand: str) -> None:
 
 
 def test_sequential_windows_are_assigned_round_robin_and_wrap_around(demand: str) -> None:
-    env = begun(problem(demand, 1), num_envs=2)
+    env = make_reset_env(problem(demand, 1), num_envs=2)
     starts = [env.dynamics.starts.tolist()]
     for _ in range(3):
         env.reset()
@@ -157,24 +158,26 @@ def test_sequential_windows_are_assigned_round_robin_and_wrap_around(demand: str
 
 
 def test_sequential_windows_do_not_overlap(demand: str) -> None:
-    env = begun(problem(demand, 2), num_envs=3)
+    env = make_reset_env(problem(demand, 2), num_envs=3)
     assert env.dynamics.starts.tolist() == [0, 2, 0]
 
 
 def test_random_starts_leave_room_for_a_whole_episode(demand: str) -> None:
     config = problem(demand, 3, {"order": "random"})
-    env = begun(config, num_envs=200)
+    env = make_reset_env(config, num_envs=200)
     assert set(env.dynamics.starts) == {0, 1, 2}
-    again = begun(config, num_envs=200)
+    again = make_reset_env(config, num_envs=200)
     assert again.dynamics.starts.tolist() == env.dynamics.starts.tolist()
-    assert begun(config, num_envs=200, seed=1).dynamics.starts.tolist() != env.dynamics.starts.tolist()
+    assert (
+        make_reset_env(config, num_envs=200, seed=1).dynamics.starts.tolist() != env.dynamics.starts.tolist()
+    )
 
 
 def test_start_and_end_select_a_range_of_the_trace(demand: str) -> None:
-    env = begun(problem(demand, 2, {"start": 10, "end": 30}))
+    env = make_reset_env(problem(demand, 2, {"start": 10, "end": 30}))
     assert env.state.draw.arrivals[0].tolist() == [[3, 0], [0, 0]]
     assert set(
-        begun(problem(demand, 2, {"start": 10, "end": 30, "order": "random"}), 50).dynamics.starts
+        make_reset_env(problem(demand, 2, {"start": 10, "end": 30, "order": "random"}), 50).dynamics.starts
     ) == {0, 1}
 
 
@@ -204,15 +207,15 @@ def time_of_day(env: VectorEnvironment) -> list[list[float]]:
 
 
 def test_dates_show_the_local_time_of_day(tmp_path: Path) -> None:
-    env = begun(problem(write(tmp_path / "d.csv", DATES, SHORT)))
+    env = make_reset_env(problem(write(tmp_path / "d.csv", DATES, SHORT)))
     assert time_of_day(env) == [[0.0, 1.0]]  # midnight
     env.step_requests(env.state.offer.most)
     assert time_of_day(env) == [[1.0, 0.0]]  # six in the morning
 
 
 def test_numeric_timestamps_have_a_daily_cycle_only_with_day_length(demand: str) -> None:
-    assert time_of_day(begun(problem(demand))) == [[0, 0]]
-    env = begun(problem(demand, 1, {"day_length": 4}), num_envs=4)
+    assert time_of_day(make_reset_env(problem(demand))) == [[0, 0]]
+    env = make_reset_env(problem(demand, 1, {"day_length": 4}), num_envs=4)
     assert time_of_day(env) == [[0, 1], [1, 0], [0, -1], [-1, 0]]
 
 
@@ -318,7 +321,7 @@ def test_price_trace_may_extend_beyond_the_demand_trace(tmp_path: Path, demand: 
     rows = [f"{10 * t},cpu,{t}" for t in range(-3, 9)]
     rows = [row.replace(",-", ",") for row in rows]
     price = write(tmp_path / "price.csv", rows, "timestamp,resource_type,price")
-    env = begun(problem(demand, 5, {"price": price, "price_base": 0.5}))
+    env = make_reset_env(problem(demand, 5, {"price": price, "price_base": 0.5}))
     assert env.state.draw.price[0].tolist() == [0.0, 0.5]
 
 
@@ -327,8 +330,8 @@ def test_price_trace_may_extend_beyond_the_demand_trace(tmp_path: Path, demand: 
 
 def test_state_restores_the_current_windows(demand: str) -> None:
     config = problem(demand, 3, {"order": "random"})
-    env = begun(config, 4, seed=1)
-    other = begun(config, 4, seed=2)
+    env = make_reset_env(config, 4, seed=1)
+    other = make_reset_env(config, 4, seed=2)
     env.step_requests(env.state.offer.most)
     other.set_state(env.get_state())
     for _ in range(7):
@@ -340,7 +343,7 @@ def test_state_restores_the_current_windows(demand: str) -> None:
 def test_replay_defaults_to_zero_prices_and_equal_weights(demand: str) -> None:
     config = problem(demand, 5)
     del config["weights"]
-    env = begun(config, num_envs=3)
+    env = make_reset_env(config, num_envs=3)
     np.testing.assert_array_equal(env.state.weights, np.ones((3, 2)))
     np.testing.assert_array_equal(env.state.draw.price, np.zeros((3, 2)))
     said = describe_trace_costs(env.config)

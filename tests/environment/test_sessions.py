@@ -197,7 +197,7 @@ def test_several_resources_have_a_column_each(tmp_path: Path) -> None:
 # Day selection
 
 
-def played(config: dict[str, Any], num_envs: int, episodes: int, seed: int = 0) -> list[list[int]]:
+def episode_days(config: dict[str, Any], num_envs: int, episodes: int, seed: int = 0) -> list[list[int]]:
     """Return each environment's day in the first episodes after seeding."""
     env = VectorEnvironment(config, num_envs=num_envs)
     env.reset(seed)
@@ -217,7 +217,7 @@ def week(tmp_path: Path) -> str:
 
 def test_sequential_days_cycle_across_environments(week: str) -> None:
     config = problem(week, max_episode_length=24)
-    assert played(config, 3, 3) == [[0, 1, 2], [3, 4, 5], [6, 0, 1]]
+    assert episode_days(config, 3, 3) == [[0, 1, 2], [3, 4, 5], [6, 0, 1]]
 
 
 def test_seeding_restarts_from_the_first_day(week: str) -> None:
@@ -230,10 +230,10 @@ def test_seeding_restarts_from_the_first_day(week: str) -> None:
 
 def test_random_order_covers_all_days_and_depends_on_the_seed(week: str) -> None:
     config = problem(week, max_episode_length=24, order="random")
-    days = played(config, 4, 30)
+    days = episode_days(config, 4, 30)
     assert set(np.ravel(days)) == set(range(7))
-    assert days == played(config, 4, 30)
-    assert days != played(config, 4, 30, seed=1)
+    assert days == episode_days(config, 4, 30)
+    assert days != episode_days(config, 4, 30, seed=1)
 
 
 def test_start_and_end_select_the_days(week: str) -> None:
@@ -382,7 +382,9 @@ def test_unknown_time_zone_is_rejected(sessions: str) -> None:
 # Prices
 
 
-def priced(tmp_path: Path, sessions: str, rows: list[str], header: str, **settings: Any) -> SessionsDynamics:
+def priced_dynamics(
+    tmp_path: Path, sessions: str, rows: list[str], header: str, **settings: Any
+) -> SessionsDynamics:
     """Return dynamics with prices from these rows."""
     return dynamics_of(problem(sessions, price=write(tmp_path / "prices.csv", rows, header), **settings))
 
@@ -407,7 +409,7 @@ def seen(dynamics: SessionsDynamics, draw: Any) -> np.ndarray:
 def test_price_is_the_latest_known_at_the_beginning_of_a_slot(
     tmp_path: Path, sessions: str, half_hours: list[str]
 ) -> None:
-    dynamics = priced(tmp_path, sessions, half_hours, FORECASTS, price_scale=2.0, price_base=1.0)
+    dynamics = priced_dynamics(tmp_path, sessions, half_hours, FORECASTS, price_scale=2.0, price_base=1.0)
     draw = dynamics.draw(np.random.default_rng(0), 3)
     # Slot 3 begins at 3:00, four hours after the first row.
     assert draw.price.tolist() == [[1.0 + 2.0 * 8]]
@@ -420,7 +422,7 @@ def test_price_is_the_latest_known_at_the_beginning_of_a_slot(
 def test_a_tariff_is_known_in_advance(tmp_path: Path, sessions: str, half_hours: list[str]) -> None:
     tariff = {"tariff": {6: 0.5, 4: 10.0}, "price_scale": 2.0}
     plain, dynamics = (
-        priced(tmp_path, sessions, half_hours, FORECASTS, **settings)
+        priced_dynamics(tmp_path, sessions, half_hours, FORECASTS, **settings)
         for settings in ({"price_scale": 2.0}, tariff)
     )
     before, draw = (field.draw(np.random.default_rng(0), 3) for field in (plain, dynamics))
@@ -435,7 +437,7 @@ def test_shuffle_prices_draws_prices_from_other_days(
     tmp_path: Path, sessions: str, half_hours: list[str]
 ) -> None:
     prices = write(tmp_path / "prices.csv", half_hours, FORECASTS)
-    played = set()
+    episode_days = set()
     for shuffle in (False, True):
         env = VectorEnvironment(problem(sessions, price=prices, shuffle_prices=shuffle), num_envs=16, seed=0)
         env.reset()
@@ -443,8 +445,8 @@ def test_shuffle_prices_draws_prices_from_other_days(
         # A day begins two half hours after the first row, the next one 48 later.
         assert env.state.draw.price[:, 0].tolist() == (2.0 + 48.0 * env.dynamics.price_days).tolist()
         assert env.state.draw.forecasts[:, 0].tolist() == (102.0 + 48.0 * env.dynamics.price_days).tolist()
-        played.add(len(set(zip(env.dynamics.days, env.dynamics.price_days, strict=True))))
-    assert played == {2, 4}
+        episode_days.add(len(set(zip(env.dynamics.days, env.dynamics.price_days, strict=True))))
+    assert episode_days == {2, 4}
 
 
 def test_evaluation_does_not_shuffle_prices(sessions: str) -> None:
@@ -462,7 +464,7 @@ def test_prices_and_features_do_not_depend_on_later_rows(
     changed = half_hours[:known] + [f"{row.split(',')[0]},7,7,7" for row in half_hours[known:]]
     shown = []
     for rows in (half_hours, changed):
-        dynamics = priced(tmp_path, sessions, rows, FORECASTS)
+        dynamics = priced_dynamics(tmp_path, sessions, rows, FORECASTS)
         draw = dynamics.draw(np.random.default_rng(0), 3)
         shown.append((draw.price.tolist(), seen(dynamics, draw).tolist()))
     assert shown[0] == shown[1]
@@ -474,7 +476,7 @@ def test_prices_have_to_cover_the_days(tmp_path: Path, sessions: str, half_hours
         (half_hours[:6] + half_hours[8:], "2019-07-01T02:00"),
     ):
         with pytest.raises(TraceError, match=rf"prices\.csv: must have a price for every slot .* {lacking}"):
-            priced(tmp_path, sessions, rows, FORECASTS)
+            priced_dynamics(tmp_path, sessions, rows, FORECASTS)
 
 
 @pytest.mark.parametrize(
@@ -491,7 +493,7 @@ def test_malformed_prices_are_rejected(
 ) -> None:
     half_hours[1] = row
     with pytest.raises(TraceError, match=rf"prices\.csv, line 3: {message}"):
-        priced(tmp_path, sessions, half_hours, FORECASTS)
+        priced_dynamics(tmp_path, sessions, half_hours, FORECASTS)
 
 
 # Malformed sessions

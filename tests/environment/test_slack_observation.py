@@ -15,7 +15,7 @@ from camac_dra.utils.errors import ConfigurationError
 from tests.priced import priced
 
 
-def seen_after(folder: Path, steps: int, prices: Any = (2.0,), **settings: Any) -> np.ndarray:
+def observation_after(folder: Path, steps: int, prices: Any = (2.0,), **settings: Any) -> np.ndarray:
     """Return the observation of an agent that serves nothing for ``steps`` steps as 1, 2, 3, ... units
     arrive.
     """
@@ -31,36 +31,36 @@ def seen_after(folder: Path, steps: int, prices: Any = (2.0,), **settings: Any) 
 
 
 def test_the_queue_is_shown_by_slack(tmp_path: Path) -> None:
-    assert seen_after(tmp_path, 2)[NUM_COLUMNS:] == pytest.approx(np.array([0, 1, 2, 3]) / 6)
-    assert seen_after(tmp_path, 4)[NUM_COLUMNS:] == pytest.approx(np.array([2, 3, 4, 5]) / 14)
+    assert observation_after(tmp_path, 2)[NUM_COLUMNS:] == pytest.approx(np.array([0, 1, 2, 3]) / 6)
+    assert observation_after(tmp_path, 4)[NUM_COLUMNS:] == pytest.approx(np.array([2, 3, 4, 5]) / 14)
 
 
 def test_work_above_the_backlog_limit_is_due_now(tmp_path: Path) -> None:
-    seen = seen_after(tmp_path, 2, backlog_limit=0.4)  # 4 of the 6 units may wait
+    seen = observation_after(tmp_path, 2, backlog_limit=0.4)  # 4 of the 6 units may wait
     assert seen[NUM_COLUMNS:] == pytest.approx(np.array([2, 0, 1, 3]) / 6)
 
 
 def test_an_agent_with_a_rate_limit_starts_early_enough(tmp_path: Path) -> None:
-    seen = seen_after(tmp_path, 2, constraints={"agent_limits": {"cpu": 1.5}})
+    seen = observation_after(tmp_path, 2, constraints={"agent_limits": {"cpu": 1.5}})
     assert seen[NUM_COLUMNS:] == pytest.approx(np.full(4, 1.5 / 6))
 
 
 def test_prices_and_costs_are_in_mean_weights(tmp_path: Path) -> None:
     day = [6.0] * 24
     day[4] = 1.0
-    seen = seen_after(tmp_path, 26, day)
+    seen = observation_after(tmp_path, 26, day)
     assert seen[[Column.TARIFF, Column.USUAL_TARIFF, Column.LATE_COST]] == pytest.approx([3.0, 3.0, 10.0])
     # Yesterday's cheap hour is two steps ahead; the rows look 1, 1, 1, 2 and 3 steps ahead.
     assert seen[Column.LOWEST_AHEAD : Column.LATE_COST] == pytest.approx([3.0, 3.0, 3.0, 0.5, 0.5])
 
 
 def test_price_outlier_barely_moves_the_averages(tmp_path: Path) -> None:
-    seen = seen_after(tmp_path, 24, [2.0] * 24 + [2e6])
+    seen = observation_after(tmp_path, 24, [2.0] * 24 + [2e6])
     assert seen[Column.DAILY_TARIFF] == pytest.approx(1.0 + 9.0 / 24)
 
 
 def test_pool_features_are_relative_to_capacity(tmp_path: Path) -> None:
-    seen = seen_after(tmp_path, 2)  # 1, 2 and 3 units arrived; the capacity is 10
+    seen = observation_after(tmp_path, 2)  # 1, 2 and 3 units arrived; the capacity is 10
     backlog = np.array([0.0, 0.1, 0.3, 0.6 / (4 / 3)])
     assert seen[Column.POOL_BACKLOG : Column.POOL_ARRIVALS] == pytest.approx(backlog - 0.5)
     assert seen[Column.POOL_ARRIVALS : NUM_COLUMNS] == pytest.approx([0.3 - 0.7, 3 * (0.2 - 0.7)])

@@ -35,7 +35,7 @@ _PER_RESOURCE = {
     "lost": "lost",
     "backlog": "backlog",
 }  # maps per-agent info keys to the core environment's info keys
-_MOST_ROWS = 21  # row limit of a rendered table
+_MAX_ROWS = 21  # row limit of a rendered table
 _ROUNDING = 1e-9  # relative tolerance for rounding errors in capacity checks
 
 
@@ -55,7 +55,9 @@ class ResourcePool:
         """
         if not resources:
             raise ResourceError("resources must hold at least one resource with its capacity, got none")
-        self.capacities = {name: _amount(f"capacity of {name!r}", size) for name, size in resources.items()}
+        self.capacities = {
+            name: _check_amount(f"capacity of {name!r}", size) for name, size in resources.items()
+        }
         self.allocated = dict.fromkeys(self.capacities, 0.0)
 
     def allocate(self, resource_id: str, amount: float) -> bool:
@@ -65,10 +67,10 @@ class ResourcePool:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
         """
         capacity = self._capacity_of(resource_id)
-        taken = self.allocated[resource_id] + _amount(f"amount of {resource_id!r}", amount)
-        if taken > capacity * (1.0 + _ROUNDING):
+        total = self.allocated[resource_id] + _check_amount(f"amount of {resource_id!r}", amount)
+        if total > capacity * (1.0 + _ROUNDING):
             return False
-        self.allocated[resource_id] = min(taken, capacity)
+        self.allocated[resource_id] = min(total, capacity)
         return True
 
     def deallocate(self, resource_id: str, amount: float) -> float:
@@ -78,9 +80,9 @@ class ResourcePool:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
         """
         self._capacity_of(resource_id)
-        returned = min(_amount(f"amount of {resource_id!r}", amount), self.allocated[resource_id])
-        self.allocated[resource_id] -= returned
-        return returned
+        released = min(_check_amount(f"amount of {resource_id!r}", amount), self.allocated[resource_id])
+        self.allocated[resource_id] -= released
+        return released
 
     def get_available(self, resource_id: str) -> float:
         """Return the unallocated amount; raise `ResourceError` for an unknown resource."""
@@ -94,14 +96,14 @@ class ResourcePool:
         return self.capacities[check_one_of("resource", resource_id, self.capacities, ResourceError)]
 
 
-def _amount(what: str, given: Any) -> float:
+def _check_amount(label: str, value: Any) -> float:
     """Convert `given` to a finite, non-negative float, or raise `ResourceError`."""
     try:
-        amount = float(given)
+        amount = float(value)
     except (TypeError, ValueError):
         amount = math.nan
     if not 0.0 <= amount < math.inf:
-        raise ResourceError(f"{what} must be a finite number, zero or more, got {given!r}")
+        raise ResourceError(f"{label} must be a finite number, zero or more, got {value!r}")
     return amount
 
 
@@ -161,8 +163,8 @@ class Environment:
         self.running = False
         self.episodes_begun = 0
         self.episode_measures: dict[str, float] = {}
-        self._last: StepResult | None = None
-        self._index = {agent: number for number, agent in enumerate(self.agent_ids)}
+        self._last_result: StepResult | None = None
+        self._index = {agent: index for index, agent in enumerate(self.agent_ids)}
 
     def reset(self, seed: int | None = None) -> Observations:
         """Start an episode and return the observations of the present agents.
@@ -175,7 +177,7 @@ class Environment:
         """
         self.core.reset(seed)
         self.running = True
-        self._last = None
+        self._last_result = None
         self.episodes_begun += 1
         self.resources.allocated = dict.fromkeys(self.resource_ids, 0.0)
         return self.observations()
@@ -222,15 +224,15 @@ class Environment:
                 episode is over. The state is left unchanged.
         """
         shape = (len(self.resource_ids),)
-        asked = self._rows("request", requests, shape, np.inf)
-        return self._by_agent(self._keep(self.core.step_requests(asked[None])))
+        stacked = self._rows("request", requests, shape, np.inf)
+        return self._by_agent(self._keep(self.core.step_requests(stacked[None])))
 
     def advance(self, actions: Mapping[str, Any]) -> StepResult:
         """Like `step`, but return the core's arrays (B = 1). Used by the other adapters."""
         space = self.action_space
-        levels = not isinstance(self.action_space, spaces.Box)
-        most = self.core.config.action_size - 1.0 if levels else 1.0
-        rows = self._rows("action", actions, space.shape or (), most, levels)
+        discrete = not isinstance(self.action_space, spaces.Box)
+        upper = self.core.config.action_size - 1.0 if discrete else 1.0
+        rows = self._rows("action", actions, space.shape or (), upper, discrete)
         present = self.core.present[0]
         missing = [repr(agent) for agent in compress(self.agent_ids, present) if agent not in actions]
         if missing:
@@ -256,7 +258,11 @@ class Environment:
         """
         if mode != "human":
             raise ConfigurationError(f"mode must be human, got {mode!r}")
-        sys.stdout.write("no step was made yet\n" if self._last is None else _table(self.core, self._last))
+        sys.stdout.write(
+            "no step was made yet\n"
+            if self._last_result is None
+            else _format_step(self.core, self._last_result)
+        )
 
     def close(self) -> None:
         """End the episode and unregister the agents; `reset` starts a new episode."""
@@ -272,7 +278,12 @@ class Environment:
         self.close()
 
     def _rows(
-        self, name: str, given: Mapping[str, Any], shape: tuple[int, ...], most: float, whole: bool = False
+        self,
+        name: str,
+        values: Mapping[str, Any],
+        shape: tuple[int, ...],
+        upper: float,
+        discrete: bool = False,
     ) -> np.ndarray:
         """Validate per-agent values and stack them into an array (N, *shape).
 
@@ -280,10 +291,10 @@ class Environment:
         """
         if not self.running:
             raise ActionError("step needs a running episode, got none: call reset() first, and after an end")
-        if not isinstance(given, Mapping):
-            raise ActionError(f"{name}s must be a dict from agent to {name}, got {type(given).__name__}")
+        if not isinstance(values, Mapping):
+            raise ActionError(f"{name}s must be a dict from agent to {name}, got {type(values).__name__}")
         rows = np.zeros((len(self.agent_ids), *shape))
-        for agent, value in given.items():
+        for agent, value in values.items():
             if agent not in self._index:
                 check_one_of(f"the agent of each {name}", agent, self.agent_ids, ActionError)
             try:
@@ -291,19 +302,21 @@ class Environment:
             except (TypeError, ValueError):
                 rows[self._index[agent]] = np.nan
         rows[~self.core.present[0]] = 0.0
-        fits = (rows >= 0.0) & (rows <= most) & (not whole or rows == np.rint(rows))  # false for NaN
-        if not fits.all():
-            agent = self.agent_ids[int(np.argwhere(~fits)[0, 0])]
-            kind = "level" if whole else "number"
+        valid = (rows >= 0.0) & (rows <= upper) & (not discrete or rows == np.rint(rows))  # false for NaN
+        if not valid.all():
+            agent = self.agent_ids[int(np.argwhere(~valid)[0, 0])]
+            kind = "level" if discrete else "number"
             size = rows[0].size
-            wanted = f"a {kind}" if size == 1 else f"{size} {kind}s"
-            end = "up" if np.isinf(most) else f"to {most:g}"
-            raise ActionError(f"the {name} of {agent!r} must be {wanted} from 0 {end}, got {given[agent]!r}")
+            expected = f"a {kind}" if size == 1 else f"{size} {kind}s"
+            end = "up" if np.isinf(upper) else f"to {upper:g}"
+            raise ActionError(
+                f"the {name} of {agent!r} must be {expected} from 0 {end}, got {values[agent]!r}"
+            )
         return rows
 
     def _keep(self, result: StepResult) -> StepResult:
         """Store the step result and, at the end of an episode, its metrics."""
-        self._last = result
+        self._last_result = result
         if result.done[0]:
             self.running = False
             self.episode_measures = result.episodes[0]
@@ -329,12 +342,12 @@ class Environment:
         columns["active"], columns["present"] = result.active[0].tolist(), result.present[0].tolist()
         columns["truncated"] = (result.truncated[0] & ~result.terminated[0]).tolist()
         return {
-            agent: {name: column[number] for name, column in columns.items()}
-            for number, agent in enumerate(self.agent_ids)
+            agent: {name: column[index] for name, column in columns.items()}
+            for index, agent in enumerate(self.agent_ids)
         }
 
 
-def _table(env: VectorEnvironment, result: StepResult) -> str:
+def _format_step(env: VectorEnvironment, result: StepResult) -> str:
     """Format a step of the first environment as text, with amounts in resource units.
 
     There is one row per agent, then one per finite capacity. Long tables omit their middle rows.
@@ -343,7 +356,8 @@ def _table(env: VectorEnvironment, result: StepResult) -> str:
 
     info = result.info
     names = [
-        name if here else f"({name})" for name, here in zip(env.agent_ids, result.active[0], strict=True)
+        name if is_active else f"({name})"
+        for name, is_active in zip(env.agent_ids, result.active[0], strict=True)
     ]
     cells = {
         (resource, name): info[_PER_RESOURCE[name]][0, :, r]
@@ -366,13 +380,13 @@ def _table(env: VectorEnvironment, result: StepResult) -> str:
             for k, r in zip(group, resource, strict=True)
         ],
     )
-    shown = [
+    tables = [
         rows.to_string(
-            max_rows=_MOST_ROWS,
+            max_rows=_MAX_ROWS,
             line_width=shutil.get_terminal_size().columns,
             float_format=lambda value: f"{value:,.0f}" if value >= 100.0 else f"{value:.3g}",
         )
         for rows in (agents, groups)
     ]
     absent = "" if result.active.all() else " (in brackets: absent)"
-    return "\n\n".join([f"step {env.state.time} of {env.episode_length}{absent}", *shown]) + "\n"
+    return "\n\n".join([f"step {env.state.time} of {env.episode_length}{absent}", *tables]) + "\n"

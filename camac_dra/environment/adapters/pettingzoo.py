@@ -72,7 +72,7 @@ class ParallelEnvironment(ParallelEnv):
         """
         self._env.reset(seed)
         self.agents = list(self.possible_agents)
-        return self._env.observations(everybody=True), self._infos()
+        return self._env.observations(everybody=True), self._build_infos()
 
     def step(
         self, actions: Mapping[str, Any]
@@ -89,7 +89,7 @@ class ParallelEnvironment(ParallelEnv):
             self.agents = []
         self.render()
         ends = dict.fromkeys(names, False), dict.fromkeys(names, not self._env.running)
-        return self._env.observations(everybody=True), rewards, *ends, self._infos()
+        return self._env.observations(everybody=True), rewards, *ends, self._build_infos()
 
     def render(self) -> None:
         """Print the last step if `render_mode` is human."""
@@ -101,13 +101,14 @@ class ParallelEnvironment(ParallelEnv):
         self._env.close()
         self.agents = []
 
-    def _infos(self) -> Infos:
+    def _build_infos(self) -> Infos:
         """Return each agent's presence flag and action mask, in the format that `Space.sample` takes."""
         core = self._env.core
         space = self._env.action_space
         present = core.present[0]  # (N,)
         infos: Infos = {
-            agent: {"present": bool(here)} for agent, here in zip(self.possible_agents, present, strict=True)
+            agent: {"present": bool(is_present)}
+            for agent, is_present in zip(self.possible_agents, present, strict=True)
         }
         if isinstance(space, spaces.Box):
             return infos

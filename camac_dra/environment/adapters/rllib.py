@@ -16,7 +16,7 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 
-_made_here = itertools.count()  # counts the environments that RLlib creates in this process
+_env_counter = itertools.count()  # counts the environments that RLlib creates in this process
 
 
 class RLlibEnvironment(MultiAgentEnv):
@@ -56,10 +56,10 @@ class RLlibEnvironment(MultiAgentEnv):
         self.observation_spaces = dict.fromkeys(self.agents, self._env.observation_space)
         self.action_spaces = dict.fromkeys(self.agents, self._env.action_space)
         # RLlib's pre-sampling check gives every environment the same seed, so each needs its own stream.
-        self._own_seeds = None
+        self._seed_rng = None
         if isinstance(config, EnvContext):
-            own = [self.core.config.seed, config.worker_index or 0, next(_made_here)]
-            self._own_seeds = np.random.default_rng(own)
+            entropy = [self.core.config.seed, config.worker_index or 0, next(_env_counter)]
+            self._seed_rng = np.random.default_rng(entropy)
         super().__init__()
 
     @property
@@ -77,9 +77,9 @@ class RLlibEnvironment(MultiAgentEnv):
         Raises:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
         """
-        goes_on = not self._env.running and self.episode_measures
-        if seed is None and self._own_seeds is not None and not goes_on:
-            seed = int(self._own_seeds.integers(2**31))
+        continues = not self._env.running and self.episode_measures
+        if seed is None and self._seed_rng is not None and not continues:
+            seed = int(self._seed_rng.integers(2**31))
         return self._env.reset(seed), {}
 
     def step(  # type: ignore[override]  # RLlib's own signature contradicts gymnasium's
@@ -98,8 +98,8 @@ class RLlibEnvironment(MultiAgentEnv):
         infos = self._env.infos(result)
         if result.gave_way is not None:
             self.gave_way = result.gave_way[0]
-        seen = {agent: infos[agent] for agent in observations}
-        return observations, rewarded, {"__all__": False}, {"__all__": over}, seen
+        observed_infos = {agent: infos[agent] for agent in observations}
+        return observations, rewarded, {"__all__": False}, {"__all__": over}, observed_infos
 
     def close(self) -> None:
         """End the episode."""

@@ -63,8 +63,8 @@ class SequentialEnvironment:
         self._index = {agent: index for index, agent in enumerate(self.agent_ids)}
         self._episodes_left = 0
         self._time = 0
-        self._returned = 0.0  # sums of the rewards of the running episode
-        self._credited = 0.0
+        self._raw_return = 0.0  # sums of the rewards of the running episode
+        self._credited_return = 0.0
 
     def reset(self, seed: int | None = None) -> np.ndarray:
         """Start a round and return the first observations."""
@@ -99,7 +99,7 @@ class SequentialEnvironment:
         if result.done[0]:
             result.truncated[0] = not result.terminated[active].all()
             result.final_observations = self.observations
-            result.episodes = [self._metrics()]
+            result.episodes = [self._episode_metrics()]
             self._next_episode()
         result.observations = self.observations
         result.present = self.present
@@ -117,8 +117,8 @@ class SequentialEnvironment:
 
     def _begin_episode(self, seed: int | None) -> None:
         self._time = 0
-        self._returned = 0.0
-        self._credited = 0.0
+        self._raw_return = 0.0
+        self._credited_return = 0.0
         self.observations = np.zeros_like(self.observations)
         if seed is not None:
             self._env.core.reset(seed)  # an override may never reset the core,
@@ -134,30 +134,32 @@ class SequentialEnvironment:
             self.present = np.zeros_like(self.present)
 
     def _call_step(self, actions: np.ndarray) -> Any:
-        own = actions.tolist() if actions.ndim == 1 else actions.copy()
+        agent_actions = actions.tolist() if actions.ndim == 1 else actions.copy()
         self._time += 1
-        answer = self._env.step({self.agent_ids[i]: own[i] for i in np.flatnonzero(self.present[0])})
-        parts = answer if isinstance(answer, tuple | list) else [answer]
+        step_result = self._env.step(
+            {self.agent_ids[i]: agent_actions[i] for i in np.flatnonzero(self.present[0])}
+        )
+        parts = step_result if isinstance(step_result, tuple | list) else [step_result]
         if len(parts) != 4 or not all(isinstance(part, Mapping) for part in parts):
             kinds = ", ".join(type(part).__name__ for part in parts)
-            raise self._error("four dicts (observations, rewards, dones, info)", f"({kinds})")
-        return answer
+            raise self._contract_error("four dicts (observations, rewards, dones, info)", f"({kinds})")
+        return step_result
 
     def _read_observations(self, observations: Any) -> None:
         if not isinstance(observations, Mapping):
-            raise self._error("a dict of observations by agent", type(observations).__name__)
+            raise self._contract_error("a dict of observations by agent", type(observations).__name__)
         shape = self.single_observation_space.shape
         self.observations = self.observations.copy()  # do not modify earlier results
         self.present = np.zeros_like(self.present)
         for agent, observation in observations.items():
             index = self._index_of(agent, "observations")
-            row = _numbers(observation)
+            row = _to_float_array(observation)
             if row.shape != shape:
                 rule = f"observations of shape {shape}, or the environment must set its observation_space"
-                raise self._error(rule, f"shape {row.shape} for {agent!r}")
+                raise self._contract_error(rule, f"shape {row.shape} for {agent!r}")
             if not all_finite(row):
-                wrong = row[~(np.abs(row) <= FLOAT32_MAX)][0]
-                raise self._error("finite observations in float32", f"{wrong} for {agent!r}")
+                invalid = row[~(np.abs(row) <= FLOAT32_MAX)][0]
+                raise self._contract_error("finite observations in float32", f"{invalid} for {agent!r}")
             self.observations[0, index] = row
             self.present[0, index] = True
 
@@ -165,9 +167,9 @@ class SequentialEnvironment:
         """Return the training rewards (N,); ``active`` (N,) marks the agents that acted."""
         returned = np.zeros(len(self.agent_ids))
         for agent, reward in rewards.items():
-            number = _numbers(reward)
+            number = _to_float_array(reward)
             if number.size != 1 or not all_finite(number):
-                raise self._error("a finite number as each reward", f"{reward!r} for {agent!r}")
+                raise self._contract_error("a finite number as each reward", f"{reward!r} for {agent!r}")
             returned[self._index_of(agent, "rewards")] = number.item()
         for index in np.flatnonzero(returned * ~active)[:1]:
             warn_once(
@@ -175,8 +177,8 @@ class SequentialEnvironment:
                 "does not act: no agent learns from that reward"
             )
         credited = self._credit(returned)
-        self._returned += returned.sum()
-        self._credited += credited.sum()
+        self._raw_return += returned.sum()
+        self._credited_return += credited.sum()
         return credited
 
     def _read_endings(self, dones: Mapping[str, Any], info: Mapping[str, Any]) -> tuple[np.ndarray, bool]:
@@ -187,31 +189,35 @@ class SequentialEnvironment:
         terminated = np.zeros(len(self.agent_ids), bool)
         for index, agent in enumerate(self.agent_ids):
             if over or dones.get(agent, False):
-                own = info.get(agent)
-                truncated = own.get("truncated", out_of_time) if isinstance(own, Mapping) else out_of_time
+                agent_info = info.get(agent)
+                truncated = (
+                    agent_info.get("truncated", out_of_time)
+                    if isinstance(agent_info, Mapping)
+                    else out_of_time
+                )
                 terminated[index] = not truncated
         return terminated, over or out_of_time
 
-    def _metrics(self) -> dict[str, float]:
+    def _episode_metrics(self) -> dict[str, float]:
         """Return the metrics of the episode that has ended, with the rewards that ``env.step`` returned."""
         core = self._env.core
         # At time 0 the override has never stepped the core, or has reset it already.
         metrics = core.measures()[0] if core.state.time else dict(getattr(self._env, "episode_measures", {}))
-        if not math.isclose(metrics.get("reward", math.nan), self._returned):
-            metrics["earned"] = float(self._returned)
-        metrics["reward"] = float(self._credited)
+        if not math.isclose(metrics.get("reward", math.nan), self._raw_return):
+            metrics["earned"] = float(self._raw_return)
+        metrics["reward"] = float(self._credited_return)
         return metrics
 
-    def _index_of(self, agent: str, what: str) -> int:
+    def _index_of(self, agent: str, label: str) -> int:
         if agent not in self._index:
-            raise self._error(f"{what} only for env.agent_ids", f"one for {agent!r}")
+            raise self._contract_error(f"{label} only for env.agent_ids", f"one for {agent!r}")
         return self._index[agent]
 
-    def _error(self, rule: str, found: str) -> ConfigurationError:
+    def _contract_error(self, rule: str, actual: str) -> ConfigurationError:
         method = "step" if self._time else "reset"
         when = f" in step {self._time}" if self._time else ""
         return ConfigurationError(
-            f"{type(self._env).__name__}.{method} must return {rule}, got {found}{when}"
+            f"{type(self._env).__name__}.{method} must return {rule}, got {actual}{when}"
         )
 
 
@@ -223,7 +229,7 @@ def _takes_seed(reset: Callable[..., Any]) -> bool:
     return True
 
 
-def _numbers(value: Any) -> np.ndarray:
+def _to_float_array(value: Any) -> np.ndarray:
     """Convert a value to a float array; return NaN if it is not numeric."""
     try:
         return np.asarray(value, np.float64)

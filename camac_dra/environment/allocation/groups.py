@@ -97,7 +97,7 @@ class Groups:
             pair_agents=pair_agents,
             starts=starts,
             _matrix=matrix.toarray() if small else matrix,
-            _columns=_columns_of(pair_groups, pair_agents, per_agent),
+            _columns=_groups_by_slot(pair_groups, pair_agents, per_agent),
         )
 
     def among(self, agents: IndexArray) -> Groups:
@@ -190,7 +190,7 @@ def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
     return matrix
 
 
-def _columns_of(
+def _groups_by_slot(
     pair_groups: IndexArray, pair_agents: IndexArray, per_agent: NDArray[Any]
 ) -> tuple[tuple[IndexArray | slice, IndexArray], ...]:
     """Return, for each g from 0, the agents with more than g groups and the g-th of each."""

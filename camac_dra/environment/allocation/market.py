@@ -114,14 +114,14 @@ class Clearing:
             alone = clearing_level(self.groups.load(total[:, :, 0])[:, :, None], available)  # (B, K, R)
             level = self.groups.highest(alone)
         else:
-            level = _level_of_sums(total, available, prices, self.groups)
+            level = _class_price_levels(total, available, prices, self.groups)
         load = self.groups.load(demand_at(total, level))  # (B, K, R)
         fits = np.minimum(available / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
         level, fits = (self.classes.least_or(part, 1.0) for part in (level, self.groups.least_or(fits, 1.0)))
         return demand_at(demand, level) * fits, level
 
 
-def _level_of_sums(
+def _class_price_levels(
     total: FloatArray, available: FloatArray, prices: FloatArray, groups: Groups
 ) -> FloatArray:
     """Return the price level (B, C, R) of each class, which pays the sum of its groups' prices.

@@ -18,18 +18,18 @@ from camac_dra.utils.errors import ActionError
 _TOLERANCE = 1e-3  # allowed difference between an agent's bound and the common one, relative to its range
 
 
-def common_box(own: Sequence[spaces.Box]) -> spaces.Box | None:
+def common_box(boxes: Sequence[spaces.Box]) -> spaces.Box | None:
     """Return the one-dimensional float32 Box with the same bounds as all the given spaces.
 
     Return None if the spaces differ, or if float32 cannot span or resolve their range.
     """
     with np.errstate(over="ignore", invalid="ignore"):
-        if any(space != own[0] for space in own):
+        if any(space != boxes[0] for space in boxes):
             return None
-        low, high = (bound.astype(np.float32) for bound in _float_bounds(own[0]))
-        if own[0].is_bounded() and not np.isfinite(high - low).all():
+        low, high = (bound.astype(np.float32) for bound in _float_bounds(boxes[0]))
+        if boxes[0].is_bounded() and not np.isfinite(high - low).all():
             return None
-        for space in own:
+        for space in boxes:
             own_low, own_high = _float_bounds(space)
             error = np.maximum(np.abs(own_low - low), np.abs(own_high - high))
             has_range = (space.low < space.high).ravel()
@@ -55,18 +55,20 @@ def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) 
         start = int(space.start)
         return [(action if action < count else 0) + start for action in actions.tolist()]
     size = math.prod(space.shape)
-    given = actions[:, :size]
+    components = actions[:, :size]
     if isinstance(space, spaces.MultiDiscrete):
-        own = (np.where(given < space.nvec.ravel(), given, 0) + space.start.ravel()).astype(space.dtype)
-    elif space.dtype == given.dtype == np.float32 and not unit_scale:
-        own = np.minimum(np.maximum(given, space.low.ravel()), space.high.ravel())
+        converted = (np.where(components < space.nvec.ravel(), components, 0) + space.start.ravel()).astype(
+            space.dtype
+        )
+    elif space.dtype == components.dtype == np.float32 and not unit_scale:
+        converted = np.minimum(np.maximum(components, space.low.ravel()), space.high.ravel())
     else:
-        own = _clipped(space, _from_unit_scale(space, given) if unit_scale else given)
+        converted = _clip_to_space(space, _from_unit_scale(space, components) if unit_scale else components)
         # The common bounds are rounded to float32, and stand for the exact ones.
-        np.copyto(own, space.low.ravel(), where=given <= common.low[:size])
-        np.copyto(own, space.high.ravel(), where=given >= common.high[:size])
-    own = own.reshape(len(own), *space.shape)
-    return [own[copy, ...] for copy in range(len(own))]  # keeps scalars as 0-d arrays
+        np.copyto(converted, space.low.ravel(), where=components <= common.low[:size])
+        np.copyto(converted, space.high.ravel(), where=components >= common.high[:size])
+    converted = converted.reshape(len(converted), *space.shape)
+    return [converted[env_index, ...] for env_index in range(len(converted))]  # keeps scalars as 0-d arrays
 
 
 def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
@@ -78,7 +80,7 @@ def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
     return 2.0 * np.minimum(low + (high - low) * share, high)
 
 
-def _clipped(space: spaces.Box, numbers: np.ndarray) -> np.ndarray:
+def _clip_to_space(space: spaces.Box, numbers: np.ndarray) -> np.ndarray:
     """Round and clip ``numbers`` (..., D) to the dtype and bounds of a space."""
     low = space.low.ravel()
     high = space.high.ravel()
@@ -108,10 +110,12 @@ def fit_action(agent: Hashable, space: Any, action: Any) -> tuple[Any, bool]:
         raise ActionError(f"the action of {agent!r} must be in {space}, got {action!r}")
     numbers = numbers.ravel()
     if isinstance(space, spaces.Box):
-        own = _clipped(space, numbers)
+        converted = _clip_to_space(space, numbers)
         outside = (numbers < space.low.ravel()) | (numbers > space.high.ravel())
-        clipped = bool(outside.any()) and not np.allclose(numbers[outside], own[outside], rtol=1e-3, atol=0.0)
-        return own.reshape(space.shape), clipped
+        clipped = bool(outside.any()) and not np.allclose(
+            numbers[outside], converted[outside], rtol=1e-3, atol=0.0
+        )
+        return converted.reshape(space.shape), clipped
     if isinstance(space, spaces.Discrete):
         return int(numbers[0]), False
     return numbers.astype(space.dtype).reshape(space.shape), False

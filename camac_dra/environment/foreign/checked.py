@@ -19,19 +19,23 @@ import numpy as np
 
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
-from camac_dra.environment.foreign.values import described, not_finite, numbers_of
+from camac_dra.environment.foreign.values import describe_value, non_finite_error, numbers_of
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 SETTING = "environment.factory"
-EVERYBODY = "__all__"  # RLlib's key among terminations and truncations
+ALL_AGENTS = "__all__"  # RLlib's key among terminations and truncations
 _METHODS = ("reset", "step", "observation_space", "action_space")  # of a ParallelEnv
-_CHECKS = ("OrderEnforcingWrapper", "AssertOutOfBoundsWrapper", "ClipOutOfBoundsWrapper")  # PettingZoo's
-_RETURNED = {
+_CHECKING_WRAPPERS = (
+    "OrderEnforcingWrapper",
+    "AssertOutOfBoundsWrapper",
+    "ClipOutOfBoundsWrapper",
+)  # PettingZoo's
+_RESULT_FIELDS = {
     "reset": ("observations", "infos"),
     "step": ("observations", "rewards", "terminations", "truncations", "infos"),
 }
-_NOBODY: Set[Hashable] = frozenset()
+_NO_AGENTS: Set[Hashable] = frozenset()
 
 ByAgent = Mapping[Hashable, Any]
 
@@ -64,14 +68,14 @@ def possible_agents(env: Any) -> list[Hashable]:
     return names
 
 
-def shorten(env: Any) -> None:
+def remove_redundant_wrappers(env: Any) -> None:
     """Remove redundant work from an AEC environment converted to parallel, such as those of mpe2.
 
     Its wrappers repeat checks that are made here, and it computes an unused observation on every turn.
     Removing both cuts the step time to 60 %.
     """
     if type(env).__name__ == "aec_to_parallel_wrapper":
-        while type(env.aec_env).__name__ in _CHECKS:
+        while type(env.aec_env).__name__ in _CHECKING_WRAPPERS:
             env.aec_env = env.aec_env.env
         env.aec_env.last = partial(env.aec_env.last, observe=False)
 
@@ -105,7 +109,7 @@ class CheckedEnvironment:
     """
 
     def __init__(self, env: Any, spaces: CommonSpaces, max_steps: int | None) -> None:
-        shorten(env)
+        remove_redundant_wrappers(env)
         self.env = env
         self.present: list[Hashable] = []
         self.seed: int | None = None
@@ -117,7 +121,7 @@ class CheckedEnvironment:
         self.masks = None if spaces.masks is None else spaces.masks.copy()
         self._spaces = spaces
         self._max_steps = max_steps
-        self._index = {name: number for number, name in enumerate(spaces.names)}
+        self._index = {name: index for index, name in enumerate(spaces.names)}
         self._has_masks = False  # `masks` needs no update until the first mask appears
         self._warned: set[str] = set()
         self._ended: set[Hashable] = set()  # agents that are done, but still in ``env.agents``
@@ -143,7 +147,7 @@ class CheckedEnvironment:
                 raise ConfigurationError("there must be at least one agent after reset(), got none")
             self._read_observations(present, [])
         except ConfigurationError as error:
-            raise self._located(error) from error.__cause__
+            raise self._add_step_and_seed(error) from error.__cause__
         self.present = present
 
     def step(self, actions: dict[Hashable, Any]) -> Transition:
@@ -168,7 +172,7 @@ class CheckedEnvironment:
                 staying = []
             self._read_observations(staying, cut)
         except ConfigurationError as error:
-            raise self._located(error) from error.__cause__
+            raise self._add_step_and_seed(error) from error.__cause__
         ended = [self._index[name] for name in self.present if name in terminated] if terminated else []
         self.present = staying
         self.reward += sum(earned)
@@ -176,26 +180,26 @@ class CheckedEnvironment:
 
     def _call(self, method: str, *args: Any, **kwargs: Any) -> Any:
         """Call ``reset`` or ``step`` on the environment and check that it returns the expected dicts."""
-        expected = _RETURNED[method]
+        expected = _RESULT_FIELDS[method]
         try:
-            answer = getattr(self.env, method)(*args, **kwargs)
+            result = getattr(self.env, method)(*args, **kwargs)
         except Exception as error:  # third-party code may raise anything
             last = traceback.extract_tb(error.__traceback__)[-1]
             raise ConfigurationError(
-                f"{self._rule_of(method)}, but raised {type(error).__name__}: {error} "
+                f"{self._describe_contract(method)}, but raised {type(error).__name__}: {error} "
                 f"({last.filename}, line {last.lineno})"
             ) from error
-        if not isinstance(answer, (tuple, list)):
-            raise ConfigurationError(f"{self._rule_of(method)}, got one {type(answer).__name__}")
-        if len(answer) != len(expected):
-            raise ConfigurationError(f"{self._rule_of(method)}, got {len(answer)} values")
-        for part in answer:
+        if not isinstance(result, (tuple, list)):
+            raise ConfigurationError(f"{self._describe_contract(method)}, got one {type(result).__name__}")
+        if len(result) != len(expected):
+            raise ConfigurationError(f"{self._describe_contract(method)}, got {len(result)} values")
+        for part in result:
             if not isinstance(part, dict):
-                return [_by_agent(name, part) for name, part in zip(expected, answer, strict=True)]
-        return answer
+                return [_check_mapping(name, part) for name, part in zip(expected, result, strict=True)]
+        return result
 
-    def _rule_of(self, method: str) -> str:
-        *first, last = _RETURNED[method]
+    def _describe_contract(self, method: str) -> str:
+        *first, last = _RESULT_FIELDS[method]
         return f"{method}() of {type(self.env).__name__} must return {', '.join(first)} and {last}"
 
     def _listed_agents(self) -> list[Hashable]:
@@ -207,11 +211,11 @@ class CheckedEnvironment:
             listed = set(agents)
         except TypeError:
             raise ConfigurationError(
-                f"agents must list the present agents, got {described(agents)}"
+                f"agents must list the present agents, got {describe_value(agents)}"
             ) from None
         for name in agents:
             if name not in self._index:
-                raise ConfigurationError(f"agents must be among {self._possible()}, got {name!r}")
+                raise ConfigurationError(f"agents must be among {self._describe_agents()}, got {name!r}")
         return [name for name in self._index if name in listed]
 
     # Rewards
@@ -219,22 +223,22 @@ class CheckedEnvironment:
     def _read_rewards(self, rewards: ByAgent) -> list[float]:
         """Return the rewards (N,) of the agents that acted."""
         earned = [0.0] * len(self._index)
-        found = 0
+        num_rewarded = 0
         for name in self.present:
             if name in rewards:
                 reward = rewards[name]
                 if not isinstance(reward, float) or not abs(float(reward)) <= FLOAT32_MAX:
-                    reward = self._reward_of(name, reward)
+                    reward = self._parse_reward(name, reward)
                 earned[self._index[name]] = float(reward)
-                found += 1
-        if found < len(rewards):
+                num_rewarded += 1
+        if num_rewarded < len(rewards):
             self._check_other_rewards(rewards)
-        if found < len(self.present):
+        if num_rewarded < len(self.present):
             name = self._first_missing(rewards)
             self._warn("no reward", f"{name!r} acted but has no entry in the rewards, which counts as 0")
         return earned
 
-    def _reward_of(self, name: Hashable, reward: Any) -> float:
+    def _parse_reward(self, name: Hashable, reward: Any) -> float:
         """Return a reward of any type as a float."""
         try:
             number = float(reward.item() if isinstance(reward, np.ndarray) else reward)
@@ -242,7 +246,7 @@ class CheckedEnvironment:
             number = np.nan
         if not -FLOAT32_MAX <= number <= FLOAT32_MAX:
             raise ConfigurationError(
-                f"the reward of {name!r} must be one number, finite in float32, got {described(reward)}"
+                f"the reward of {name!r} must be one number, finite in float32, got {describe_value(reward)}"
             )
         if isinstance(reward, str):
             self._warn("text", f"the reward of {name!r} is text, which is read as a number")
@@ -270,18 +274,18 @@ class CheckedEnvironment:
         """Return the agents that are terminated, and those that are only truncated."""
         try:
             if not any(terminations.values()) and not any(truncations.values()):
-                return _NOBODY, _NOBODY
+                return _NO_AGENTS, _NO_AGENTS
         except (TypeError, ValueError, RuntimeError):  # an array or a tensor, which is rejected below
             pass
-        terminated = self._flagged("terminations", terminations)
-        truncated = self._flagged("truncations", truncations)
-        if EVERYBODY in terminated:
+        terminated = self._flagged_agents("terminations", terminations)
+        truncated = self._flagged_agents("truncations", truncations)
+        if ALL_AGENTS in terminated:
             terminated |= self._index.keys() - truncated
-        if EVERYBODY in truncated:
+        if ALL_AGENTS in truncated:
             truncated |= self._index.keys()
         return terminated, truncated - terminated
 
-    def _flagged(self, what: str, flags: ByAgent) -> set[Hashable]:
+    def _flagged_agents(self, label: str, flags: ByAgent) -> set[Hashable]:
         """Return the keys whose flag is set."""
         flagged = set()
         for name, flag in flags.items():
@@ -289,13 +293,15 @@ class CheckedEnvironment:
                 continue
             number = numbers_of(flag)
             if number is None or number.size != 1 or math.isnan(number.item()):
-                raise ConfigurationError(f"{what} must be True or False, got {described(flag)} for {name!r}")
+                raise ConfigurationError(
+                    f"{label} must be True or False, got {describe_value(flag)} for {name!r}"
+                )
             if not number.item():
                 continue
-            if name in self._index or name == EVERYBODY:
+            if name in self._index or name == ALL_AGENTS:
                 flagged.add(name)
             else:
-                self._report_unknown(what, name, flags)
+                self._report_unknown(label, name, flags)
         return flagged
 
     # Observations
@@ -308,15 +314,15 @@ class CheckedEnvironment:
         whose value is bootstrapped. Keys that are not agents are skipped, since PettingZoo allows them.
         """
         self._check_complete(acting, cut)
-        for name, seen in self.observations.items():
-            number = self._index.get(name)
-            if number is None:
+        for name, observation in self.observations.items():
+            index = self._index.get(name)
+            if index is None:
                 continue
             info = self.infos.get(name)
             try:
-                self._spaces.fill(self.rows[number], number, seen)
-                if self._has_masks or _holds_mask(info) or _holds_mask(seen):
-                    self._read_mask(number, seen, info)
+                self._spaces.fill(self.rows[index], index, observation)
+                if self._has_masks or _contains_mask(info) or _contains_mask(observation):
+                    self._read_mask(index, observation, info)
             except ConfigurationError:
                 if name in acting or name in cut:
                     raise
@@ -329,45 +335,48 @@ class CheckedEnvironment:
             if name not in self.observations:
                 raise ConfigurationError(
                     f"observations must have an entry for each agent that acts next, got none for {name!r} "
-                    f"among the keys {described(list(self.observations))}"
+                    f"among the keys {describe_value(list(self.observations))}"
                 )
         for name in cut:
             if name not in self.observations:
                 self._warn("cut", f"{name!r} is truncated without a last observation: the one before is used")
 
-    def _read_mask(self, number: int, seen: Any, info: Any) -> None:
+    def _read_mask(self, index: int, observation: Any, info: Any) -> None:
         if self.masks is not None:
-            self.masks[number] = self._spaces.mask_of(number, seen, info)
+            self.masks[index] = self._spaces.mask_of(index, observation, info)
             self._has_masks = True
-        elif _holds_mask(info):
+        elif _contains_mask(info):
             self._warn("mask", f"{MASK!r} in infos has no effect with continuous actions")
 
-    def _check_finite(self, taking_part: list[Hashable]) -> None:
+    def _check_finite(self, participants: list[Hashable]) -> None:
         """Raise on non-finite observations of participating agents, and zero those of absent agents."""
         for name, row in zip(self._index, self.rows, strict=True):
             if all_finite(row):
                 continue
-            if name in taking_part:
-                raise not_finite(name, row)
+            if name in participants:
+                raise non_finite_error(name, row)
             row[...] = 0.0
             self._warn("cleared", f"the observation of {name!r}, which is absent, is not finite: 0 is used")
 
     # Messages
 
-    def _report_unknown(self, what: str, key: Hashable, entries: ByAgent) -> None:
+    def _report_unknown(self, label: str, key: Hashable, entries: ByAgent) -> None:
         """Report an unknown key: raise if a present agent lacks an entry, otherwise warn."""
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
-                f"the keys of {what} must be among {self._possible()}, got {key!r}, and no entry for "
+                f"the keys of {label} must be among {self._describe_agents()}, got {key!r}, and no entry for "
                 f"{self._first_missing(entries)!r}"
             )
-        self._warn(what, f"{what} under {key!r} are ignored, since it is not among {self._possible()}")
+        self._warn(
+            label,
+            f"{label} under {key!r} are ignored, since it is not among {self._describe_agents()}",
+        )
 
     def _first_missing(self, entries: ByAgent) -> Hashable:
         return next(name for name in self.present if name not in entries)
 
-    def _possible(self) -> str:
-        return f"possible_agents {described(list(self._index))}"
+    def _describe_agents(self) -> str:
+        return f"possible_agents {describe_value(list(self._index))}"
 
     def _warn(self, kind: str, message: str) -> None:
         """Warn once per kind of problem, not once per agent."""
@@ -375,23 +384,23 @@ class CheckedEnvironment:
             self._warned.add(kind)
             warn_once(f"{SETTING}: {message}")
 
-    def _located(self, error: ConfigurationError) -> ConfigurationError:
+    def _add_step_and_seed(self, error: ConfigurationError) -> ConfigurationError:
         """Return the error with the step and the seed that reproduce it."""
         when = f"in step {self.steps}" if self.steps else "in reset(), step 0"
         return ConfigurationError(f"{SETTING}: {error}, {when} of the episode with seed {self.seed}")
 
 
-def _by_agent(what: str, part: Any) -> ByAgent:
+def _check_mapping(label: str, part: Any) -> ByAgent:
     """Check that part of a result is a mapping; for infos, any empty value is accepted too."""
     if isinstance(part, Mapping):
         return part
-    if what == "infos" and not isinstance(part, np.ndarray) and not part:
+    if label == "infos" and not isinstance(part, np.ndarray) and not part:
         return {}
-    raise ConfigurationError(f"{what} must be a dict by agent, got {described(part)}")
+    raise ConfigurationError(f"{label} must be a dict by agent, got {describe_value(part)}")
 
 
-def _holds_mask(told: Any) -> bool:
-    return hasattr(told, "keys") and MASK in told
+def _contains_mask(container: Any) -> bool:
+    return hasattr(container, "keys") and MASK in container
 
 
 def _is_zero(reward: Any) -> bool:

@@ -29,7 +29,7 @@ from camac_dra.utils.errors import (
 )
 from camac_dra.utils.schema import EnvironmentConfig
 
-_NEVER = -1  # in place of an episode's seed before the first reset
+_NO_SEED = -1  # in place of an episode's seed before the first reset
 
 
 class ForeignVectorEnvironment:
@@ -81,17 +81,19 @@ class ForeignVectorEnvironment:
         env = self.envs[0]
         self._names = possible_agents(env)
         self.agent_ids = [str(name) for name in self._names]
-        own = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
-        self.spaces = CommonSpaces(self._names, *own)
+        agent_spaces = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
+        self.spaces = CommonSpaces(self._names, *agent_spaces)
         self.shows_rows = getattr(env, "shows_rows", False) is True
         self.single_observation_space = self.spaces.observation
         self.single_action_space = self.spaces.action
-        self._index = {name: number for number, name in enumerate(self._names)}
+        self._index = {name: index for index, name in enumerate(self._names)}
         self._autoreset = autoreset
-        cells = (num_envs, len(self._names))
-        self._present = np.zeros(cells, bool)  # (B, N)
-        self._took_part = np.zeros(cells, bool)  # (B, N) in the running episodes
-        self._played: list[list[np.ndarray]] = [[] for _ in range(num_envs)]  # actions (N, ...) per step
+        shape = (num_envs, len(self._names))
+        self._present = np.zeros(shape, bool)  # (B, N)
+        self._participated = np.zeros(shape, bool)  # (B, N) in the running episodes
+        self._action_history: list[list[np.ndarray]] = [
+            [] for _ in range(num_envs)
+        ]  # actions (N, ...) per step
         self._rng = np.random.default_rng(seed)
         self.copies = [CheckedEnvironment(env, self.spaces, max_steps) for env in self.envs]
 
@@ -103,7 +105,7 @@ class ForeignVectorEnvironment:
     @property
     def observations(self) -> np.ndarray:
         """The current observations, (B, N, *observation_shape) float32."""
-        return np.array([each.rows for each in self.copies])
+        return np.array([checked_env.rows for checked_env in self.copies])
 
     @property
     def action_masks(self) -> np.ndarray | None:
@@ -111,7 +113,11 @@ class ForeignVectorEnvironment:
 
         The shape is (B, N, A), or (B, N, D * W) for D components padded to W choices.
         """
-        return None if self.spaces.masks is None else np.array([each.masks for each in self.copies])
+        return (
+            None
+            if self.spaces.masks is None
+            else np.array([checked_env.masks for checked_env in self.copies])
+        )
 
     @property
     def agent_groups(self) -> list[str]:
@@ -127,8 +133,8 @@ class ForeignVectorEnvironment:
         """
         if seed is not None:
             self._rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
-        for copy in range(self.num_envs):
-            self._begin(copy)
+        for env_index in range(self.num_envs):
+            self._begin_episode(env_index)
         return self.observations
 
     def step(self, actions: np.ndarray) -> StepResult:
@@ -140,15 +146,18 @@ class ForeignVectorEnvironment:
             ConfigurationError: an environment raised an exception or returned an invalid result.
         """
         self._check_running()
-        actions = self._checked(actions)
-        for copy, played in enumerate(self._played):
-            if self.copies[copy].present:
-                played.append(actions[copy])
-        own = {
-            name: self.spaces.own_batch(number, actions[:, number]) for name, number in self._index.items()
+        actions = self._check_actions(actions)
+        for env_index, history in enumerate(self._action_history):
+            if self.copies[env_index].present:
+                history.append(actions[env_index])
+        converted = {
+            name: self.spaces.own_batch(index, actions[:, index]) for name, index in self._index.items()
         }
         return self._advance(
-            [{name: own[name][copy] for name in each.present} for copy, each in enumerate(self.copies)]
+            [
+                {name: converted[name][env_index] for name in checked_env.present}
+                for env_index, checked_env in enumerate(self.copies)
+            ]
         )
 
     def step_own(self, actions: Sequence[Mapping[Hashable, Any]]) -> StepResult:
@@ -162,7 +171,9 @@ class ForeignVectorEnvironment:
         """
         self._check_running()
         pairs = zip(self.copies, actions, strict=True)
-        return self._advance([self._fitted(given, each.present) for each, given in pairs])
+        return self._advance(
+            [self._fit_actions(env_actions, checked_env.present) for checked_env, env_actions in pairs]
+        )
 
     def _advance(self, actions: Sequence[dict[Hashable, Any]]) -> StepResult:
         """Step each running environment with valid actions in the agents' own spaces."""
@@ -174,22 +185,22 @@ class ForeignVectorEnvironment:
         final = []
         masks = []
         episodes = []
-        for copy in np.flatnonzero(active.any(axis=1)).tolist():
-            env = self.copies[copy]
-            transition = self._step_one(copy, actions[copy])
-            rewards[copy] = transition.rewards
+        for env_index in np.flatnonzero(active.any(axis=1)).tolist():
+            env = self.copies[env_index]
+            transition = self._step_one(env_index, actions[env_index])
+            rewards[env_index] = transition.rewards
             if transition.terminated:
-                terminated[copy, transition.terminated] = True
+                terminated[env_index, transition.terminated] = True
             if env.present:
                 continue
-            done[copy] = True
-            truncated[copy] = transition.truncated
+            done[env_index] = True
+            truncated[env_index] = transition.truncated
             final.append(env.rows.copy())
             if env.masks is not None:
                 masks.append(env.masks.copy())
-            episodes.append(self._measures(copy))
+            episodes.append(self._episode_metrics(env_index))
             if self._autoreset:
-                self._begin(copy)
+                self._begin_episode(env_index)
         return StepResult(
             observations=self.observations,
             rewards=rewards,
@@ -208,10 +219,12 @@ class ForeignVectorEnvironment:
         shape = (0, len(self._names), *(self.single_action_space.shape or ()))
         return {
             "rng": json.dumps(self._rng.bit_generator.state),
-            "seeds": [_NEVER if each.seed is None else each.seed for each in self.copies],
+            "seeds": [
+                _NO_SEED if checked_env.seed is None else checked_env.seed for checked_env in self.copies
+            ],
             "played": [
-                np.stack(played) if played else np.zeros(shape, self.single_action_space.dtype)
-                for played in self._played
+                np.stack(history) if history else np.zeros(shape, self.single_action_space.dtype)
+                for history in self._action_history
             ],
             "observations": self.observations,
         }
@@ -230,15 +243,16 @@ class ForeignVectorEnvironment:
                 f" got {len(state['seeds'])}"
             )
         self._rng.bit_generator.state = json.loads(state["rng"])
-        if _NEVER in state["seeds"]:
+        if _NO_SEED in state["seeds"]:
             return
-        for copy in range(self.num_envs):
-            self._begin(copy, int(state["seeds"][copy]))
-            self._replay(copy, np.asarray(state["played"][copy]))
-        same = all(
-            len(mine) == len(theirs) for mine, theirs in zip(self._played, state["played"], strict=True)
+        for env_index in range(self.num_envs):
+            self._begin_episode(env_index, int(state["seeds"][env_index]))
+            self._replay(env_index, np.asarray(state["played"][env_index]))
+        same_length = all(
+            len(replayed) == len(saved)
+            for replayed, saved in zip(self._action_history, state["played"], strict=True)
         )
-        if not same or not np.array_equal(self.observations, state["observations"]):
+        if not same_length or not np.array_equal(self.observations, state["observations"]):
             raise EpisodesLostError(
                 "the environment must do the same under the same seed and actions for its running episodes to"
                 " be restored, got other observations: let it draw only from the seed that reset() is given"
@@ -253,72 +267,72 @@ class ForeignVectorEnvironment:
         if self.copies[0].seed is None:
             raise ActionError("step needs running episodes, got none: call reset() first")
 
-    def _begin(self, copy: int, seed: int | None = None) -> None:
+    def _begin_episode(self, env_index: int, seed: int | None = None) -> None:
         """Start an episode in one environment, drawing a seed if none is given."""
-        self.copies[copy].reset(draw_seed(self._rng) if seed is None else seed)
-        self._played[copy] = []
-        self._took_part[copy] = False
-        self._note_present(copy)
+        self.copies[env_index].reset(draw_seed(self._rng) if seed is None else seed)
+        self._action_history[env_index] = []
+        self._participated[env_index] = False
+        self._update_present(env_index)
 
-    def _replay(self, copy: int, played: np.ndarray) -> None:
+    def _replay(self, env_index: int, history: np.ndarray) -> None:
         """Replay an episode's actions (T, N, ...) in one environment."""
-        for actions in played:
-            present = self.copies[copy].present
+        for actions in history:
+            present = self.copies[env_index].present
             if not present:  # a diverging replay may end early
                 return
-            self._played[copy].append(actions.copy())
-            own = self.spaces.to_own(actions)
-            self._step_one(copy, {name: own[self._index[name]] for name in present})
+            self._action_history[env_index].append(actions.copy())
+            converted = self.spaces.to_own(actions)
+            self._step_one(env_index, {name: converted[self._index[name]] for name in present})
 
-    def _step_one(self, copy: int, actions: dict[Hashable, Any]) -> Transition:
+    def _step_one(self, env_index: int, actions: dict[Hashable, Any]) -> Transition:
         """Step one environment with actions in the agents' own spaces."""
-        env = self.copies[copy]
+        env = self.copies[env_index]
         before = env.present
         transition = env.step(actions)
         if env.present != before:
-            self._note_present(copy)
+            self._update_present(env_index)
         return transition
 
-    def _note_present(self, copy: int) -> None:
+    def _update_present(self, env_index: int) -> None:
         """Record which agents take part in the next step of an environment."""
-        present = set(self.copies[copy].present)
-        self._present[copy] = [name in present for name in self._names]
-        self._took_part[copy] |= self._present[copy]
+        present = set(self.copies[env_index].present)
+        self._present[env_index] = [name in present for name in self._names]
+        self._participated[env_index] |= self._present[env_index]
 
-    def _measures(self, copy: int) -> dict[str, float]:
+    def _episode_metrics(self, env_index: int) -> dict[str, float]:
         """Return the metrics of the episode that has just ended in an environment."""
-        reward = self.copies[copy].reward
+        reward = self.copies[env_index].reward
         return {
             "reward": reward,
-            "return_per_agent": reward / int(self._took_part[copy].sum()),
-            "steps": float(self.copies[copy].steps),
+            "return_per_agent": reward / int(self._participated[env_index].sum()),
+            "steps": float(self.copies[env_index].steps),
         }
 
-    def _checked(self, actions: np.ndarray) -> np.ndarray:
+    def _check_actions(self, actions: np.ndarray) -> np.ndarray:
         """Validate the actions and substitute valid ones for absent agents, preserving float precision."""
         space = self.single_action_space
         expected = (*self._present.shape, *(space.shape or ()))
-        given = np.asarray(actions)
-        if given.shape != expected:
-            raise ActionError(f"actions must have the shape {expected}, got {given.shape}")
+        submitted = np.asarray(actions)
+        if submitted.shape != expected:
+            raise ActionError(f"actions must have the shape {expected}, got {submitted.shape}")
         low, high = bounds_of(space)
-        here = self._present.reshape(*self._present.shape, *[1] * (given.ndim - 2))
-        numbers = np.where(here, given, np.minimum(np.maximum(0, low), high))
+        present_mask = self._present.reshape(*self._present.shape, *[1] * (submitted.ndim - 2))
+        numbers = np.where(present_mask, submitted, np.minimum(np.maximum(0, low), high))
         if isinstance(space, spaces.Box):
             with np.errstate(over="ignore"):
                 rounded = numbers.astype(np.float32)  # the bounds are float32 too
-            fits = np.isfinite(rounded) & (rounded >= low) & (rounded <= high)
+            valid = np.isfinite(rounded) & (rounded >= low) & (rounded <= high)
         else:
-            fits = (numbers >= low) & (numbers <= high) & (numbers == np.rint(numbers))  # NaN fails all
-        if not fits.all():
-            where = np.argwhere(~fits)[0]
+            valid = (numbers >= low) & (numbers <= high) & (numbers == np.rint(numbers))  # NaN fails all
+        if not valid.all():
+            where = np.argwhere(~valid)[0]
             raise ActionError(
                 f"the action of {self.agent_ids[where[1]]!r} in copy {where[0]} must be from {np.min(low)} to"
-                f" {np.max(high)}, got {given[tuple(where)]}"
+                f" {np.max(high)}, got {submitted[tuple(where)]}"
             )
         return numbers if isinstance(space, spaces.Box) else numbers.astype(space.dtype)
 
-    def _fitted(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:
+    def _fit_actions(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:
         """Return the actions of the present agents in the types and bounds of their own spaces."""
         try:
             actions = dict(actions)
@@ -398,8 +412,8 @@ class ForeignFactory:
         try:
             return factory(**self.options)
         except Exception as error:  # third-party code may raise anything
-            given = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
+            arguments = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
             raise ConfigurationError(
-                f"{SETTING}: {self.path}({given}) must return an environment, but raised "
+                f"{SETTING}: {self.path}({arguments}) must return an environment, but raised "
                 f"{type(error).__name__}: {error}; its arguments are environment.factory_options"
             ) from error

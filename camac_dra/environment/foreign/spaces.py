@@ -15,7 +15,7 @@ from gymnasium.spaces.utils import flatdim
 
 from camac_dra.environment.finite import all_finite
 from camac_dra.environment.foreign.actions import common_box, to_space
-from camac_dra.environment.foreign.values import flattened, not_finite, part_of, shaped
+from camac_dra.environment.foreign.values import flattened, non_finite_error, part_of, reshape_observation
 from camac_dra.utils.errors import ConfigurationError
 
 Space = spaces.Space[Any]
@@ -68,133 +68,134 @@ class CommonSpaces:
         self.own_observations = list(observations)
         self.own_actions = list(actions)
         self.masked = any(isinstance(space, spaces.Dict) and MASK in space.spaces for space in observations)
-        plain = _without_masks(names, observations, actions) if self.masked else list(observations)
+        plain = _strip_masks(names, observations, actions) if self.masked else list(observations)
         self._set_observations(names, plain)
         self._set_actions(names, list(actions))
 
-    def mask_of(self, number: int, seen: Any, info: Any) -> np.ndarray:
+    def mask_of(self, index: int, observation: Any, info: Any) -> np.ndarray:
         """Return the action mask of agent ``number`` from its observation and info, as a row of ``masks``.
 
         Raises:
             ConfigurationError: a mask does not fit the agent's actions.
         """
         assert self.masks is not None
-        possible = possible_actions(self.names[number], self.own_actions[number], seen, info)
+        possible = possible_actions(self.names[index], self.own_actions[index], observation, info)
         if possible is None:
-            return self.masks[number]
-        mask = np.ones((self.masks.shape[1] // self._choices, self._choices), bool)  # (D, W)
-        for row, own in zip(mask, possible, strict=False):  # it may have fewer components than others
-            row[: len(own)] = own
-            row[len(own) :] = False
+            return self.masks[index]
+        mask = np.ones((self.masks.shape[1] // self._max_choices, self._max_choices), bool)  # (D, W)
+        for row, component in zip(mask, possible, strict=False):  # it may have fewer components than others
+            row[: len(component)] = component
+            row[len(component) :] = False
         return mask.ravel()
 
-    def write(self, row: np.ndarray, number: int, seen: Any) -> None:
+    def write(self, row: np.ndarray, index: int, value: Any) -> None:
         """Write the observation of agent ``number`` into its float32 row (*observation.shape).
 
         Raises:
             ConfigurationError: the observation does not fit the agent's space, or is not finite.
         """
         with np.errstate(over="ignore"):
-            self.fill(row, number, seen)
+            self.fill(row, index, value)
         if not all_finite(row):
-            raise not_finite(self.names[number], row)
+            raise non_finite_error(self.names[index], row)
 
-    def fill(self, row: np.ndarray, number: int, seen: Any) -> None:
+    def fill(self, row: np.ndarray, index: int, value: Any) -> None:
         """Like `write`, but skip the finiteness check, so that the caller can check all rows at once."""
-        name = self.names[number]
+        name = self.names[index]
         if self.masked:
-            seen = part_of(name, seen, OBSERVATION)
+            value = part_of(name, value, OBSERVATION)
         if self._to_flatten is not None:
-            row[: self._sizes[number]] = flattened(name, self._to_flatten[number], seen)
-        elif type(seen) is np.ndarray and seen.shape == row.shape and seen.dtype.kind == "f":
-            row[...] = seen
+            row[: self._sizes[index]] = flattened(name, self._to_flatten[index], value)
+        elif type(value) is np.ndarray and value.shape == row.shape and value.dtype.kind == "f":
+            row[...] = value
         else:
-            row[...] = shaped(name, row.shape, seen)
+            row[...] = reshape_observation(name, row.shape, value)
 
-    def own_action(self, number: int, action: np.ndarray) -> Any:
+    def own_action(self, index: int, action: np.ndarray) -> Any:
         """Convert an action from the common space to the space of agent ``number``."""
-        return self.own_batch(number, np.asarray(action)[None])[0]
+        return self.own_batch(index, np.asarray(action)[None])[0]
 
-    def own_batch(self, number: int, actions: np.ndarray) -> list[Any]:
+    def own_batch(self, index: int, actions: np.ndarray) -> list[Any]:
         """Apply `own_action` to a batch (B, ...) of one agent's actions."""
-        return to_space(self.own_actions[number], self.action, actions, unit_scale=self._unit_scale)
+        return to_space(self.own_actions[index], self.action, actions, unit_scale=self._unit_scale)
 
     def to_own(self, actions: np.ndarray) -> list[Any]:
         """Apply `own_action` to every agent's action (N, ...)."""
-        return [self.own_action(number, action) for number, action in enumerate(actions)]
+        return [self.own_action(index, action) for index, action in enumerate(actions)]
 
     # Observations
 
     @np.errstate(over="ignore")  # bounds beyond float32 become infinite
-    def _set_observations(self, names: Sequence[Hashable], own: list[Space]) -> None:
-        for name, space in zip(names, own, strict=True):
+    def _set_observations(self, names: Sequence[Hashable], agent_spaces: list[Space]) -> None:
+        for name, space in zip(names, agent_spaces, strict=True):
             if not space.is_np_flattenable:
                 raise ConfigurationError(
                     f"the observation space of {name!r} must have a fixed size, as Box, Discrete, Dict and "
                     f"Tuple have, got {space}"
                 )
         self._to_flatten: list[Space] | None = None
-        first = own[0]
-        if isinstance(first, spaces.Box) and first.shape and all(space == first for space in own):
+        first = agent_spaces[0]
+        if isinstance(first, spaces.Box) and first.shape and all(space == first for space in agent_spaces):
             low = first.low.astype(np.float32)
             high = first.high.astype(np.float32)
             self.observation = spaces.Box(low, high, first.shape, np.float32)
             return
-        self._sizes = [flatdim(space) for space in own]
-        self._to_flatten = own
-        lows, highs = np.zeros((2, len(own), max(self._sizes)), np.float32)  # (N, F) each
-        for number, space in enumerate(own):
+        self._sizes = [flatdim(space) for space in agent_spaces]
+        self._to_flatten = agent_spaces
+        lows, highs = np.zeros((2, len(agent_spaces), max(self._sizes)), np.float32)  # (N, F) each
+        for index, space in enumerate(agent_spaces):
             flat = spaces.flatten_space(space)
             assert isinstance(flat, spaces.Box)
-            lows[number, : self._sizes[number]] = flat.low
-            highs[number, : self._sizes[number]] = flat.high
+            lows[index, : self._sizes[index]] = flat.low
+            highs[index, : self._sizes[index]] = flat.high
         self.observation = spaces.Box(lows.min(0), highs.max(0), dtype=np.float32)
 
     # Actions
 
-    def _set_actions(self, names: Sequence[Hashable], own: list[Space]) -> None:
+    def _set_actions(self, names: Sequence[Hashable], agent_spaces: list[Space]) -> None:
         kinds = (spaces.Discrete, spaces.MultiDiscrete, spaces.Box)
-        for name, space in zip(names, own, strict=True):
+        for name, space in zip(names, agent_spaces, strict=True):
             if not isinstance(space, kinds):
                 raise ConfigurationError(
                     f"the action space of {name!r} must be Discrete, MultiDiscrete or Box, got {space}"
                 )
-            if type(space) is not type(own[0]):
+            if type(space) is not type(agent_spaces[0]):
                 raise ConfigurationError(
-                    f"all agents must have action spaces of one kind, got {own[0]} for {names[0]!r} and "
-                    f"{space} for {name!r}: let a wrapper give them one kind"
+                    f"all agents must have action spaces of one kind, got {agent_spaces[0]} for "
+                    f"{names[0]!r} and {space} for {name!r}: let a wrapper give them one kind"
                 )
-        if isinstance(own[0], spaces.Discrete):
-            self._set_discrete(own)
-        elif isinstance(own[0], spaces.MultiDiscrete):
-            self._set_multi_discrete(own)
+        if isinstance(agent_spaces[0], spaces.Discrete):
+            self._set_discrete(agent_spaces)
+        elif isinstance(agent_spaces[0], spaces.MultiDiscrete):
+            self._set_multi_discrete(agent_spaces)
         else:
-            self._set_continuous(names, own)
+            self._set_continuous(names, agent_spaces)
 
-    def _set_discrete(self, own: list[Any]) -> None:
-        counts = [int(space.n) for space in own]
-        self.action, self._choices = spaces.Discrete(max(counts)), max(counts)
+    def _set_discrete(self, agent_spaces: list[Any]) -> None:
+        counts = [int(space.n) for space in agent_spaces]
+        self.action, self._max_choices = spaces.Discrete(max(counts)), max(counts)
         self.masks = np.arange(max(counts)) < np.array(counts)[:, None]
 
-    def _set_multi_discrete(self, own: list[Any]) -> None:
-        longest = max(space.nvec.size for space in own)
+    def _set_multi_discrete(self, agent_spaces: list[Any]) -> None:
+        longest = max(space.nvec.size for space in agent_spaces)
         counts = [
-            np.pad(space.nvec.ravel(), (0, longest - space.nvec.size), constant_values=1) for space in own
+            np.pad(space.nvec.ravel(), (0, longest - space.nvec.size), constant_values=1)
+            for space in agent_spaces
         ]
-        self.action, self._choices = spaces.MultiDiscrete(np.max(counts, axis=0)), int(np.max(counts))
-        self.masks = np.ones((len(own), longest * self._choices), bool)
+        self.action, self._max_choices = spaces.MultiDiscrete(np.max(counts, axis=0)), int(np.max(counts))
+        self.masks = np.ones((len(agent_spaces), longest * self._max_choices), bool)
 
-    def _set_continuous(self, names: Sequence[Hashable], own: list[Any]) -> None:
-        if (shared := common_box(own)) is not None:
+    def _set_continuous(self, names: Sequence[Hashable], agent_spaces: list[Any]) -> None:
+        if (shared := common_box(agent_spaces)) is not None:
             self.action = shared
             return
-        for name, space in zip(names, own, strict=True):
+        for name, space in zip(names, agent_spaces, strict=True):
             if not space.is_bounded():
                 raise ConfigurationError(
                     f"where action spaces differ, each must be a Box with finite bounds, got {space} for "
                     f"{name!r}"
                 )
-        longest = max(space.low.size for space in own)
+        longest = max(space.low.size for space in agent_spaces)
         self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)
         self._unit_scale = True
 
@@ -209,7 +210,7 @@ def bounds_of(space: spaces.Space[Any]) -> tuple[Any, Any]:
     return space.low, space.high
 
 
-def possible_actions(name: Hashable, space: Space, *told: Any) -> list[np.ndarray] | None:
+def possible_actions(name: Hashable, space: Space, *sources: Any) -> list[np.ndarray] | None:
     """Return a boolean mask (n,) for each component of an agent's action, or None if there is no mask.
 
     ``told`` holds the agent's observation and info. Each may be a mapping with an ``action_mask`` in the
@@ -220,12 +221,14 @@ def possible_actions(name: Hashable, space: Space, *told: Any) -> list[np.ndarra
     Raises:
         ConfigurationError: a mask does not fit the space.
     """
-    given = [place[MASK] for place in told if isinstance(place, Mapping) and place.get(MASK) is not None]
-    if not given:
+    masks_found = [
+        source[MASK] for source in sources if isinstance(source, Mapping) and source.get(MASK) is not None
+    ]
+    if not masks_found:
         return None
     sizes = [int(n) for n in np.ravel(getattr(space, "nvec", getattr(space, "n", ())))]
     possible = [np.ones(size, bool) for size in sizes]
-    for mask in given:
+    for mask in masks_found:
         parts = component_masks(mask)
         shapes = [part.shape for part in parts]
         if not sizes or shapes != [(size,) for size in sizes]:
@@ -233,20 +236,22 @@ def possible_actions(name: Hashable, space: Space, *told: Any) -> list[np.ndarra
                 f"an {MASK!r} must have an entry for each action of a Discrete space, or be a tuple of such "
                 f"masks for a MultiDiscrete one, got shapes {shapes} and {space} for {name!r}"
             )
-        possible = [now & part.astype(bool) for now, part in zip(possible, parts, strict=True)]
+        possible = [allowed & part.astype(bool) for allowed, part in zip(possible, parts, strict=True)]
     return [part if part.any() else ~part for part in possible]
 
 
 def component_masks(mask: Any) -> list[np.ndarray]:
     """Flatten a possibly nested tuple of masks into one mask per action component."""
     if np.iterable(mask) and isinstance(next(iter(mask), None), tuple | list | np.ndarray):
-        return [own for part in mask for own in component_masks(part)]
+        return [component for part in mask for component in component_masks(part)]
     return [np.asarray(mask)]
 
 
-def _without_masks(names: Sequence[Hashable], own: Sequence[Space], actions: Sequence[Space]) -> list[Space]:
+def _strip_masks(
+    names: Sequence[Hashable], agent_spaces: Sequence[Space], actions: Sequence[Space]
+) -> list[Space]:
     """Strip the masks from the observation spaces, checking that every agent has one of the right size."""
-    for name, space, action in zip(names, own, actions, strict=True):
+    for name, space, action in zip(names, agent_spaces, actions, strict=True):
         parts = dict(space.spaces) if isinstance(space, spaces.Dict) else {}
         if set(parts) != {OBSERVATION, MASK}:
             raise ConfigurationError(
@@ -254,4 +259,4 @@ def _without_masks(names: Sequence[Hashable], own: Sequence[Space], actions: Seq
                 f"{OBSERVATION!r} and {MASK!r}, got {space} for {name!r}"
             )
         possible_actions(name, action, {MASK: parts[MASK].sample()})  # raises on a mismatch
-    return [space[OBSERVATION] for space in own]  # type: ignore[index]
+    return [space[OBSERVATION] for space in agent_spaces]  # type: ignore[index]

@@ -13,7 +13,7 @@ from camac_dra.utils.errors import ConfigurationError
 
 _ARRAYS = (spaces.Box, spaces.MultiBinary)
 _CHOICES = (spaces.Discrete, spaces.MultiDiscrete)
-_MIN_SET = 10  # characters; a shorter charset could match its set order by chance
+_MIN_CHARSET_SIZE = 10  # characters; a shorter charset could match its set order by chance
 
 
 def numbers_of(value: Any) -> np.ndarray | None:
@@ -36,53 +36,56 @@ def are_choices(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np.ndarr
     return bool(((index >= 0) & (index < space.nvec.ravel()) & (index == np.rint(index))).all())
 
 
-def described(value: Any) -> str:
+def describe_value(value: Any) -> str:
     """Return a short description of a value for a message."""
     if isinstance(value, np.ndarray) and value.size > 1:
         return f"an array of shape {value.shape}: {reprlib.repr(value.ravel()[:7].tolist())}"
     return reprlib.repr(value.tolist() if isinstance(value, np.ndarray | np.generic) else value)
 
 
-def shaped(agent: Hashable, shape: tuple[int, ...], seen: Any) -> np.ndarray:
+def reshape_observation(agent: Hashable, shape: tuple[int, ...], observation: Any) -> np.ndarray:
     """Return an observation as an array of this shape; only axes of length 1 may differ.
 
     Raises:
         ConfigurationError: the observation has a different shape or is not numeric.
     """
-    numbers = numbers_of(seen)
+    numbers = numbers_of(observation)
     if numbers is not None and numbers.shape == shape:
         return numbers
     if numbers is None or numbers.squeeze().shape != tuple(length for length in shape if length != 1):
-        raise _misfit(agent, "", f"be numbers of shape {shape}", seen)
+        raise _observation_error(agent, "", f"be numbers of shape {shape}", observation)
     return numbers.reshape(shape)
 
 
-def flattened(agent: Hashable, space: Any, seen: Any, path: str = "") -> np.ndarray:
+def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> np.ndarray:
     """Flatten an observation to (F,) like Gymnasium's ``flatten``; ``path`` names a nested part in errors.
 
     Raises:
         ConfigurationError: a part is missing, has the wrong size, or is a discrete value out of range.
     """
     if isinstance(space, _ARRAYS):
-        numbers = numbers_of(seen)
+        numbers = numbers_of(observation)
         if numbers is None or (numbers.shape != space.shape and numbers.size != spaces.flatdim(space)):
-            raise _misfit(agent, path, f"be numbers of shape {space.shape}", seen)
+            raise _observation_error(agent, path, f"be numbers of shape {space.shape}", observation)
         return numbers.ravel()
     if isinstance(space, _CHOICES):
-        return _one_hot(agent, space, seen, path)
+        return _one_hot(agent, space, observation, path)
     if isinstance(space, spaces.Dict | spaces.Tuple):
-        if _is_sequence(seen) and len(seen) > len(space.spaces):  # such as the flat vector
-            raise _misfit(agent, path, f"have {len(space.spaces)} parts", seen)
+        if _is_sequence(observation) and len(observation) > len(space.spaces):  # such as the flat vector
+            raise _observation_error(agent, path, f"have {len(space.spaces)} parts", observation)
         parts = space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces)
         return np.concatenate(
-            [flattened(agent, own, part_of(agent, seen, key, path), f"{path}[{key!r}]") for key, own in parts]
+            [
+                flattened(agent, subspace, part_of(agent, observation, key, path), f"{path}[{key!r}]")
+                for key, subspace in parts
+            ]
         )
     try:
         if isinstance(space, spaces.Text):
-            return _character_indices(space, seen)
-        return np.reshape(spaces.flatten(space, seen), spaces.flatdim(space))  # type: ignore[arg-type]
+            return _character_indices(space, observation)
+        return np.reshape(spaces.flatten(space, observation), spaces.flatdim(space))  # type: ignore[arg-type]
     except Exception as error:  # each kind of space fails in its own way
-        raise _misfit(agent, path, f"be in {space}", seen) from error
+        raise _observation_error(agent, path, f"be in {space}", observation) from error
 
 
 def characters_of(space: spaces.Text) -> str:
@@ -91,7 +94,7 @@ def characters_of(space: spaces.Text) -> str:
     Gymnasium indexes a set of characters, including its default, in hash order, which varies by process.
     """
     characters = space.character_list
-    from_set = len(characters) >= _MIN_SET and characters == tuple(space.character_set)
+    from_set = len(characters) >= _MIN_CHARSET_SIZE and characters == tuple(space.character_set)
     return "".join(sorted(characters) if from_set else characters)
 
 
@@ -106,23 +109,23 @@ def _is_sequence(value: Any) -> bool:
     return isinstance(value, list | tuple) or (hasattr(value, "ndim") and value.ndim > 0)
 
 
-def part_of(agent: Hashable, seen: Any, key: Any, path: str = "") -> Any:
+def part_of(agent: Hashable, observation: Any, key: Any, path: str = "") -> Any:
     """Return an entry of an observation of a Dict or Tuple space.
 
     Raises:
         ConfigurationError: it has no such entry.
     """
     try:
-        return seen[key]
+        return observation[key]
     except (LookupError, TypeError, ValueError):
-        raise _misfit(agent, path, f"have the entry {key!r}", seen) from None
+        raise _observation_error(agent, path, f"have the entry {key!r}", observation) from None
 
 
-def _one_hot(agent: Hashable, space: Any, seen: Any, path: str) -> np.ndarray:
-    numbers = numbers_of(seen)
+def _one_hot(agent: Hashable, space: Any, observation: Any, path: str) -> np.ndarray:
+    numbers = numbers_of(observation)
     size = 1 if isinstance(space, spaces.Discrete) else space.nvec.size
     if numbers is None or numbers.size != size or not are_choices(space, numbers.ravel()):
-        raise _misfit(agent, path, f"be in {space}", seen)
+        raise _observation_error(agent, path, f"be in {space}", observation)
     if isinstance(space, spaces.Discrete):
         row = np.zeros(int(space.n), np.float32)
         row[int(numbers.item()) - int(space.start)] = 1.0
@@ -130,13 +133,15 @@ def _one_hot(agent: Hashable, space: Any, seen: Any, path: str) -> np.ndarray:
     return np.asarray(spaces.flatten(space, numbers.astype(np.int64).reshape(space.shape)))
 
 
-def not_finite(agent: Hashable, row: np.ndarray) -> ConfigurationError:
+def non_finite_error(agent: Hashable, row: np.ndarray) -> ConfigurationError:
     """Return the error for an agent's float32 observation that holds NaN or infinity."""
-    place = np.argwhere(~np.isfinite(row))[0].tolist()
+    position = np.argwhere(~np.isfinite(row))[0].tolist()
     return ConfigurationError(
-        f"the observation of {agent!r} must be finite in float32, got {row[tuple(place)]} at {place}"
+        f"the observation of {agent!r} must be finite in float32, got {row[tuple(position)]} at {position}"
     )
 
 
-def _misfit(agent: Hashable, path: str, rule: str, seen: Any) -> ConfigurationError:
-    return ConfigurationError(f"the observation{path} of {agent!r} must {rule}, got {described(seen)}")
+def _observation_error(agent: Hashable, path: str, rule: str, observation: Any) -> ConfigurationError:
+    return ConfigurationError(
+        f"the observation{path} of {agent!r} must {rule}, got {describe_value(observation)}"
+    )

@@ -27,7 +27,7 @@ _MIN_DAY = 4  # steps
 _PROFILE_DAYS = 4.0  # days over which the daily price profile is averaged
 _LOOKAHEADS = np.array([0.0, 0.2, 0.35, 0.65, 1.0])  # shares of the longest slack
 _HORIZONS = np.array([0.25, 0.5, 0.75, 1.0])  # shares of the longest patience
-_USUAL_LOAD = 0.7
+_TYPICAL_LOAD = 0.7
 _LOAD_GAIN = 3.0
 
 
@@ -62,7 +62,7 @@ def day_length(dynamics: Dynamics) -> int:
 
 def pool_load(columns: Any) -> Any:
     """Return the pool's daily arrivals over its capacity (...), from an array or tensor (..., C)."""
-    return columns[..., Column.POOL_LOAD] / _LOAD_GAIN + _USUAL_LOAD
+    return columns[..., Column.POOL_LOAD] / _LOAD_GAIN + _TYPICAL_LOAD
 
 
 def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
@@ -110,7 +110,7 @@ class SlackObserver:
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, F) float32."""
-        due = self._due(state)  # (B, N, S, R)
+        due = self._work_due_by_slack(state)  # (B, N, S, R)
         self._write_prices(state)
         self._write_clock(state.time)
         self._write_pool(state, due)
@@ -119,7 +119,7 @@ class SlackObserver:
         self._table[:, :, NUM_COLUMNS + 1 :] = shares[:, :, 1:] - shares[:, :, :-1]
         return self._table.reshape(*self._table.shape[:2], -1).copy()
 
-    def _due(self, state: EnvironmentState) -> np.ndarray:
+    def _work_due_by_slack(self, state: EnvironmentState) -> np.ndarray:
         """Return the work (B, N, S, R) that must run within each slack, given all of the agent's limits."""
         assert state.offer.recent is not None
         due = due_within(state.pending, state.offer.recent, self._patience, self._slacks)
@@ -174,5 +174,5 @@ class SlackObserver:
         for row, horizon in enumerate(self._horizons, Column.POOL_BACKLOG):
             backlog = steps_of_capacity(due[:, :, horizon - 1])
             self._table[:, :, row] = backlog / max(horizon / 3, 1.0) - 0.5
-        self._table[:, :, Column.POOL_ARRIVALS] = arrivals - _USUAL_LOAD
-        self._table[:, :, Column.POOL_LOAD] = _LOAD_GAIN * (self._load - _USUAL_LOAD)
+        self._table[:, :, Column.POOL_ARRIVALS] = arrivals - _TYPICAL_LOAD
+        self._table[:, :, Column.POOL_LOAD] = _LOAD_GAIN * (self._load - _TYPICAL_LOAD)

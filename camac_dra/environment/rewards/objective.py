@@ -66,9 +66,9 @@ class Objective:
         else:
             value = self.served * outcome.served
             value -= price * self.price * grants
-        if self._costs[0]:
+        if self._has_costs[0]:
             value -= self.waiting * outcome.waiting
-        if self._costs[1]:
+        if self._has_costs[1]:
             value -= self.lost * outcome.lost
         return value
 
@@ -92,7 +92,7 @@ class Objective:
         return bool(self.lost_over_waiting.any())
 
     @cached_property
-    def _costs(self) -> tuple[bool, bool]:
+    def _has_costs(self) -> tuple[bool, bool]:
         """Whether the holding and loss costs are non-zero; skipping them saves time with many resources."""
         return bool(self.waiting.any()), bool(self.lost.any())
 

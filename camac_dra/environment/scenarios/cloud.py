@@ -28,13 +28,13 @@ from camac_dra.environment.scenarios.cloud_workload import (
     NUMBER,
     PART,
     PARTS,
-    Usual,
+    TypicalPods,
     Workload,
-    amounts,
-    counted,
-    drawn,
+    count_true,
     in_line,
     most_gpus,
+    pod_requests,
+    sample_indices,
 )
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import TraceError
@@ -52,17 +52,17 @@ FEATURES = (  # state of the host after placing the pod
     "use",  # share of the idle GPUs usable by typical pods
 )
 USABLE, CORES_LEFT, GPUS_LEFT, STARVED, SUPPLY, USE = range(len(FEATURES))
-PLENTY = 4.0  # cap on the supply feature, as a multiple of the typical cores per GPU
+MAX_SUPPLY = 4.0  # cap on the supply feature, as a multiple of the typical cores per GPU
 
 
-class _Scored(Heuristic):
+class _ScoringScheduler(Heuristic):
     """Base class for schedulers in which each host bids an integer score from 0 to 100, as in Kubernetes.
 
     Ties go to the host with the lowest index, which strongly affects the results.
     """
 
     @abstractmethod
-    def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
+    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return scores (B, N) in [0, 1] for the offered pod, given the host features (B, N, X)."""
 
     def points(self, offer: Offer) -> np.ndarray:
@@ -77,29 +77,29 @@ class _Scored(Heuristic):
         return offer.most * ((self.points(offer) + 1.0) / 101.0)[..., None]
 
 
-class FirstFit(_Scored):
+class FirstFit(_ScoringScheduler):
     """Picks the first host with room."""
 
     name = "first_fit"
     description = "the first host in line that has room"
 
-    def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
+    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return the same score for every host."""
-        return np.zeros(seen.shape[:2])
+        return np.zeros(host_features.shape[:2])
 
 
-class BestFit(_Scored):
+class BestFit(_ScoringScheduler):
     """Picks the host with the least remaining capacity, weighting cores and GPUs equally."""
 
     name = "best_fit"
     description = "the host that has least left afterwards"
 
-    def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
+    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return one minus the mean remaining share of cores and GPUs."""
-        return 1.0 - (seen[..., CORES_LEFT] + seen[..., GPUS_LEFT]) / 2.0
+        return 1.0 - (host_features[..., CORES_LEFT] + host_features[..., GPUS_LEFT]) / 2.0
 
 
-class DotProduct(_Scored):
+class DotProduct(_ScoringScheduler):
     """Picks the host whose free resources have the smallest dot product with the pod's demand.
 
     From Grandl et al., "Multi-resource packing for cluster schedulers", SIGCOMM 2014, as implemented in the
@@ -109,22 +109,29 @@ class DotProduct(_Scored):
     name = "dot_product"
     description = "the host whose free resources are least like the pod's demand"
 
-    def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
+    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return one minus half the dot product of demand and free resources."""
         assert offer.capacity is not None
         cores, gpus = offer.capacity[..., 0] / CORES, offer.capacity[..., 2] / CARDS  # (B, 1) of the pod
-        return 1.0 - ((seen[..., CORES_LEFT] + cores) * cores + (seen[..., GPUS_LEFT] + gpus) * gpus) / 2.0
+        return (
+            1.0
+            - (
+                (host_features[..., CORES_LEFT] + cores) * cores
+                + (host_features[..., GPUS_LEFT] + gpus) * gpus
+            )
+            / 2.0
+        )
 
 
-class FragmentationGradient(_Scored):
+class FragmentationGradient(_ScoringScheduler):
     """Fragmentation gradient descent (Weng et al. 2023): picks the host whose fragmentation grows least."""
 
     name = "fgd"
     description = "the host on which fragments that the usual pods cannot use grow least"
 
-    def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
+    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return the published score."""
-        return 1.0 / (1.0 + np.exp(-seen[..., USABLE]))
+        return 1.0 / (1.0 + np.exp(-host_features[..., USABLE]))
 
 
 class Cloud(Dynamics):
@@ -174,135 +181,152 @@ class Cloud(Dynamics):
         self._workload = Workload.read(options.hosts, options.pods)
         if options.stay == "trace" and self._workload.stay is None:
             raise TraceError(f"{options.pods}: must have creation_time and deletion_time with stay 'trace'")
-        self._usual = Usual(self._workload)
-        self._alike = self._usual.tables(np.ones((1, len(self._workload.pods))))
+        self._typical = TypicalPods(self._workload)
+        self._default_tables = self._typical.tables(np.ones((1, len(self._workload.pods))))
         self._pods: np.ndarray  # (B, T + 1, 5) in arrival order; zeros for steps without a pod
         self._start: World  # initial state of the current episodes
-        self._away: np.ndarray  # (B, N) steps until a host that failed is back
+        self._downtime: np.ndarray  # (B, N) steps until a host that failed is back
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Sample empty hosts and the sequence of arriving pods."""
-        (copies, agents, _), known, options = self.cells, self._workload, self.settings
-        chosen = in_line(rng, copies, len(known.hosts), agents)  # (B, N)
-        cpu, memory, number, model = known.hosts[chosen].transpose(2, 0, 1)  # (B, N) each
-        cards = PARTS * (np.arange(known.hosts[:, 2].max())[:, None] < number[:, None])  # (B, G, N)
-        tables = self._alike
+        (num_envs, agents, _), workload, options = self.cells, self._workload, self.settings
+        chosen = in_line(rng, num_envs, len(workload.hosts), agents)  # (B, N)
+        cpu, memory, num_cards, model = workload.hosts[chosen].transpose(2, 0, 1)  # (B, N) each
+        cards = PARTS * (np.arange(workload.hosts[:, 2].max())[:, None] < num_cards[:, None])  # (B, G, N)
+        tables = self._default_tables
         length = self.episode_length + 1
-        line = in_line(rng, copies, len(known.pods), length)  # (B, T + 1)
+        sequence = in_line(rng, num_envs, len(workload.pods), length)  # (B, T + 1)
         if options.stay == "trace":  # keep the recorded order, starting at a random pod
-            line = (line[:, :1] + np.arange(length)) % len(known.pods)
+            sequence = (sequence[:, :1] + np.arange(length)) % len(workload.pods)
         elif options.variety:
-            weights = self._usual.varied(rng, copies, options.variety)  # (B, J)
-            line = drawn(rng, weights, length)
-            tables = self._usual.tables(weights)
-        self._pods = known.pods[line]
+            weights = self._typical.perturbed_weights(rng, num_envs, options.variety)  # (B, J)
+            sequence = sample_indices(rng, weights, length)
+            tables = self._typical.tables(weights)
+        self._pods = workload.pods[sequence]
         world = {"cpu": cpu, "memory": memory, "cards": cards, "model": model, **tables}
         if options.stay is None:
-            asked = np.cumsum(self._pods[..., NUMBER] * self._pods[..., PART], axis=1)  # (B, T + 1)
-            self._pods[asked > options.demand * cards.sum(axis=(1, 2))[:, None]] = 0
+            requested = np.cumsum(self._pods[..., NUMBER] * self._pods[..., PART], axis=1)  # (B, T + 1)
+            self._pods[requested > options.demand * cards.sum(axis=(1, 2))[:, None]] = 0
         if options.stay is not None or options.failures:
             world |= {
-                "until": np.arange(length) + self._stay(rng, line),
-                "host": np.full(line.shape, -1),
-                "held": np.zeros((*line.shape, cards.shape[1]), np.int8),
+                "until": np.arange(length) + self._lifetimes(rng, sequence),
+                "host": np.full(sequence.shape, -1),
+                "held": np.zeros((*sequence.shape, cards.shape[1]), np.int8),
                 "queue": self._pods,
             }
-        self._away = np.zeros((copies, agents), int)
-        rows = self._usual.rows(world, np.arange(copies)[:, None], model, cpu)
-        usable, pods = self._usual.gpus(world, rows, cards), np.zeros((copies, 2))  # arrived, placed
+        self._downtime = np.zeros((num_envs, agents), int)
+        rows = self._typical.rows(world, np.arange(num_envs)[:, None], model, cpu)
+        usable, pods = self._typical.gpus(world, rows, cards), np.zeros((num_envs, 2))  # arrived, placed
         self._start = {**world, "usable": usable, "gpus": cards.sum(axis=(1, 2)), "pods": pods}
         return self._start
 
-    def _stay(self, rng: np.random.Generator, line: np.ndarray) -> np.ndarray:
+    def _lifetimes(self, rng: np.random.Generator, sequence: np.ndarray) -> np.ndarray:
         """Return the lifetimes of the pods in ``line`` (B, T + 1), measured in arrivals."""
         stay = self.settings.stay
         if stay is None:
-            return np.full(line.shape, line.shape[1])
+            return np.full(sequence.shape, sequence.shape[1])
         if stay == "trace":
-            return self._workload.stay[line]  # type: ignore[index]  # checked in __init__
-        return rng.geometric(1.0 / max(stay, 1.0), line.shape)
+            return self._workload.stay[sequence]  # type: ignore[index]  # checked in __init__
+        return rng.geometric(1.0 / max(stay, 1.0), sequence.shape)
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
         """Return the pod that arrives (B, 5), which hosts are up and which fail after this step (B, N)."""
         options = self.settings
-        happens = {"pod": self._pods[:, time], "time": np.array(time)}
+        events = {"pod": self._pods[:, time], "time": np.array(time)}
         if options.card == "random":
-            happens["lot"] = rng.random((len(self._pods), self._workload.hosts[:, 2].max()))  # (B, G)
+            events["lot"] = rng.random((len(self._pods), self._workload.hosts[:, 2].max()))  # (B, G)
         if options.failures:
-            happens["up"] = self._away == 0
-            happens["fails"] = happens["up"] & (rng.random(self._away.shape) < options.failures)
-            self._away = np.where(happens["fails"], options.repair, np.maximum(self._away - 1, 0))
-        return happens
+            events["up"] = self._downtime == 0
+            events["fails"] = events["up"] & (rng.random(self._downtime.shape) < options.failures)
+            self._downtime = np.where(events["fails"], options.repair, np.maximum(self._downtime - 1, 0))
+        return events
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
         """Offer the whole pod to every host with room. Hosts cannot decline: the lowest level is a bid."""
-        cpu, memory, number, part, models = draw["pod"].T[..., None]  # (B, 1) each
-        cards, left = world["cards"], world["cpu"] - cpu  # (B, G, N), (B, N)
-        able = cards >= part[..., None]  # (B, G, N)
-        fits = (left >= 0) & (world["memory"] >= memory) & (counted(able) >= number)
+        cpu, memory, num_cards, part, models = draw["pod"].T[..., None]  # (B, 1) each
+        cards, cpu_left = world["cards"], world["cpu"] - cpu  # (B, G, N), (B, N)
+        has_room = cards >= part[..., None]  # (B, G, N)
+        fits = (cpu_left >= 0) & (world["memory"] >= memory) & (count_true(has_room) >= num_cards)
         fits &= (models >> world["model"] & 1) > 0
         present = draw.get("up")
         if present is not None:
             fits &= present
-        bundle, menu = amounts(draw["pod"])[:, None], None  # (B, 1, R)
+        bundle, menu = pod_requests(draw["pod"])[:, None], None  # (B, 1, R)
         if self.problem.action_type == "discrete":
             bids = np.arange(1, self.problem.action_size + 1)[:, None] / self.problem.action_size  # (L, 1)
             menu = np.broadcast_to(bundle[:, :, None] * bids, (*fits.shape, *bids.shape[:1], 3))
-        features = self._features(world, draw["pod"], left, able)
+        features = self._features(world, draw["pod"], cpu_left, has_room)
         return Offer(bundle * fits[..., None], capacity=bundle, present=present, menu=menu, features=features)
 
-    def _features(self, world: World, pod: np.ndarray, left: np.ndarray, able: np.ndarray) -> np.ndarray:
+    def _features(
+        self, world: World, pod: np.ndarray, cpu_left: np.ndarray, has_room: np.ndarray
+    ) -> np.ndarray:
         """Return the host features (B, N, X); see `FEATURES`."""
-        cards, usual, (number, part) = world["cards"], self._usual, pod.T[[NUMBER, PART], :, None]
-        rows = usual.rows(world, np.arange(len(left))[:, None], world["model"], left)  # (B, N)
-        fullest = np.where(able, cards, PARTS).min(axis=1)  # (B, N)
-        usable = usual.gpus_after(world, rows, cards, number, fullest, part)
-        idle, gpus, cores = cards.sum(axis=1) / PARTS, number * part / PARTS, left / 1000.0  # (B, N), (B, 1)
-        seen = np.zeros((*left.shape, self.num_features))
-        seen[..., USABLE] = usable + gpus - world["usable"]
-        seen[..., CORES_LEFT] = cores / CORES
-        seen[..., GPUS_LEFT] = (idle - gpus) / CARDS
+        cards, usual, (num_cards, part) = world["cards"], self._typical, pod.T[[NUMBER, PART], :, None]
+        rows = usual.rows(world, np.arange(len(cpu_left))[:, None], world["model"], cpu_left)  # (B, N)
+        fullest = np.where(has_room, cards, PARTS).min(axis=1)  # (B, N)
+        usable = usual.gpus_after(world, rows, cards, num_cards, fullest, part)
+        idle, gpus, cores = (
+            cards.sum(axis=1) / PARTS,
+            num_cards * part / PARTS,
+            cpu_left / 1000.0,
+        )  # (B, N), (B, 1)
+        host_features = np.zeros((*cpu_left.shape, self.num_features))
+        host_features[..., USABLE] = usable + gpus - world["usable"]
+        host_features[..., CORES_LEFT] = cores / CORES
+        host_features[..., GPUS_LEFT] = (idle - gpus) / CARDS
         need = world["need"]  # (B or 1, 1)
-        wanted = need * (idle - gpus)  # (B, N)
+        cores_needed = need * (idle - gpus)  # (B, N)
         lacking = np.maximum(need * idle - world["cpu"] / 1000.0, 0.0)  # cores, now
-        seen[..., STARVED] = (np.maximum(wanted - cores, 0.0) - lacking) / need
+        host_features[..., STARVED] = (np.maximum(cores_needed - cores, 0.0) - lacking) / need
         # Hosts without room for the pod would get negative values, so clip.
-        seen[..., SUPPLY] = np.clip(cores / np.maximum(wanted, 1e-9), 0.0, PLENTY) / PLENTY
-        seen[..., USE] = np.clip(usable / np.maximum(idle - gpus, 1e-9), 0.0, 1.0)
-        return seen
+        host_features[..., SUPPLY] = (
+            np.clip(cores / np.maximum(cores_needed, 1e-9), 0.0, MAX_SUPPLY) / MAX_SUPPLY
+        )
+        host_features[..., USE] = np.clip(usable / np.maximum(idle - gpus, 1e-9), 0.0, 1.0)
+        return host_features
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
         """Place the pod on the winning host. The loss of an unplaced pod is split equally among all hosts."""
-        copy, host = np.nonzero(grants[..., 0] > 0.0)  # (W,) at most one winner per environment
-        pod, lot = draw["pod"][copy], draw.get("lot")  # (W, 5), (B, G)
-        taken = _taken(world["cards"][copy, :, host], pod, None if lot is None else lot[copy])  # (W, G)
-        placed = np.isin(np.arange(len(grants)), copy)  # (B,)
+        env_index, host = np.nonzero(grants[..., 0] > 0.0)  # (W,) at most one winner per environment
+        pod, lot = draw["pod"][env_index], draw.get("lot")  # (W, 5), (B, G)
+        taken = _card_shares(
+            world["cards"][env_index, :, host], pod, None if lot is None else lot[env_index]
+        )  # (W, G)
+        placed = np.isin(np.arange(len(grants)), env_index)  # (B,)
         served = grants * GPUS
-        missed = amounts(draw["pod"]) * GPUS * ~placed[:, None] / grants.shape[1]
+        missed = pod_requests(draw["pod"]) * GPUS * ~placed[:, None] / grants.shape[1]
         lost = np.repeat(missed[:, None], grants.shape[1], axis=1)
         demanded = served + lost
-        after = self._changed(world, copy, host, pod, taken)
+        after = self._allocate(world, env_index, host, pod, taken)
         after["pods"] = world["pods"] + np.stack([draw["pod"][:, CPU] > 0, placed], axis=1)
         if "host" in world:
-            after, killed = self._left(after, draw, copy, host, taken)
+            after, killed = self._release_finished(after, draw, env_index, host, taken)
             served = served - killed
             lost = lost + killed
         return after, Outcome(demanded, served, np.zeros_like(grants), lost)
 
-    def _changed(
-        self, world: World, copy: np.ndarray, host: np.ndarray, pod: np.ndarray, taken: np.ndarray
+    def _allocate(
+        self, world: World, env_index: np.ndarray, host: np.ndarray, pod: np.ndarray, taken: np.ndarray
     ) -> World:
         """Return the state after W hosts allocate the pods' resources (W, 5) and card shares (W, G)."""
         world = {**world, **{name: world[name].copy() for name in ("cpu", "memory", "cards", "usable")}}
-        np.subtract.at(world["cpu"], (copy, host), pod[:, CPU])
-        np.subtract.at(world["memory"], (copy, host), pod[:, MEMORY])
-        np.subtract.at(world["cards"].swapaxes(1, 2), (copy, host), taken)
-        rows = self._usual.rows(world, copy, world["model"][copy, host], world["cpu"][copy, host])
-        world["usable"][copy, host] = self._usual.gpus(world, rows, world["cards"][copy, :, host])
+        np.subtract.at(world["cpu"], (env_index, host), pod[:, CPU])
+        np.subtract.at(world["memory"], (env_index, host), pod[:, MEMORY])
+        np.subtract.at(world["cards"].swapaxes(1, 2), (env_index, host), taken)
+        rows = self._typical.rows(
+            world, env_index, world["model"][env_index, host], world["cpu"][env_index, host]
+        )
+        world["usable"][env_index, host] = self._typical.gpus(world, rows, world["cards"][env_index, :, host])
         return world
 
-    def _left(
-        self, world: World, draw: dict[str, np.ndarray], copy: np.ndarray, host: np.ndarray, taken: np.ndarray
+    def _release_finished(
+        self,
+        world: World,
+        draw: dict[str, np.ndarray],
+        env_index: np.ndarray,
+        host: np.ndarray,
+        taken: np.ndarray,
     ) -> tuple[World, np.ndarray]:
         """Record new placements, then remove pods that finish before the next step or whose host failed.
 
@@ -311,19 +335,19 @@ class Cloud(Dynamics):
         """
         time = int(draw["time"])
         world = {**world, "host": world["host"].copy(), "held": world["held"].copy()}
-        world["host"][copy, time] = host
-        world["held"][copy, time] = taken
+        world["host"][env_index, time] = host
+        world["held"][env_index, time] = taken
         hosts, ended = world["host"], world["until"] <= time + 1  # (B, T + 1)
         killed = np.zeros((*world["cpu"].shape, 3))
         gone = ended
         if "fails" in draw:
             gone = ended | np.take_along_axis(draw["fails"], np.maximum(hosts, 0), axis=1)
-        copy, number = np.nonzero(gone & (hosts >= 0))
-        host = hosts[copy, number]
-        pod = world["queue"][copy, number]
-        world = self._changed(world, copy, host, -pod, -world["held"][copy, number].astype(int))
-        np.add.at(killed, (copy, host), amounts(pod) * GPUS * ~ended[copy, number, None])
-        world["host"][copy, number] = -1
+        env_index, pod_index = np.nonzero(gone & (hosts >= 0))
+        host = hosts[env_index, pod_index]
+        pod = world["queue"][env_index, pod_index]
+        world = self._allocate(world, env_index, host, -pod, -world["held"][env_index, pod_index].astype(int))
+        np.add.at(killed, (env_index, host), pod_requests(pod) * GPUS * ~ended[env_index, pod_index, None])
+        world["host"][env_index, pod_index] = -1
         return world, killed
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan | None:
@@ -341,20 +365,22 @@ class Cloud(Dynamics):
             grants.append(offer.most * best[..., None])
             world, _ = self.settle(world, draw, grants[-1])
         cards = world["gpus"] // PARTS  # (B,)
-        most = np.array([most_gpus(*episode) for episode in zip(cards, pods, strict=True)])  # (B,)
-        asked = (pods[..., NUMBER] * pods[..., PART]).sum(axis=1) / PARTS  # (B,)
-        worth = Objective.of(weights, self.constraints, self.problem)
-        bound = worth.served[..., -1].max(axis=1) * most - worth.lost[..., -1].mean(axis=1) * (asked - most)
+        max_used = np.array([most_gpus(*episode) for episode in zip(cards, pods, strict=True)])  # (B,)
+        requested = (pods[..., NUMBER] * pods[..., PART]).sum(axis=1) / PARTS  # (B,)
+        objective = Objective.of(weights, self.constraints, self.problem)
+        bound = objective.served[..., -1].max(axis=1) * max_used - objective.lost[..., -1].mean(axis=1) * (
+            requested - max_used
+        )
         return Plan(np.stack(grants), bound)
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the share of GPUs allocated and the share of pods placed."""
-        came, placed = world["pods"].T
+        arrived, placed = world["pods"].T
         used = 1.0 - world["cards"].sum(axis=(1, 2)) / world["gpus"]
-        return {"gpu_allocation": used, "pods_placed": placed / np.maximum(came, 1.0)}
+        return {"gpu_allocation": used, "pods_placed": placed / np.maximum(arrived, 1.0)}
 
 
-def _taken(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:
+def _card_shares(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:
     """Return the card shares (W, G) that pods (W, 5) take, on the fullest or random cards with room."""
     part = pod[:, PART, None]
     key = np.where(cards >= part, cards / PARTS if lot is None else lot, 2.0)

@@ -19,7 +19,7 @@ from camac_dra.utils.errors import did_you_mean
 
 PARTS = 100  # a GPU card is shared in hundredths
 CPU, MEMORY, NUMBER, PART, MODELS = range(5)  # columns of pods
-USUAL = 0.95  # the typical pod kinds cover this share of all pods
+TYPICAL_COVERAGE = 0.95  # the typical pod kinds cover this share of all pods
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,44 +40,49 @@ class Workload:
         trace = Trace(hosts, ("cpu_milli", "memory_mib", "gpu", "model"), ["count"])
         model = trace.text("model")
         names = list(model.categories)
-        cpu = _whole(trace, "cpu_milli")
+        cpu = _read_integers(trace, "cpu_milli")
         trace.refuse(cpu < 1000, "cpu_milli", "must be thousandths of a core, at least one core")
-        memory = _whole(trace, "memory_mib")
+        memory = _read_integers(trace, "memory_mib")
         trace.refuse(memory < 1024, "memory_mib", "must be in MiB, at least 1024")
-        rows = np.stack([cpu, memory, _whole(trace, "gpu"), model.codes], axis=1)
-        found, stay = _read_pods(pods, names)
-        if (found[:, MODELS] == 2 ** len(names) - 1).all():  # all pods accept all models, so merge the models
+        rows = np.stack([cpu, memory, _read_integers(trace, "gpu"), model.codes], axis=1)
+        pod_rows, stay = _read_pods(pods, names)
+        if (
+            pod_rows[:, MODELS] == 2 ** len(names) - 1
+        ).all():  # all pods accept all models, so merge the models
             rows[:, 3] = 0
-            found[:, MODELS] = 1
-        return cls(_listed(trace, rows), found, stay)
+            pod_rows[:, MODELS] = 1
+        return cls(_repeat_by_count(trace, rows), pod_rows, stay)
 
 
 def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | None]:
     times = ("creation_time", "deletion_time")
     trace = Trace(path, ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"), ("gpu_spec", "count", *times))
-    number = _whole(trace, "num_gpu")
-    milli = _whole(trace, "gpu_milli")
+    num_cards = _read_integers(trace, "num_gpu")
+    milli = _read_integers(trace, "gpu_milli")
     trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000, a whole card")
-    trace.refuse((number > 1) & (milli < 1000), "gpu_milli", "must be 1000 where num_gpu is above 1")
-    trace.refuse((number > 0) & (milli == 0), "gpu_milli", "must be above 0 where num_gpu is")
-    part = np.where(number > 0, -(-milli * PARTS // 1000), 0)  # round up to hundredths of a card
-    will_do = np.full(len(number), 2 ** len(models) - 1)
+    trace.refuse((num_cards > 1) & (milli < 1000), "gpu_milli", "must be 1000 where num_gpu is above 1")
+    trace.refuse((num_cards > 0) & (milli == 0), "gpu_milli", "must be above 0 where num_gpu is")
+    part = np.where(num_cards > 0, -(-milli * PARTS // 1000), 0)  # round up to hundredths of a card
+    accepted = np.full(len(num_cards), 2 ** len(models) - 1)
     if "gpu_spec" in trace.columns:
-        will_do = _accepted_models(trace, models)
-    rows = np.stack([_whole(trace, "cpu_milli"), _whole(trace, "memory_mib"), number, part, will_do], axis=1)
+        accepted = _accepted_models(trace, models)
+    rows = np.stack(
+        [_read_integers(trace, "cpu_milli"), _read_integers(trace, "memory_mib"), num_cards, part, accepted],
+        axis=1,
+    )
     if missing := [name for name in times if name not in trace.columns]:
         if len(missing) == 1:
             trace.warn(f"the times of pods are ignored, since there is no column {missing[0]}.")
-        return _listed(trace, rows), None
+        return _repeat_by_count(trace, rows), None
     if "count" in trace.columns:
         trace.warn("count is ignored: with creation_time and deletion_time, each row is one pod.")
-    came, left = map(trace.numbers, times)
-    trace.refuse(left < came, "deletion_time", "must not be before creation_time")
-    order = np.argsort(came, kind="stable")  # many published lists are not sorted by time
+    created, deleted = map(trace.numbers, times)
+    trace.refuse(deleted < created, "deletion_time", "must not be before creation_time")
+    order = np.argsort(created, kind="stable")  # many published lists are not sorted by time
     rows = rows[order]
-    came = came[order]
-    left = left[order]
-    return rows, np.maximum(np.searchsorted(came, left) - np.arange(len(came)), 1)
+    created = created[order]
+    deleted = deleted[order]
+    return rows, np.maximum(np.searchsorted(created, deleted) - np.arange(len(created)), 1)
 
 
 def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
@@ -85,10 +90,10 @@ def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
     specs = trace.text("gpu_spec", optional=True)
     named = [{name.strip() for name in spec.split("|")} - {""} for spec in specs.categories]
     bit_of = {model: 1 << index for index, model in enumerate(models)}
-    in_any_case = {model.casefold(): model for model in models}
+    by_casefold = {model.casefold(): model for model in models}
     for name in sorted(set[str]().union(*named) - set(models)):
         rows = np.array([name in names for names in named])[specs.codes]
-        if model := in_any_case.get(name.casefold()):
+        if model := by_casefold.get(name.casefold()):
             bit_of[name] = bit_of[model]
             trace.warn(f"gpu_spec {name!r} is read as the hosts' model {model!r}.", rows)
         else:  # a subset of the hosts may lack a model
@@ -98,37 +103,37 @@ def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
     return np.array(bits)[specs.codes]
 
 
-def _whole(trace: Trace, column: str) -> np.ndarray:
+def _read_integers(trace: Trace, column: str) -> np.ndarray:
     """Return a column (J,) of whole numbers."""
     values = trace.numbers(column)
     trace.refuse(values % 1 > 0, column, "must be a whole number")
     return values.astype(np.int64)
 
 
-def _listed(trace: Trace, rows: np.ndarray) -> np.ndarray:
+def _repeat_by_count(trace: Trace, rows: np.ndarray) -> np.ndarray:
     """Repeat each of the ``rows`` (J, ...) by the file's ``count`` column, if it has one."""
-    return np.repeat(rows, _whole(trace, "count"), axis=0) if "count" in trace.columns else rows
+    return np.repeat(rows, _read_integers(trace, "count"), axis=0) if "count" in trace.columns else rows
 
 
-def amounts(pod: np.ndarray) -> np.ndarray:
+def pod_requests(pod: np.ndarray) -> np.ndarray:
     """Return the requests of pods (B, 5) in cores, GiB and GPUs (B, 3)."""
     return np.stack(
         [pod[:, CPU] / 1000.0, pod[:, MEMORY] / 1024.0, pod[:, NUMBER] * pod[:, PART] / PARTS], axis=1
     )
 
 
-def in_line(rng: np.random.Generator, copies: int, rows: int, length: int) -> np.ndarray:
+def in_line(rng: np.random.Generator, num_envs: int, rows: int, length: int) -> np.ndarray:
     """Return shuffled row indices (B, length). Every row appears once before any row repeats."""
     rounds = -(-length // rows)
-    lines = [np.argsort(rng.random((copies, rows)), axis=1) for _ in range(rounds)]
-    return np.concatenate(lines, axis=1)[:, :length]
+    permutations = [np.argsort(rng.random((num_envs, rows)), axis=1) for _ in range(rounds)]
+    return np.concatenate(permutations, axis=1)[:, :length]
 
 
-def drawn(rng: np.random.Generator, weights: np.ndarray, length: int) -> np.ndarray:
+def sample_indices(rng: np.random.Generator, weights: np.ndarray, length: int) -> np.ndarray:
     """Sample row indices (B, length) with probabilities proportional to ``weights`` (B, J)."""
-    upto = np.cumsum(weights, axis=1)
-    tickets = rng.random((len(weights), length)) * upto[:, -1:]
-    return np.stack([np.searchsorted(*pair, side="right") for pair in zip(upto, tickets, strict=True)])
+    cumulative = np.cumsum(weights, axis=1)
+    tickets = rng.random((len(weights), length)) * cumulative[:, -1:]
+    return np.stack([np.searchsorted(*pair, side="right") for pair in zip(cumulative, tickets, strict=True)])
 
 
 def most_gpus(cards: int, pods: np.ndarray) -> float:
@@ -146,13 +151,15 @@ def most_gpus(cards: int, pods: np.ndarray) -> float:
     arcs += [(first, -1) for first in range(PARTS)]  # left idle
     first, k = np.array(arcs).T  # (A,)
     size = np.where(k < 0, 1, parts[k])
-    number = np.arange(len(arcs))
-    balance = sparse.coo_array((np.ones(len(arcs)), (first, number)), (PARTS + 1, len(arcs))).tocsr()
-    balance -= sparse.coo_array((np.ones(len(arcs)), (first + size, number)), balance.shape).tocsr()
-    some = k >= 0
-    used = sparse.coo_array((np.ones(some.sum()), (k[some], number[some])), (len(parts), len(arcs))).tocsr()
+    arc_index = np.arange(len(arcs))
+    balance = sparse.coo_array((np.ones(len(arcs)), (first, arc_index)), (PARTS + 1, len(arcs))).tocsr()
+    balance -= sparse.coo_array((np.ones(len(arcs)), (first + size, arc_index)), balance.shape).tocsr()
+    holds_pod = k >= 0
+    used = sparse.coo_array(
+        (np.ones(holds_pod.sum()), (k[holds_pod], arc_index[holds_pod])), (len(parts), len(arcs))
+    ).tocsr()
     solved = solve_lp(
-        np.where(some, size / PARTS, 0.0),
+        np.where(holds_pod, size / PARTS, 0.0),
         sparse.vstack([balance[[0]], used]),
         np.append(cards, np.bincount(kind, pods[:, NUMBER])),
         A_eq=balance[1:PARTS],
@@ -161,12 +168,12 @@ def most_gpus(cards: int, pods: np.ndarray) -> float:
     return float(-solved.fun)
 
 
-def counted(which: np.ndarray) -> np.ndarray:
+def count_true(mask: np.ndarray) -> np.ndarray:
     """Count the true values along axis 1 of (., G, ...); faster than `np.count_nonzero`."""
-    return np.add.reduce(which.view(np.int8), axis=1, dtype=np.int8)
+    return np.add.reduce(mask.view(np.int8), axis=1, dtype=np.int8)
 
 
-class Usual:
+class TypicalPods:
     """Computes a host's GPU capacity usable by typical pods: idle GPUs minus the fragments of Weng et al.
 
     A pod kind can use the cards that have room for it, provided the host has enough such cards and enough
@@ -177,60 +184,60 @@ class Usual:
     def __init__(self, workload: Workload) -> None:
         """Group the pods into kinds."""
         self._pods = workload.pods
-        asked = workload.pods[:, [CPU, PART, NUMBER, MODELS]]
-        kinds, kind = np.unique(asked, axis=0, return_inverse=True)
+        requests = workload.pods[:, [CPU, PART, NUMBER, MODELS]]
+        kinds, kind = np.unique(requests, axis=0, return_inverse=True)
         # Sort in descending order, so that the larger of two equally frequent kinds counts as typical first.
         kinds, self._kind = kinds[::-1], len(kinds) - 1 - kind
         self._levels = np.unique(kinds[:, 0])  # (L - 1,) milli-cores that some kind needs
         self._level = np.searchsorted(self._levels, kinds[:, 0]) + 1  # (C,)
         self._part = kinds[:, 1]
-        self._number = kinds[:, 2]
+        self._num_cards = kinds[:, 2]
         models = workload.hosts[:, 3].max() + 1
-        self._will_do = kinds[:, 3] >> np.arange(models)[:, None] & 1  # (M, C)
-        self._most = int(workload.hosts[:, 2].max())  # cards
+        self._accepts = kinds[:, 3] >> np.arange(models)[:, None] & 1  # (M, C)
+        self._max_cards = int(workload.hosts[:, 2].max())  # cards
 
     def tables(self, weights: np.ndarray) -> dict[str, np.ndarray]:
         """Return the lookup tables for pods that arrive with relative frequencies ``weights`` (B, J).
 
         The entry ``need`` (B, 1) is the mean number of cores requested per GPU.
         """
-        copies = len(weights)
-        kinds = len(self._number)
-        often = np.zeros((copies, kinds))
-        for copy in range(copies):
-            often[copy] = np.bincount(self._kind, weights[copy], kinds)
-        order = np.argsort(-often, axis=1, kind="stable")
-        ranked = np.take_along_axis(often, order, axis=1)
+        num_envs = len(weights)
+        kinds = len(self._num_cards)
+        frequency = np.zeros((num_envs, kinds))
+        for env_index in range(num_envs):
+            frequency[env_index] = np.bincount(self._kind, weights[env_index], kinds)
+        order = np.argsort(-frequency, axis=1, kind="stable")
+        ranked = np.take_along_axis(frequency, order, axis=1)
         before = np.cumsum(ranked, axis=1) - ranked
-        ranked[before >= USUAL * weights.sum(axis=1, keepdims=True)] = 0.0
-        np.put_along_axis(often, order, ranked / ranked.sum(axis=1, keepdims=True), axis=1)
-        shape = (copies, len(self._will_do), len(self._levels) + 1)
+        ranked[before >= TYPICAL_COVERAGE * weights.sum(axis=1, keepdims=True)] = 0.0
+        np.put_along_axis(frequency, order, ranked / ranked.sum(axis=1, keepdims=True), axis=1)
+        shape = (num_envs, len(self._accepts), len(self._levels) + 1)
         single = np.zeros((*shape, PARTS + 1))
-        several = np.zeros((*shape, self._most + 1))
+        several = np.zeros((*shape, self._max_cards + 1))
         for kind in range(kinds):
-            share = often[:, kind, None] * self._will_do[:, kind]  # (B, M)
-            table = single if self._number[kind] == 1 else several
-            least = self._part[kind] if self._number[kind] == 1 else self._number[kind]
-            if self._number[kind]:
-                table[:, :, self._level[kind] :, least:] += share[..., None, None]
+            share = frequency[:, kind, None] * self._accepts[:, kind]  # (B, M)
+            table = single if self._num_cards[kind] == 1 else several
+            minimum = self._part[kind] if self._num_cards[kind] == 1 else self._num_cards[kind]
+            if self._num_cards[kind]:
+                table[:, :, self._level[kind] :, minimum:] += share[..., None, None]
         single *= np.arange(PARTS + 1) / PARTS
-        several *= np.arange(self._most + 1)
+        several *= np.arange(self._max_cards + 1)
         cores = weights @ self._pods[:, CPU] / 1000.0  # (B,)
         gpus = weights @ (self._pods[:, NUMBER] * self._pods[:, PART]) / PARTS
         return {"single": single, "several": several, "need": (cores / np.maximum(gpus, 1e-9))[:, None]}
 
-    def varied(self, rng: np.random.Generator, copies: int, spread: float) -> np.ndarray:
+    def perturbed_weights(self, rng: np.random.Generator, num_envs: int, spread: float) -> np.ndarray:
         """Return pod weights (B, J) that scale the frequency of each kind by a random factor."""
-        factors = np.exp(spread * rng.normal(size=(copies, len(self._number))))
+        factors = np.exp(spread * rng.normal(size=(num_envs, len(self._num_cards))))
         return factors[:, self._kind]
 
     def rows(
-        self, tables: dict[str, np.ndarray], copy: np.ndarray, model: np.ndarray, cpu: np.ndarray
+        self, tables: dict[str, np.ndarray], env_index: np.ndarray, model: np.ndarray, cpu: np.ndarray
     ) -> np.ndarray:
         """Return the hosts' rows in the flattened tables, by environment, model and free milli-cores."""
-        copies, models, levels = tables["single"].shape[:3]
+        num_envs, models, levels = tables["single"].shape[:3]
         level = np.searchsorted(self._levels, cpu, side="right")
-        return ((copy % copies) * models + model) * levels + level
+        return ((env_index % num_envs) * models + model) * levels + level
 
     def gpus(self, tables: dict[str, np.ndarray], rows: np.ndarray, cards: np.ndarray) -> np.ndarray:
         """Return the usable GPUs (...) of the hosts in ``rows``.
@@ -238,15 +245,15 @@ class Usual:
         ``cards`` (., G, ...) holds the free hundredths of each card.
         """
         single = tables["single"].ravel().take(rows[:, None] * (PARTS + 1) + cards).sum(axis=1)
-        free = counted(cards == PARTS)
-        return single + tables["several"].ravel().take(rows * (self._most + 1) + free)
+        free = count_true(cards == PARTS)
+        return single + tables["several"].ravel().take(rows * (self._max_cards + 1) + free)
 
     def gpus_after(
         self,
         tables: dict[str, np.ndarray],
         rows: np.ndarray,
         cards: np.ndarray,
-        number: np.ndarray,
+        num_cards: np.ndarray,
         fullest: np.ndarray,
         part: np.ndarray,
     ) -> np.ndarray:
@@ -254,6 +261,6 @@ class Usual:
         single = tables["single"].ravel()
         at = rows * (PARTS + 1)
         total = single.take(at[:, None] + cards).sum(axis=1)
-        total += number * (single.take(at + fullest - part) - single.take(at + fullest))
-        free = counted(cards == PARTS) - number * (fullest == PARTS)
-        return total + tables["several"].ravel().take(rows * (self._most + 1) + np.maximum(free, 0))
+        total += num_cards * (single.take(at + fullest - part) - single.take(at + fullest))
+        free = count_true(cards == PARTS) - num_cards * (fullest == PARTS)
+        return total + tables["several"].ravel().take(rows * (self._max_cards + 1) + np.maximum(free, 0))

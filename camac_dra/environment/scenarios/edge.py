@@ -33,15 +33,15 @@ from camac_dra.utils.schema.base import NonNegative, Place, Positive, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
-AREA = 14_000.0  # square metres for each server, in a city twice as wide as it is deep
-TURNING = 0.95  # autocorrelation of a user's velocity between slots (Gauss-Markov mobility)
-HABIT, SPREAD = 0.95, 0.5  # autocorrelation and standard deviation of a user's log demand
-UNEVEN = 0.5  # servers have from 1 - UNEVEN to 1 + UNEVEN of the nominal capacity
-APART = 1e7  # metres between the cities of parallel environments; larger than any city
-EARTH = 6_371_000.0  # metres
+AREA_PER_SERVER = 14_000.0  # square metres for each server, in a city twice as wide as it is deep
+VELOCITY_CORRELATION = 0.95  # autocorrelation of a user's velocity between slots (Gauss-Markov mobility)
+DEMAND_CORRELATION, DEMAND_STD = 0.95, 0.5  # autocorrelation and standard deviation of a user's log demand
+CAPACITY_SPREAD = 0.5  # servers have from 1 - UNEVEN to 1 + UNEVEN of the nominal capacity
+CITY_SPACING = 1e7  # metres between the cities of parallel environments; larger than any city
+EARTH_RADIUS = 6_371_000.0  # metres
 
 
-class _Rule(Heuristic):
+class _ServerRule(Heuristic):
     """Base class for baselines in which each user independently picks the server with the lowest score."""
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
@@ -55,7 +55,7 @@ class _Rule(Heuristic):
         """Return scores (B, N, L). Scores of servers out of range are ignored."""
 
 
-class Nearest(_Rule):
+class Nearest(_ServerRule):
     """Picks the nearest server, regardless of its load."""
 
     name = "nearest"
@@ -66,7 +66,7 @@ class Nearest(_Rule):
         return state.draw["distance"]  # type: ignore[no-any-return]
 
 
-class LeastLoaded(_Rule):
+class LeastLoaded(_ServerRule):
     """Picks the server with the lowest load, relative to its capacity, in the previous slot.
 
     If all users did this in every slot, they would keep herding onto the same server. A user therefore stays
@@ -75,16 +75,18 @@ class LeastLoaded(_Rule):
 
     name = "least_loaded"
     description = "stays while there is room, else moves (15 in 100 do) to the least loaded server in reach"
-    MOVE = 0.15
+    MOVE_PROBABILITY = 0.15
 
     def score(self, state: EnvironmentState) -> np.ndarray:
         """Return the loads, with -1 for the current server of each user that stays."""
         load = last_load(state)
-        own = is_own(state)
-        stays = own & ((load <= 1.0) | (self._rng.random((*own.shape[:2], 1)) > self.MOVE))
-        return np.where(stays, -1.0, self.compared(load, state.draw["possible"]))
+        on_server = is_last_server(state)
+        stays = on_server & (
+            (load <= 1.0) | (self._rng.random((*on_server.shape[:2], 1)) > self.MOVE_PROBABILITY)
+        )
+        return np.where(stays, -1.0, self.candidate_loads(load, state.draw["possible"]))
 
-    def compared(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
+    def candidate_loads(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
         """Return the loads (B, N, L), with infinity for servers that are not candidates."""
         return load
 
@@ -95,7 +97,7 @@ class PowerOfTwo(LeastLoaded):
     name = "power_of_two"
     description = "the same with the less loaded of two servers drawn at random"
 
-    def compared(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
+    def candidate_loads(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
         """Return the loads of two servers."""
         ticket = np.where(possible, self._rng.random(load.shape), 1.0)
         return np.where(ticket <= np.sort(ticket, axis=2)[..., 1:2], load, np.inf)
@@ -150,47 +152,49 @@ class Edge(Dynamics):
                 "environment.resource_limits: must be the same for all servers, since a task is worth the "
                 f"same on each, got {problem.resource_limits}"
             )
-        self._size = np.sqrt(self.num_resources * AREA / 2.0) * np.array([2.0, 1.0])  # metres
+        self._size = np.sqrt(self.num_resources * AREA_PER_SERVER / 2.0) * np.array([2.0, 1.0])  # metres
         # Place the cities side by side, so that one query finds the nearest servers in all environments.
-        self._apart = np.arange(num_envs)[:, None, None] * [APART, 0.0]  # (B, 1, 2)
+        self._offsets = np.arange(num_envs)[:, None, None] * [CITY_SPACING, 0.0]  # (B, 1, 2)
         self._map: dict[str, np.ndarray] = {}  # positions (., 2) of sites and users, if given
         if self.settings.sites is not None:
             self._map = read_map(self.settings.sites, self.settings.users)
-            self._size = np.max([places.max(axis=0) for places in self._map.values()], axis=0)
-            for name, number in (("sites", self.num_resources), ("users", self.num_agents)):
-                if len(self._map.get(name, range(number))) != number:
+            self._size = np.max([positions.max(axis=0) for positions in self._map.values()], axis=0)
+            for name, count in (("sites", self.num_resources), ("users", self.num_agents)):
+                if len(self._map.get(name, range(count))) != count:
                     raise ConfigurationError(
-                        f"environment.dynamics.options.{name}: must be {number}, as many as the problem has, "
+                        f"environment.dynamics.options.{name}: must be {count}, as many as the problem has, "
                         f"got {len(self._map[name])}"
                     )
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Build a city."""
-        copies, agents, resources = self.cells
-        self.sites = self._places("sites", rng, resources)  # (B, R, 2)
-        self._tree = KDTree((self.sites + self._apart).reshape(-1, 2))
-        self.users = self._places("users", rng, agents)  # (B, N, 2)
-        self._step = rng.normal(size=self.users.shape) * self.settings.speed
-        self._habit = rng.normal(size=(copies, agents))
-        uneven = rng.uniform(1.0 - UNEVEN, 1.0 + UNEVEN, (copies, resources))
-        self._capacity = uneven * self.constraints.capacity[0]  # (B, R)
+        batch_size, agents, resources = self.cells
+        self.sites = self._initial_positions("sites", rng, resources)  # (B, R, 2)
+        self._tree = KDTree((self.sites + self._offsets).reshape(-1, 2))
+        self.users = self._initial_positions("users", rng, agents)  # (B, N, 2)
+        self._velocity = rng.normal(size=self.users.shape) * self.settings.speed
+        self._log_demand = rng.normal(size=(batch_size, agents))
+        capacity_factors = rng.uniform(1.0 - CAPACITY_SPREAD, 1.0 + CAPACITY_SPREAD, (batch_size, resources))
+        self._capacity = capacity_factors * self.constraints.capacity[0]  # (B, R)
         return {}
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
         """Return each user's nearest servers and demand, and the servers' capacities."""
         if time:
             self._move(rng)
-            noise = np.sqrt(1.0 - HABIT**2) * rng.normal(size=self._habit.shape)
-            self._habit = HABIT * self._habit + noise
-        places = (self.users + self._apart).reshape(-1, 2)
-        metres, nearest = self._tree.query(places, k=self.num_choices)
-        distance = metres.reshape(*self._habit.shape, -1) / self.settings.reach  # (B, N, L), nearest first
+            noise = np.sqrt(1.0 - DEMAND_CORRELATION**2) * rng.normal(size=self._log_demand.shape)
+            self._log_demand = DEMAND_CORRELATION * self._log_demand + noise
+        positions = (self.users + self._offsets).reshape(-1, 2)
+        metres, nearest = self._tree.query(positions, k=self.num_choices)
+        distance = (
+            metres.reshape(*self._log_demand.shape, -1) / self.settings.reach
+        )  # (B, N, L), nearest first
         mean = self.settings.load * self._capacity.sum(axis=1, keepdims=True) / self.num_agents
         return {
             "server": nearest.reshape(distance.shape) % self.num_resources,
             "distance": distance,
             "possible": distance <= np.maximum(distance[..., :1], 1.0),
-            "demand": mean * np.exp(SPREAD * self._habit - SPREAD**2 / 2.0),  # (B, N)
+            "demand": mean * np.exp(DEMAND_STD * self._log_demand - DEMAND_STD**2 / 2.0),  # (B, N)
             "capacity": self._capacity,
             "lot": rng.random(distance.shape),
         }
@@ -200,9 +204,9 @@ class Edge(Dynamics):
         server = draw["server"]
         needed = draw["demand"][..., None] * draw["possible"]
         return Offer(
-            most=self._by_server(server, needed),
+            most=self._scatter_by_server(server, needed),
             capacity=draw["capacity"][:, None],
-            price=self._by_server(server, self.settings.upload_cost * draw["distance"]),
+            price=self._scatter_by_server(server, self.settings.upload_cost * draw["distance"]),
             menu=server,
         )
 
@@ -215,19 +219,28 @@ class Edge(Dynamics):
         """
         draw = state.draw
         load = last_load(state)
-        own = is_own(state)
-        part = draw["demand"][..., None] / _of_server(draw["capacity"], draw["server"])
-        after = np.where(own, load, load + part)
-        rows = (draw["distance"], load, own, own * load, part, after, draw["lot"], draw["possible"])
+        on_server = is_last_server(state)
+        part = draw["demand"][..., None] / _gather_by_server(draw["capacity"], draw["server"])
+        after = np.where(on_server, load, load + part)
+        rows = (
+            draw["distance"],
+            load,
+            on_server,
+            on_server * load,
+            part,
+            after,
+            draw["lot"],
+            draw["possible"],
+        )
         return np.stack(rows, axis=3)
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
         """Serve the granted work. Unfinished work is lost, and attributed to the requested server."""
         demand, done = draw["demand"], grants.sum(axis=2)  # (B, N)
-        asked = done > 0.0
-        part = np.divide(demand, done, out=np.zeros_like(done), where=asked)
+        requested = done > 0.0
+        part = np.divide(demand, done, out=np.zeros_like(done), where=requested)
         demanded = grants * part[..., None]
-        demanded[..., 0] += demand * ~asked  # no server was requested, or all were busy
+        demanded[..., 0] += demand * ~requested  # no server was requested, or all were busy
         served = grants
         if (done > demand).any():  # a user requested its whole demand from several servers
             served = np.minimum(grants, demanded)
@@ -243,32 +256,38 @@ class Edge(Dynamics):
         bound = np.zeros(len(weights))
         unit = self.constraints.unit[0] * self.num_resources
         loss = self.problem.loss_cost
-        pace = StepBudget(len(draws))
-        for now, draw in zip(grants, draws, strict=True):
-            with pace.step():
-                for b, worth in enumerate(weights):
+        budget = StepBudget(len(draws))
+        for step_grants, draw in zip(grants, draws, strict=True):
+            with budget.step():
+                for b, agent_weights in enumerate(weights):
                     city = {name: values[b] for name, values in draw.items()}
                     price = self.settings.upload_cost * city["distance"]
-                    gain = worth[:, None] * (1.0 + loss) - price  # (N, L) of a unit served instead of lost
-                    now[b], earned = best_split(city, gain)
-                    bound[b] += (earned - loss * worth @ city["demand"]) / unit
+                    gain = (
+                        agent_weights[:, None] * (1.0 + loss) - price
+                    )  # (N, L) of a unit served instead of lost
+                    step_grants[b], earned = best_split(city, gain)
+                    bound[b] += (earned - loss * agent_weights @ city["demand"]) / unit
         return Plan(grants, bound)
 
-    def _places(self, name: str, rng: np.random.Generator, number: int) -> np.ndarray:
+    def _initial_positions(self, name: str, rng: np.random.Generator, count: int) -> np.ndarray:
         """Return positions (B, number, 2) in metres, from the map or sampled uniformly over the city."""
         if name in self._map:
             return np.tile(self._map[name], (self.num_envs, 1, 1))
-        return rng.random((self.num_envs, number, 2)) * self._size
+        return rng.random((self.num_envs, count, 2)) * self._size
 
     def _move(self, rng: np.random.Generator) -> None:
         """Move all users, reflecting them at the city boundary."""
-        noise = np.sqrt(1.0 - TURNING**2) * self.settings.speed * rng.normal(size=self._step.shape)
-        self._step = TURNING * self._step + noise
-        there = self.users + self._step
-        self.users = self._size - np.abs(self._size - np.abs(there))
-        self._step = np.where(there == self.users, self._step, -self._step)
+        noise = (
+            np.sqrt(1.0 - VELOCITY_CORRELATION**2)
+            * self.settings.speed
+            * rng.normal(size=self._velocity.shape)
+        )
+        self._velocity = VELOCITY_CORRELATION * self._velocity + noise
+        moved = self.users + self._velocity
+        self.users = self._size - np.abs(self._size - np.abs(moved))
+        self._velocity = np.where(moved == self.users, self._velocity, -self._velocity)
 
-    def _by_server(self, server: np.ndarray, values: np.ndarray) -> np.ndarray:
+    def _scatter_by_server(self, server: np.ndarray, values: np.ndarray) -> np.ndarray:
         """Scatter ``values`` (B, N, L) by server index (B, N, L) into a zero array (B, N, R)."""
         out = np.zeros((*server.shape[:2], self.num_resources))
         np.put_along_axis(out, server, values, axis=2)
@@ -277,15 +296,15 @@ class Edge(Dynamics):
 
 def last_load(state: EnvironmentState) -> np.ndarray:
     """Return the load of each candidate server (B, N, L) in the previous slot; 1 means exactly full."""
-    return _of_server(state.last_load[:, 0], state.draw["server"])
+    return _gather_by_server(state.last_load[:, 0], state.draw["server"])
 
 
-def is_own(state: EnvironmentState) -> np.ndarray:
+def is_last_server(state: EnvironmentState) -> np.ndarray:
     """Return whether the user requested each candidate server (B, N, L) in the previous slot."""
     return np.take_along_axis(state.last_request, state.draw["server"], axis=2) > 0.0
 
 
-def _of_server(values: np.ndarray, server: np.ndarray) -> np.ndarray:
+def _gather_by_server(values: np.ndarray, server: np.ndarray) -> np.ndarray:
     """Gather per-server ``values`` (B, R) at the indices ``server`` (B, N, L)."""
     return np.take_along_axis(values, server.reshape(len(server), -1), axis=1).reshape(server.shape)
 
@@ -300,12 +319,12 @@ def best_split(city: dict[str, np.ndarray], gain: np.ndarray) -> tuple[np.ndarra
     """
     user, choice = np.nonzero(city["possible"])
     server = city["server"][user, choice]
-    number = len(user)
+    num_pairs = len(user)
     users = len(gain)
     rows = np.concatenate([user, users + server])
-    limits = sparse.csr_array((np.ones(2 * number), (rows, np.tile(np.arange(number), 2))))
-    most = np.concatenate([city["demand"], city["capacity"]])[: limits.shape[0]]
-    solved = solve_lp(gain[user, choice], limits, most, method="highs-ipm")
+    limits = sparse.csr_array((np.ones(2 * num_pairs), (rows, np.tile(np.arange(num_pairs), 2))))
+    upper = np.concatenate([city["demand"], city["capacity"]])[: limits.shape[0]]
+    solved = solve_lp(gain[user, choice], limits, upper, method="highs-ipm")
     grants = np.zeros((users, len(city["capacity"])))
     grants[user, server] = solved.x
     return grants, -solved.fun
@@ -317,17 +336,17 @@ def read_map(sites: str, users: str | None) -> dict[str, np.ndarray]:
     Raises:
         TraceError: a file cannot be read, or a position is not a number.
     """
-    degrees = {"sites": _positions(sites, "LONGITUDE", "LATITUDE")}
+    degrees = {"sites": _read_coordinates(sites, "LONGITUDE", "LATITUDE")}
     if users is not None:
-        degrees["users"] = _positions(users, "Longitude", "Latitude")
-    corner = np.min([places.min(axis=0) for places in degrees.values()], axis=0)
-    scale = EARTH * np.pi / 180.0 * np.array([np.cos(np.radians(corner[1])), 1.0])
-    return {name: (places - corner) * scale for name, places in degrees.items()}
+        degrees["users"] = _read_coordinates(users, "Longitude", "Latitude")
+    corner = np.min([positions.min(axis=0) for positions in degrees.values()], axis=0)
+    scale = EARTH_RADIUS * np.pi / 180.0 * np.array([np.cos(np.radians(corner[1])), 1.0])
+    return {name: (positions - corner) * scale for name, positions in degrees.items()}
 
 
-def _positions(path: str, *columns: str) -> np.ndarray:
+def _read_coordinates(path: str, *columns: str) -> np.ndarray:
     trace = Trace(path, columns)
     degrees = np.stack([trace.numbers(column, least=-np.inf) for column in columns], axis=1)
-    for column, values, most in zip(columns, degrees.T, (180, 90), strict=True):
-        trace.refuse(np.abs(values) > most, column, f"must be in degrees, from -{most} to {most}")
+    for column, values, limit in zip(columns, degrees.T, (180, 90), strict=True):
+        trace.refuse(np.abs(values) > limit, column, f"must be in degrees, from -{limit} to {limit}")
     return degrees

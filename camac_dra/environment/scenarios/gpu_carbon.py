@@ -92,29 +92,29 @@ class GpuCarbon(Queues):
                 f"{self.episode_length} hours before September, got {self.trace_length} hours"
             )
         self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR, "kg/kWh")
-        self.assumptions = (self._real(), self._assumed())
+        self.assumptions = (self._describe_data(), self._describe_assumptions())
         self._starts = np.zeros(num_envs, int)  # (B,) hours into the period
-        self._drawn = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)
+        self._sampled_days = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Draw each episode's first day of carbon, and its days of demand."""
         spare_days = (len(self._carbon) - self.episode_length) // _HOURS
         self._starts = _HOURS * rng.integers(spare_days + 1, size=self.num_envs)
-        self._drawn = rng.integers(len(self._days), size=self._drawn.shape)
+        self._sampled_days = rng.integers(len(self._days), size=self._sampled_days.shape)
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
         """Return the arrivals and the carbon of hour ``time``."""
         day, hour = divmod(time, _HOURS)
         carbon = self._carbon.take(self._starts + time, mode="clip")  # (B,)
-        return Draw(self._days[self._drawn[:, day], hour, :, None], carbon[:, None])
+        return Draw(self._days[self._sampled_days[:, day], hour, :, None], carbon[:, None])
 
     def clock(self, time: int) -> tuple[float, float]:
         """Return sine and cosine of the local time of day."""
         angle = 2.0 * math.pi * time / _HOURS
         return math.sin(angle), math.cos(angle)
 
-    def _real(self) -> str:
+    def _describe_data(self) -> str:
         """Return the sentence about the recorded data."""
         teams = len({name.partition(" / ")[0] for name in self.problem.agent_ids})
         weeks, rest = divmod(self.episode_length, 7 * _HOURS)
@@ -126,17 +126,19 @@ class GpuCarbon(Queues):
             f"{self.settings.year}, from different places; the {span} on {days} days of demand."
         )
 
-    def _assumed(self) -> str:
+    def _describe_assumptions(self) -> str:
         """Return the sentence about the assumptions that are not backed by data."""
         deadlines = "jobs have no deadlines"
         if self.patience is not None:
             sizes = np.array([name.partition(" / ")[2] for name in self.problem.agent_ids])
-            within = (f"{size} jobs {_deadline(self.patience[sizes == size])}" for size in np.unique(sizes))
+            within = (
+                f"{size} jobs {_format_deadlines(self.patience[sizes == size])}" for size in np.unique(sizes)
+            )
             deadlines = " and ".join(within).replace("jobs", "jobs must run", 1)
         return f"Assumed: {deadlines}; a busy GPU draws {self.settings.watts:g} W; work can be paused."
 
 
-def _deadline(hours: np.ndarray) -> str:
+def _format_deadlines(hours: np.ndarray) -> str:
     """Format the range of the given deadlines as text."""
     if hours.max() == 1:
         return "at once"

@@ -32,14 +32,14 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
 CHANNELS = np.arange(11, 27)
-PARTS = (0.25, 0.5)  # shares of a channel's airtime that a node may request
+AIRTIME_SHARES = (0.25, 0.5)  # shares of a channel's airtime that a node may request
 WIFI = (2412.0, 2437.0, 2462.0)  # MHz, channels 1, 6 and 11, which most access points use
-DAY = 96  # steps of 15 minutes
-HABIT, SPREAD = 0.8, 0.5  # autocorrelation and standard deviation of a node's log traffic
-USABLE = 0.5  # routing ignores links with a lower mean delivery ratio
+STEPS_PER_DAY = 96  # steps of 15 minutes
+TRAFFIC_CORRELATION, TRAFFIC_STD = 0.8, 0.5  # autocorrelation and standard deviation of a node's log traffic
+MIN_DELIVERY_RATIO = 0.5  # routing ignores links with a lower mean delivery ratio
 
 
-class _Rule(Heuristic):
+class _ChannelRule(Heuristic):
     """Base class for baselines in which each node independently picks a channel.
 
     Nodes request at most a quarter of the airtime, since larger requests make all nodes worse off.
@@ -55,7 +55,7 @@ class _Rule(Heuristic):
         """Return actions (B, N): 0 to stay silent, c + 1 for a quarter of channel c."""
 
 
-class RoundRobin(_Rule):
+class RoundRobin(_ChannelRule):
     """Channel hopping as in TSCH: every node cycles through all channels from its own offset."""
 
     name = "round_robin"
@@ -63,11 +63,11 @@ class RoundRobin(_Rule):
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
         """Return the step's channels."""
-        copies, nodes, channels = state.pending.shape
-        return np.tile((state.time + np.arange(nodes)) % channels + 1, (copies, 1))
+        batch_size, nodes, channels = state.pending.shape
+        return np.tile((state.time + np.arange(nodes)) % channels + 1, (batch_size, 1))
 
 
-class BestChannel(_Rule):
+class BestChannel(_ChannelRule):
     """Picks the channel with the highest delivery ratio, regardless of its load."""
 
     name = "best_channel"
@@ -78,7 +78,7 @@ class BestChannel(_Rule):
         return state.draw["delivery"].argmax(axis=2) + 1  # type: ignore[no-any-return]
 
 
-class SlottedAloha(_Rule):
+class SlottedAloha(_ChannelRule):
     """Sends on a random channel, with a transmission probability tuned on training episodes."""
 
     name = "slotted_aloha"
@@ -87,9 +87,9 @@ class SlottedAloha(_Rule):
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
         """Sample new channels."""
-        copies, nodes, channels = state.pending.shape
-        sends = self._rng.random((copies, nodes)) < self.RATE
-        return self._rng.integers(1, channels + 1, (copies, nodes)) * sends
+        batch_size, nodes, channels = state.pending.shape
+        sends = self._rng.random((batch_size, nodes)) < self.RATE
+        return self._rng.integers(1, channels + 1, (batch_size, nodes)) * sends
 
 
 class MaxWeight(Heuristic):
@@ -105,21 +105,21 @@ class MaxWeight(Heuristic):
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R) within the channels' capacities."""
         self.field(env)
-        most = env.state.offer.most
+        max_request = env.state.offer.most
         delivery = env.state.draw["delivery"]
-        copies, _, channels = most.shape
-        rows = np.arange(copies)
-        waits = most.max(axis=2)  # (B, N)
-        left = np.broadcast_to(env.state.capacity[:, 0], (copies, channels)).copy()  # (B, R)
-        requests = np.zeros_like(most)
-        order = np.argsort(-(waits[..., None] * delivery).reshape(copies, -1), axis=1, kind="stable")
-        for place in order.T:  # (B,)
-            node = place // channels
-            channel = place % channels
-            time = np.minimum(waits[rows, node], left[rows, channel])
+        batch_size, _, channels = max_request.shape
+        rows = np.arange(batch_size)
+        backlog = max_request.max(axis=2)  # (B, N)
+        remaining = np.broadcast_to(env.state.capacity[:, 0], (batch_size, channels)).copy()  # (B, R)
+        requests = np.zeros_like(max_request)
+        order = np.argsort(-(backlog[..., None] * delivery).reshape(batch_size, -1), axis=1, kind="stable")
+        for pair in order.T:  # (B,)
+            node = pair // channels
+            channel = pair % channels
+            time = np.minimum(backlog[rows, node], remaining[rows, channel])
             requests[rows, node, channel] = time
-            waits[rows, node] -= time
-            left[rows, channel] -= time
+            backlog[rows, node] -= time
+            remaining[rows, channel] -= time
         return requests
 
 
@@ -146,54 +146,60 @@ class Iot(Dynamics):
 
     heuristics = (RoundRobin, BestChannel, SlottedAloha, MaxWeight)
     num_features = 10
-    num_choices = 1 + len(PARTS) * len(CHANNELS)
+    num_choices = 1 + len(AIRTIME_SHARES) * len(CHANNELS)
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the links, if a trace is given."""
         super().__init__(problem, constraints, num_envs)
         channels = self.num_resources
-        self.num_choices = 1 + len(PARTS) * channels
-        reason = f"for silence and {len(PARTS)} parts of each of at most {len(CHANNELS)} channels"
+        self.num_choices = 1 + len(AIRTIME_SHARES) * channels
+        reason = f"for silence and {len(AIRTIME_SHARES)} parts of each of at most {len(CHANNELS)} channels"
         problem.must_have(reason, action_size=self.num_choices, num_resources=min(channels, len(CHANNELS)))
         silent = np.zeros((1, channels))
         limit = constraints.capacity[0, 0]
-        self._menu = np.concatenate([silent, *(part * limit * np.eye(channels) for part in PARTS)])  # (L, R)
+        self._menu = np.concatenate(
+            [silent, *(part * limit * np.eye(channels) for part in AIRTIME_SHARES)]
+        )  # (L, R)
         self._mean = self.settings.load * constraints.capacity[0].sum() / self.num_agents  # packets of a node
         self._links = None if self.settings.links is None else read_links(self.settings.links)  # (J, 16)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Sample the links, the channels and each node's sun exposure."""
-        copies, nodes, channels = self.cells
+        batch_size, nodes, channels = self.cells
         if self._links is None:
-            ratios = draw_links(rng, copies * nodes)
+            ratios = draw_links(rng, batch_size * nodes)
         else:
-            ratios = self._links[rng.integers(len(self._links), size=copies * nodes)]
-        used = rng.permuted(np.tile(np.arange(len(CHANNELS)), (copies, 1)), axis=1)[:, None, :channels]
-        ratios = ratios.reshape(copies, nodes, -1)
+            ratios = self._links[rng.integers(len(self._links), size=batch_size * nodes)]
+        used = rng.permuted(np.tile(np.arange(len(CHANNELS)), (batch_size, 1)), axis=1)[:, None, :channels]
+        ratios = ratios.reshape(batch_size, nodes, -1)
         self._delivery = np.take_along_axis(ratios, np.broadcast_to(used, self.cells), axis=2)  # (B, N, R)
-        self._shade = rng.uniform(0.5, 1.5, (copies, nodes))
-        self._morning = rng.integers(DAY, size=(copies, 1))
-        self._habit = rng.normal(size=(copies, nodes))
-        charge = np.full((copies, nodes), 0.5 * self.settings.battery * self._mean)
-        return {"queue": np.zeros((copies, nodes)), "charge": charge}
+        self._exposure = rng.uniform(0.5, 1.5, (batch_size, nodes))
+        self._day_offset = rng.integers(STEPS_PER_DAY, size=(batch_size, 1))
+        self._log_traffic = rng.normal(size=(batch_size, nodes))
+        charge = np.full((batch_size, nodes), 0.5 * self.settings.battery * self._mean)
+        return {"queue": np.zeros((batch_size, nodes)), "charge": charge}
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
         """Return the links' delivery ratios, the new packets and the solar charge."""
         if time:
-            noise = np.sqrt(1.0 - HABIT**2) * rng.normal(size=self._habit.shape)
-            self._habit = HABIT * self._habit + noise
-        height = np.maximum(np.sin(2.0 * np.pi * (time + self._morning) / DAY), 0.0) * np.pi  # mean 1
+            noise = np.sqrt(1.0 - TRAFFIC_CORRELATION**2) * rng.normal(size=self._log_traffic.shape)
+            self._log_traffic = TRAFFIC_CORRELATION * self._log_traffic + noise
+        height = (
+            np.maximum(np.sin(2.0 * np.pi * (time + self._day_offset) / STEPS_PER_DAY), 0.0) * np.pi
+        )  # mean 1
         return {
             "delivery": self._delivery,
-            "new": self._mean * np.exp(SPREAD * self._habit - SPREAD**2 / 2.0),  # (B, N)
-            "sun": self.settings.sun * self._mean * self._shade * height,  # (B, N)
+            "new": self._mean * np.exp(TRAFFIC_STD * self._log_traffic - TRAFFIC_STD**2 / 2.0),  # (B, N)
+            "sun": self.settings.sun * self._mean * self._exposure * height,  # (B, N)
             "lot": rng.random((*self.cells[:2], self.num_choices)),
         }
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
         """Let nodes request airtime for all their packets on each channel, limited by their charge."""
-        most = np.repeat(self._sendable(world, draw)[..., None], self.num_resources, axis=2)
-        return Offer(most, menu=np.broadcast_to(self._menu, (*most.shape[:2], *self._menu.shape)))
+        max_request = np.repeat(self._sendable(world, draw)[..., None], self.num_resources, axis=2)
+        return Offer(
+            max_request, menu=np.broadcast_to(self._menu, (*max_request.shape[:2], *self._menu.shape))
+        )
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the features of each node and action (B, N, L, 10).
@@ -207,13 +213,15 @@ class Iot(Dynamics):
         settings = self.settings
         limit = self.constraints.capacity[0, 0]
         out = np.zeros((*world["queue"].shape, self.num_choices, self.num_features))
-        asked = np.minimum(state.offer.most[..., :1], self._menu.sum(axis=1)) / limit  # (B, N, L)
-        load, own = state.last_load, state.last_request > 0.0  # (B, 1, R), (B, N, R)
+        airtime = np.minimum(state.offer.most[..., :1], self._menu.sum(axis=1)) / limit  # (B, N, L)
+        load, on_channel_before = state.last_load, state.last_request > 0.0  # (B, 1, R), (B, N, R)
         others = load - state.last_request / limit  # (B, N, R)
-        for place, values in enumerate((draw["delivery"], load, own, own * load, others), 1):
-            out[:, :, 1:, place] = np.tile(values, len(PARTS))
-        out[..., 0] = asked
-        out[..., 5] += asked
+        for column, values in enumerate(
+            (draw["delivery"], load, on_channel_before, on_channel_before * load, others), 1
+        ):
+            out[:, :, 1:, column] = np.tile(values, len(AIRTIME_SHARES))
+        out[..., 0] = airtime
+        out[..., 5] += airtime
         out[..., 6] = ((world["queue"] + draw["new"]) / (settings.buffer * self._mean))[..., None]
         out[..., 7] = (world["charge"] / (settings.battery * self._mean))[..., None]
         out[..., 8] = draw["lot"]
@@ -223,22 +231,24 @@ class Iot(Dynamics):
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
         """Transmit in the granted airtime. Undelivered packets stay queued, up to the buffer size."""
         sent = grants.sum(axis=2)  # (B, N)
-        most = self._sendable(world, draw)
-        if (sent > most).any():  # a node requested its whole backlog on several channels
-            grants = grants * np.divide(most, sent, out=np.ones_like(sent), where=sent > most)[..., None]
-            sent = np.minimum(sent, most)
+        sendable = self._sendable(world, draw)
+        if (sent > sendable).any():  # a node requested its whole backlog on several channels
+            grants = (
+                grants * np.divide(sendable, sent, out=np.ones_like(sent), where=sent > sendable)[..., None]
+            )
+            sent = np.minimum(sent, sendable)
         served = grants * draw["delivery"]
         rest = np.maximum(world["queue"] + draw["new"] - served.sum(axis=2), 0.0)
         queue = np.minimum(rest, self.settings.buffer * self._mean)
         charge = np.minimum(world["charge"] - sent + draw["sun"], self.settings.battery * self._mean)
         channel = grants.argmax(axis=2)[..., None]  # unsent packets are attributed to this channel
 
-        def there(amounts: np.ndarray) -> np.ndarray:
+        def on_channel(amounts: np.ndarray) -> np.ndarray:
             out = np.zeros_like(grants)
             np.put_along_axis(out, channel, amounts[..., None], axis=2)
             return out
 
-        outcome = Outcome(there(draw["new"]), served, there(queue), there(rest - queue))
+        outcome = Outcome(on_channel(draw["new"]), served, on_channel(queue), on_channel(rest - queue))
         return {"queue": queue, "charge": charge}, outcome
 
     def useful(self, draw: dict[str, np.ndarray], requests: np.ndarray) -> np.ndarray:
@@ -247,23 +257,25 @@ class Iot(Dynamics):
 
     def _sendable(self, world: World, draw: dict[str, np.ndarray]) -> np.ndarray:
         """Return the packets (B, N) that each node can send, capped by charge and channel capacity."""
-        most = np.minimum(world["queue"] + draw["new"], world["charge"])
-        return np.minimum(most, self.constraints.capacity[0, 0])
+        packets = np.minimum(world["queue"] + draw["new"], world["charge"])
+        return np.minimum(packets, self.constraints.capacity[0, 0])
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan:
         """Return the optimal schedule given all future traffic and sunlight, by linear programming."""
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(len(weights))
-        pace = StepBudget(len(weights))
+        budget = StepBudget(len(weights))
         unit = self.constraints.unit[0] * self.num_resources
-        for b, worth in enumerate(weights):
-            with pace.step():
-                mine = [{name: values[b] for name, values in draw.items()} for draw in draws]
-                grants[:, b], earned = self.schedule(worth, mine)
+        for b, packet_values in enumerate(weights):
+            with budget.step():
+                env_draws = [{name: values[b] for name, values in draw.items()} for draw in draws]
+                grants[:, b], earned = self.schedule(packet_values, env_draws)
                 bound[b] = earned / unit
         return Plan(grants, bound)
 
-    def schedule(self, worth: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> tuple[np.ndarray, float]:
+    def schedule(
+        self, packet_values: np.ndarray, draws: Sequence[dict[str, np.ndarray]]
+    ) -> tuple[np.ndarray, float]:
         """Return the optimal grants (T, N, R) and their value, given packet values ``worth`` (N,).
 
         Raises:
@@ -274,51 +286,53 @@ class Iot(Dynamics):
         settings = self.settings
         mean = self._mean
         limit = self.constraints.capacity[0, 0]
-        now, before, none = (sparse.eye_array(cells, k=place) for place in (0, -nodes, cells))
+        now, before, zero = (sparse.eye_array(cells, k=offset) for offset in (0, -nodes, cells))
         by_node = sparse.kron(now, np.ones((1, channels)))
         by_channel = sparse.kron(sparse.eye_array(steps), np.tile(np.eye(channels), nodes))
         arrived = by_node @ sparse.diags_array(delivery.ravel())
         first = np.zeros((steps, nodes))
         first[0] = 0.5 * settings.battery * mean
         # Variables: airtime (T, N, R), then queue, lost packets and charge, (T, N) each.
-        left_and_right = (
-            ([by_node, none, none, now - before], sun + first),  # charge
+        blocks = (
+            ([by_node, zero, zero, now - before], sun + first),  # charge
             ([by_node, None, None, -before], first),  # transmissions are limited by charge,
             ([by_node, -before, None, None], new),  # packets,
             ([by_node, None, None, None], np.full(cells, limit)),  # the radio's time
             ([by_channel, None, None, None], np.full(steps * channels, limit)),  # and the channel's
         )
-        value = np.tile(worth, steps)
+        value = np.tile(packet_values, steps)
         gain = [
             (value[:, None] * delivery.reshape(cells, -1)).ravel(),
             -self.problem.holding_cost * value,
             -self.problem.loss_cost * value,
             np.zeros(cells),
         ]
-        highest = [limit, settings.buffer * mean, np.inf, settings.battery * mean]
+        upper = [limit, settings.buffer * mean, np.inf, settings.battery * mean]
         solved = solve_lp(
             np.concatenate(gain),
-            sparse.block_array([left for left, _ in left_and_right]),
-            np.concatenate([right.ravel() for _, right in left_and_right]),
-            np.repeat(highest, [len(part) for part in gain]),
-            A_eq=sparse.block_array([[arrived, now - before, now, none]]),
+            sparse.block_array([left for left, _ in blocks]),
+            np.concatenate([right.ravel() for _, right in blocks]),
+            np.repeat(upper, [len(part) for part in gain]),
+            A_eq=sparse.block_array([[arrived, now - before, now, zero]]),
             b_eq=new.ravel(),
             method="highs-ipm",
         )
         return solved.x[: delivery.size].reshape(delivery.shape), -solved.fun
 
 
-def draw_links(rng: np.random.Generator, number: int) -> np.ndarray:
+def draw_links(rng: np.random.Generator, count: int) -> np.ndarray:
     """Sample link delivery ratios (number, 16) that resemble the Grenoble measurements.
 
     Each link has a random signal strength, which varies across channels due to fading. Packets are lost below
     -87 dBm and almost never above it, except that WiFi interference makes some links lose a share of them.
     """
-    signal = np.clip(rng.normal(-72.0, 10.0, (number, 1)), -86.0, -30.0) + rng.normal(0.0, 3.2, (number, 16))
-    away = np.abs(2405.0 + 5.0 * (CHANNELS - 11)[:, None] - WIFI).min(axis=1)  # MHz
-    likely = rng.uniform(0.0, 2.0, (number, 1)) * np.interp(away, [3.0, 13.0], [0.3, 0.0])
-    disturbed = rng.random((number, 16)) < likely
-    return (1.0 - disturbed * rng.uniform(0.1, 0.6, (number, 16))) / (1.0 + np.exp(-(signal + 86.9) / 0.7))
+    signal = np.clip(rng.normal(-72.0, 10.0, (count, 1)), -86.0, -30.0) + rng.normal(0.0, 3.2, (count, 16))
+    wifi_distance = np.abs(2405.0 + 5.0 * (CHANNELS - 11)[:, None] - WIFI).min(axis=1)  # MHz
+    interference_probability = rng.uniform(0.0, 2.0, (count, 1)) * np.interp(
+        wifi_distance, [3.0, 13.0], [0.3, 0.0]
+    )
+    disturbed = rng.random((count, 16)) < interference_probability
+    return (1.0 - disturbed * rng.uniform(0.1, 0.6, (count, 16))) / (1.0 + np.exp(-(signal + 86.9) / 0.7))
 
 
 def read_links(path: str) -> np.ndarray:
@@ -340,8 +354,8 @@ def read_links(path: str) -> np.ndarray:
         source.codes.astype(np.int64) * len(target.categories) + target.codes, return_inverse=True
     )
     total, count = np.zeros((2, len(links), len(CHANNELS)))
-    place = (link, channel.astype(int) - CHANNELS[0])
-    np.add.at(total, place, ratio)
-    np.add.at(count, place, 1.0)
+    cell = (link, channel.astype(int) - CHANNELS[0])
+    np.add.at(total, cell, ratio)
+    np.add.at(count, cell, 1.0)
     ratios = total / np.maximum(count, 1.0)
-    return ratios[ratios.mean(axis=1) > USABLE]
+    return ratios[ratios.mean(axis=1) > MIN_DELIVERY_RATIO]

@@ -28,11 +28,13 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-LONGEST = 99  # maximum duration of a sampled operation; the minimum is 1 (Taillard 1993)
+MAX_DURATION = 99  # maximum duration of a sampled operation; the minimum is 1 (Taillard 1993)
 LOOK_AHEAD = 3.0  # slack, in mean operation times, over which urgency decays by a factor of e
-NEAR = 2.0  # distance, in mean operation times, over which a machine's proximity decays by a factor of e
-FAILING = 5.0  # failures are sampled up to this multiple of the best makespan
-WHOLE = 1.0 - 1e-9  # share of a machine that an order needs in order to start
+PROXIMITY_SCALE = (
+    2.0  # distance, in mean operation times, over which a machine's proximity decays by a factor of e
+)
+FAILURE_HORIZON = 5.0  # failures are sampled up to this multiple of the best makespan
+FULL_GRANT = 1.0 - 1e-9  # share of a machine that an order needs in order to start
 
 
 class Settings(Section):
@@ -54,8 +56,8 @@ class Settings(Section):
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Report duplicate instance names."""
         names = self.instances or []
-        if twice := [name for name in names if names.count(name) > 1]:
-            yield "instances", f"must be different, got {twice[0]!r} {names.count(twice[0])} times"
+        if duplicates := [name for name in names if names.count(name) > 1]:
+            yield "instances", f"must be different, got {duplicates[0]!r} {names.count(duplicates[0])} times"
 
 
 class DispatchingRule(Heuristic):
@@ -74,8 +76,8 @@ class DispatchingRule(Heuristic):
         low = priority.min(axis=1, keepdims=True)
         spread = np.ptp(priority, axis=1, keepdims=True)
         bids = 0.1 + 0.9 * (priority - low) / np.maximum(spread, 1e-9)  # (B, N)
-        here = floor["ready"] <= floor["clock"][:, None]
-        return env.state.offer.most * (bids * here)[..., None]
+        arrived = floor["ready"] <= floor["clock"][:, None]
+        return env.state.offer.most * (bids * arrived)[..., None]
 
 
 class ShortestTime(DispatchingRule):
@@ -94,7 +96,7 @@ class MostWork(DispatchingRule):
     priority = staticmethod(lambda floor: floor["left"])
 
 
-class FirstCome(DispatchingRule):
+class FirstInFirstOut(DispatchingRule):
     """First in, first out (FIFO)."""
 
     name = "fifo"
@@ -127,7 +129,7 @@ class Manufacturing(Dynamics):
     """N orders on M machines. See the module docstring for the dynamics and `shop_floor` for the state."""
 
     Settings: ClassVar[type[Section]] = Settings
-    heuristics = (ShortestTime, MostWork, FirstCome, EarliestDue, TardinessCost)
+    heuristics = (ShortestTime, MostWork, FirstInFirstOut, EarliestDue, TardinessCost)
     num_features = 10
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
@@ -149,50 +151,52 @@ class Manufacturing(Dynamics):
         if path is None and names:
             warn_once("environment.dynamics.options.instances: has no effect without a file of orders")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
-        self._first: World  # the initial floor
+        self._initial_floor: World  # the initial floor
         self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Sample durations and routes that visit every machine, or take the file's next instances."""
         settings = self.settings
-        copies = self.cells[0]
+        batch_size = self.cells[0]
         if self._orders is None:
-            times = rng.integers(1, LONGEST + 1, self.cells).astype(float)  # (B, N, M)
-            floor = self.opened(times, np.argsort(rng.random(self.cells), axis=2))
+            times = rng.integers(1, MAX_DURATION + 1, self.cells).astype(float)  # (B, N, M)
+            floor = self.initial_floor(times, np.argsort(rng.random(self.cells), axis=2))
         else:
-            chosen = (episode * copies + np.arange(copies)) % len(self._orders["times"])
+            chosen = (episode * batch_size + np.arange(batch_size)) % len(self._orders["times"])
             times, route, *starts = (table[chosen] for table in self._orders.values())
-            floor = self.opened(times, route)
+            floor = self.initial_floor(times, route)
             if starts:
                 floor["best"] = (starts[0] + times).max(axis=(1, 2))
-                self._starts = shop_floor.ending(starts[0])
+                self._starts = shop_floor.pad_operations(starts[0])
         if settings.time_between_failures is not None:
-            number = int(FAILING * floor["best"].max() / settings.time_between_failures) + 1
-            size = (*floor["free"].shape, number)
+            num_failures = int(FAILURE_HORIZON * floor["best"].max() / settings.time_between_failures) + 1
+            size = (*floor["free"].shape, num_failures)
             floor["failures"] = rng.exponential(settings.time_between_failures, size).cumsum(axis=2)
             floor["repairs"] = rng.exponential(settings.time_to_repair, size)
-        self._first = floor
+        self._initial_floor = floor
         return floor
 
-    def opened(self, times: np.ndarray, route: np.ndarray) -> World:
+    def initial_floor(self, times: np.ndarray, route: np.ndarray) -> World:
         """Return the initial floor for the operations' zero-padded durations and machines (B, N, L).
 
         In addition to the entries of `shop_floor`, it holds the ``due`` dates (B, N), a lower bound ``best``
         on the makespan (B,), the ``mean`` operation time (B,), the ``rate`` at which `settle` charges delays
         (B, N), and ``near``, the proximity of the machines after the next one on each route (B, N, M).
         """
-        floor = shop_floor.opened(times, route, self.num_resources)
-        number, whole = (times > 0.0).sum(axis=2), floor["left"]  # (B, N)
-        total, exists = number.sum(axis=1), number > 0  # (B,), (B, N)
+        floor = shop_floor.initial_floor(times, route, self.num_resources)
+        num_operations, total_work = (times > 0.0).sum(axis=2), floor["left"]  # (B, N)
+        total, exists = num_operations.sum(axis=1), num_operations > 0  # (B,), (B, N)
         mean, best = times.sum(axis=(1, 2)) / total, shop_floor.least_rest(floor)  # (B,)
         share = exists / exists.sum(axis=1, keepdims=True)
-        near = np.zeros(self._there(floor, exists).shape)
-        copy, order, operation = np.nonzero(times[..., 1:])
-        sooner = whole[copy, order] - floor["work"][copy, order, operation + 1]
-        near[copy, order, route[copy, order, operation + 1]] = np.exp(-sooner / (NEAR * mean[copy]))
+        near = np.zeros(self._at_next_machine(floor, exists).shape)
+        env_index, order, operation = np.nonzero(times[..., 1:])
+        work_before = total_work[env_index, order] - floor["work"][env_index, order, operation + 1]
+        near[env_index, order, route[env_index, order, operation + 1]] = np.exp(
+            -work_before / (PROXIMITY_SCALE * mean[env_index])
+        )
         rate = share * (total / (best * self.num_resources))[:, None]
         return floor | {
-            "due": self.settings.due * whole,
+            "due": self.settings.due * total_work,
             "best": best,
             "mean": mean,
             "rate": rate,
@@ -207,12 +211,12 @@ class Manufacturing(Dynamics):
         clock = world["clock"][:, None]
         left = world["left"] > 0.0
         idle = entries(world["free"], world["machine"]) <= clock  # (B, N)
-        here = world["ready"] <= clock
+        arrived = world["ready"] <= clock
         return Offer(
-            most=self._there(world, left & idle),
-            pending=self._there(world, left & here),
-            order=~here * 1.0,
-            features=self._features(world, left, here),
+            most=self._at_next_machine(world, left & idle),
+            pending=self._at_next_machine(world, left & arrived),
+            order=~arrived * 1.0,
+            features=self._features(world, left, arrived),
         )
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
@@ -224,31 +228,31 @@ class Manufacturing(Dynamics):
         tardiness divided by ``best``.
         """
         clock = world["clock"][:, None]
-        here = (world["left"] > 0.0) & (world["ready"] <= clock)  # (B, N)
-        begins = here & (entries(grants, world["machine"]) > WHOLE)
+        arrived = (world["left"] > 0.0) & (world["ready"] <= clock)  # (B, N)
+        begins = arrived & (entries(grants, world["machine"]) > FULL_GRANT)
         after = shop_floor.after_beginning(world, begins)
-        copy, order = np.nonzero(begins)
+        env_index, order = np.nonzero(begins)
         after["near"] = world["near"].copy()
-        after["near"][copy, order, after["machine"][copy, order]] = 0.0
+        after["near"][env_index, order, after["machine"][env_index, order]] = 0.0
         lost = (self._delay(after) - self._delay(world)) * world["rate"]  # (B, N)
         return after, Outcome(
-            demanded=self._there(world, here & (world["ready"] > world["before"][:, None])),
-            served=self._there(world, begins),
-            waiting=self._there(world, here & ~begins),
+            demanded=self._at_next_machine(world, arrived & (world["ready"] > world["before"][:, None])),
+            served=self._at_next_machine(world, begins),
+            waiting=self._at_next_machine(world, arrived & ~begins),
             lost=np.broadcast_to(lost[..., None], grants.shape),
         )
 
     def plan(self, weights: np.ndarray, draws: Sequence[None]) -> Plan | None:
         """Replay the optimal schedule from its start times, if the file has one."""
-        if self._starts is None or self.settings.minimise == "tardiness" or "failures" in self._first:
+        if self._starts is None or self.settings.minimise == "tardiness" or "failures" in self._initial_floor:
             return None
         objective = Objective.of(weights, self.constraints, self.problem)
-        floor = self._first
+        floor = self._initial_floor
         grants = []
         earned = np.zeros(len(weights))
         for draw in draws:
             begins = entries(self._starts, floor["begun"]) == floor["clock"][:, None]  # (B, N)
-            grants.append(self._there(floor, begins & (floor["left"] > 0.0)))
+            grants.append(self._at_next_machine(floor, begins & (floor["left"] > 0.0)))
             floor, outcome = self.settle(floor, draw, grants[-1])
             earned += objective.values(np.zeros(1), grants[-1], outcome).sum(axis=1)
         return Plan(np.stack(grants), earned)
@@ -263,11 +267,11 @@ class Manufacturing(Dynamics):
         tardiness = late.sum(axis=1) / exists.sum(axis=1)
         return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
 
-    def _there(self, world: World, which: np.ndarray) -> np.ndarray:
+    def _at_next_machine(self, world: World, mask: np.ndarray) -> np.ndarray:
         """Return the one-hot next machine (B, N, M) of the orders in the mask ``which`` (B, N)."""
-        out = np.zeros(which.size * self.num_resources)
-        out[np.arange(0, out.size, self.num_resources).reshape(which.shape) + world["machine"]] = which
-        return out.reshape(*which.shape, -1)
+        out = np.zeros(mask.size * self.num_resources)
+        out[np.arange(0, out.size, self.num_resources).reshape(mask.shape) + world["machine"]] = mask
+        return out.reshape(*mask.shape, -1)
 
     def _delay(self, world: World) -> np.ndarray:
         """Return a lower bound on tardiness (B, N), or on the makespan (B, 1), floored at ``best``."""
@@ -280,7 +284,7 @@ class Manufacturing(Dynamics):
         begins = np.where(left > 0.0, np.maximum(ready, clock[:, None]), ready)
         return np.maximum(begins + left - world["due"], 0.0)
 
-    def _features(self, world: World, left: np.ndarray, here: np.ndarray) -> np.ndarray:
+    def _features(self, world: World, left: np.ndarray, arrived: np.ndarray) -> np.ndarray:
         """Return the order features (B, N, X).
 
         Times are in mean operation times; machine loads are relative to `shop_floor.least_rest`. In order:
@@ -303,22 +307,24 @@ class Manufacturing(Dynamics):
         cells = world["machine"] + np.arange(0, size, floor[1])[:, None]  # (B, N) of (B, M)
         until = np.maximum(world["ready"] - clock, 0.0)  # (B, N)
         done = until + time
-        goes_on = work > time
+        has_next = work > time
         first = np.full(size, np.inf)
         np.minimum.at(first, cells[left], done[left])
-        queue = np.bincount(cells.ravel(), (time * here).ravel(), size).reshape(floor)  # (B, M)
+        queue = np.bincount(cells.ravel(), (time * arrived).ravel(), size).reshape(floor)  # (B, M)
         load = world["load"] / np.maximum(shop_floor.least_rest(world), 1.0)[:, None]  # (B, M)
-        idle = np.exp(-(np.maximum(world["free"] - clock, 0.0) + queue) / (NEAR * mean))
+        idle = np.exp(-(np.maximum(world["free"] - clock, 0.0) + queue) / (PROXIMITY_SCALE * mean))
         needs = np.stack([load**4, load**8, load**4 * idle], axis=2)  # (B, M, 3)
         out = np.empty((*time.shape, self.num_features))
         out[..., 0] = time / mean
         out[..., 1] = until / mean
-        out[..., 2] = ~here
+        out[..., 2] = ~arrived
         out[..., 3] = (done - first[cells]) / mean
         out[..., 4] = (work - (work.sum(axis=1) / np.maximum(left.sum(axis=1), 1))[:, None]) / mean
-        out[..., 5] = entries(queue, world["after"]) * goes_on / mean
-        out[..., 6] = entries(load, world["after"]) * goes_on
-        passed = np.exp((world["work"][..., 0] - work) / (NEAR * mean))  # ``near`` was computed at reset
+        out[..., 5] = entries(queue, world["after"]) * has_next / mean
+        out[..., 6] = entries(load, world["after"]) * has_next
+        passed = np.exp(
+            (world["work"][..., 0] - work) / (PROXIMITY_SCALE * mean)
+        )  # ``near`` was computed at reset
         out[..., 7:10] = world["near"] @ needs * passed[..., None]
         if self.settings.minimise == "tardiness":
             out[..., 10] = np.exp(-_slack(world) / (LOOK_AHEAD * mean))

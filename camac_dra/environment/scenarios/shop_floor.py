@@ -41,64 +41,69 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
     trace = Trace(path, COLUMNS, [OPTIMAL])
     machines = problem.resource_ids
     instance, order, machine = map(trace.text, COLUMNS[:3])
-    known = list(instance.unique())
+    available = list(instance.unique())
     for name in names or ():
         check_one_of(
-            f"environment.dynamics.options.instances: those of {path}", name, known, ConfigurationError
+            f"environment.dynamics.options.instances: those of {path}", name, available, ConfigurationError
         )
-    place = pd.Index(names or known).get_indexer(instance)  # (J,)
-    chosen = place >= 0
+    instance_index = pd.Index(names or available).get_indexer(instance)  # (J,)
+    chosen = instance_index >= 0
     trace.refuse(chosen & ~machine.isin(machines), "machine", "must be a resource", machines)
     values = {"times": trace.numbers("time"), "route": pd.Index(machines).get_indexer(machine)}
     trace.refuse(values["times"] == 0.0, "time", "must be above 0")
     if OPTIMAL in trace.columns:
         values["starts"] = trace.numbers(OPTIMAL)
     # Orders of an instance, and operations of an order, are numbered by first appearance.
-    whose, _ = pd.factorize(instance.codes.astype(np.int64) * len(order.categories) + order.codes)
-    _, first = np.unique(whose, return_index=True)
-    number = pd.Series(place[first]).groupby(place[first]).cumcount().to_numpy()[whose]
-    step = pd.Series(whose).groupby(whose).cumcount().to_numpy()
-    if (crowded := chosen & (number >= problem.num_agents)).any():
-        full = place[crowded.argmax()]
+    order_id, _ = pd.factorize(instance.codes.astype(np.int64) * len(order.categories) + order.codes)
+    _, first = np.unique(order_id, return_index=True)
+    order_index = (
+        pd.Series(instance_index[first]).groupby(instance_index[first]).cumcount().to_numpy()[order_id]
+    )
+    step = pd.Series(order_id).groupby(order_id).cumcount().to_numpy()
+    if (excess := chosen & (order_index >= problem.num_agents)).any():
+        too_large = instance_index[excess.argmax()]
+        num_orders = order_index[instance_index == too_large].max() + 1
         raise ConfigurationError(
-            f"environment.num_agents: must be at least {number[place == full].max() + 1}, the orders of "
-            f"{(names or known)[full]} in {path}, got {problem.num_agents}"
+            f"environment.num_agents: must be at least {num_orders}, the orders of "
+            f"{(names or available)[too_large]} in {path}, got {problem.num_agents}"
         )
     tables = {}
     for name, column in values.items():
         tables[name] = np.zeros(
-            (len(names or known), problem.num_agents, step[chosen].max() + 1), column.dtype
+            (len(names or available), problem.num_agents, step[chosen].max() + 1), column.dtype
         )
-        tables[name][place[chosen], number[chosen], step[chosen]] = column[chosen]
+        tables[name][instance_index[chosen], order_index[chosen], step[chosen]] = column[chosen]
     return tables
 
 
-def opened(times: np.ndarray, route: np.ndarray, num_machines: int) -> World:
+def initial_floor(times: np.ndarray, route: np.ndarray, num_machines: int) -> World:
     """Return the initial floor for ``times`` and ``route`` (B, N, L)."""
-    copies, orders, _ = times.shape
-    load = np.zeros((copies, num_machines))
-    np.add.at(load, (np.arange(copies)[:, None, None], route), times)
+    num_envs, orders, _ = times.shape
+    load = np.zeros((num_envs, num_machines))
+    np.add.at(load, (np.arange(num_envs)[:, None, None], route), times)
     work = np.cumsum(times[..., ::-1], axis=2)[..., ::-1]
-    floor = {name: ending(table) for name, table in (("times", times), ("route", route), ("work", work))}
-    floor |= {"begun": np.zeros((copies, orders), int), "ready": np.zeros((copies, orders))}
+    floor = {
+        name: pad_operations(table) for name, table in (("times", times), ("route", route), ("work", work))
+    }
+    floor |= {"begun": np.zeros((num_envs, orders), int), "ready": np.zeros((num_envs, orders))}
     floor |= {"load": load, "free": np.zeros(load.shape)}
-    floor |= {"clock": np.zeros(copies), "before": np.full(copies, -1.0)}
+    floor |= {"clock": np.zeros(num_envs), "before": np.full(num_envs, -1.0)}
     return floor | _next_operations(floor)
 
 
 def after_beginning(floor: World, begins: np.ndarray) -> World:
     """Start the next operation of the orders in the mask ``begins`` (B, N), and advance to the next event."""
-    copy, order = np.nonzero(begins)
-    machine = floor["machine"][copy, order]
-    time = floor["time"][copy, order]
+    env_index, order = np.nonzero(begins)
+    machine = floor["machine"][env_index, order]
+    time = floor["time"][env_index, order]
     ready = floor["ready"].copy()
     free = floor["free"].copy()
     load = floor["load"].copy()
-    ready[copy, order] = free[copy, machine] = floor["clock"][copy] + time
-    load[copy, machine] -= time
+    ready[env_index, order] = free[env_index, machine] = floor["clock"][env_index] + time
+    load[env_index, machine] -= time
     floor = {**floor, "begun": floor["begun"] + begins, "ready": ready, "free": free, "load": load}
     floor |= _next_operations(floor)
-    floor |= {"clock": _next_moment(floor), "before": floor["clock"]}
+    floor |= {"clock": _next_event_time(floor), "before": floor["clock"]}
     return _after_failures(floor) if "failures" in floor else floor
 
 
@@ -112,15 +117,15 @@ def least_rest(floor: World) -> np.ndarray:
     return np.maximum(orders.max(axis=1), machines.max(axis=1))
 
 
-def ending(table: np.ndarray) -> np.ndarray:
+def pad_operations(table: np.ndarray) -> np.ndarray:
     """Pad a table of operations (B, N, L) with a zero after the last operation."""
     return np.pad(table, [(0, 0), (0, 0), (0, 1)])
 
 
-def entries(table: np.ndarray, place: np.ndarray) -> np.ndarray:
+def entries(table: np.ndarray, index: np.ndarray) -> np.ndarray:
     """Gather each order's entry (B, N) at ``place`` from a table (B, N, L + 1) or shared table (B, M)."""
     first = np.arange(0, table.size, table.shape[-1]).reshape(len(table), -1)
-    return table.ravel().take(first + place)  # several times as fast as take_along_axis
+    return table.ravel().take(first + index)  # several times as fast as take_along_axis
 
 
 def _next_operations(floor: World) -> World:
@@ -134,7 +139,7 @@ def _next_operations(floor: World) -> World:
     }
 
 
-def _next_moment(floor: World) -> np.ndarray:
+def _next_event_time(floor: World) -> np.ndarray:
     """Return the time (B,) of the next event: a machine becomes free for a waiting order, or fails.
 
     If no operation is left, this is the end of the schedule. If an order could have started but was skipped,
@@ -144,13 +149,13 @@ def _next_moment(floor: World) -> np.ndarray:
     left = floor["left"] > 0.0
     ready = floor["ready"]
     begin = np.maximum(ready, entries(floor["free"], floor["machine"]))  # (B, N)
-    passed = (left & (begin <= clock)).any(axis=1)
-    moment = np.where(left & (begin > clock), begin, np.inf).min(axis=1)
+    skipped = (left & (begin <= clock)).any(axis=1)
+    event_time = np.where(left & (begin > clock), begin, np.inf).min(axis=1)
     leaves = np.where(ready > clock, ready, np.inf).min(axis=1)
-    moment = np.where(passed, np.minimum(moment, leaves), moment)
-    stuck = np.where(passed, floor["clock"] + 1.0, ready.max(axis=1))
-    moment = np.where(np.isfinite(moment), moment, stuck)
-    return np.minimum(moment, floor["failures"].min(axis=(1, 2))) if "failures" in floor else moment
+    event_time = np.where(skipped, np.minimum(event_time, leaves), event_time)
+    stuck = np.where(skipped, floor["clock"] + 1.0, ready.max(axis=1))
+    event_time = np.where(np.isfinite(event_time), event_time, stuck)
+    return np.minimum(event_time, floor["failures"].min(axis=(1, 2))) if "failures" in floor else event_time
 
 
 def _after_failures(floor: World) -> World:

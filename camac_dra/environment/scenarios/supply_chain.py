@@ -35,7 +35,7 @@ from camac_dra.utils.schema.base import CountOrZero, NonNegative, Positive, Sect
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
-EPISODES = 32  # simulated episodes used to compare candidate base-stock levels
+TUNING_EPISODES = 32  # simulated episodes used to compare candidate base-stock levels
 
 
 class OrderWhatWasSold(Heuristic):
@@ -61,12 +61,14 @@ class BaseStock(Heuristic):
 
     def __init__(self, levels: Sequence[float] | None = None) -> None:
         """Order up to ``levels`` (N,), starting with the retailer. If None, the levels are optimised."""
-        self._given = levels
+        self._fixed_levels = levels
 
     def begin(self, env: VectorEnvironment) -> None:
         """Find the levels."""
         chain: SupplyChain = self.field(env)
-        self.levels = self.chosen(chain) if self._given is None else np.array(self._given)  # (N,)
+        self.levels = (
+            self.compute_levels(chain) if self._fixed_levels is None else np.array(self._fixed_levels)
+        )  # (N,)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, 1)."""
@@ -76,25 +78,25 @@ class BaseStock(Heuristic):
         """Return the order quantities (B, N) for ``levels`` (N,) or (B, N)."""
         return np.maximum(levels - chain.position(world), 0.0)
 
-    def chosen(self, chain: SupplyChain) -> np.ndarray:
+    def compute_levels(self, chain: SupplyChain) -> np.ndarray:
         """Return the most profitable levels (N,), evaluating all candidates on the same demand."""
-        simulated = type(chain)(chain.problem, chain.constraints, EPISODES)
+        simulated = type(chain)(chain.problem, chain.constraints, TUNING_EPISODES)
         rng = np.random.default_rng(0)
         start = simulated.begin(rng, 0)
         draws = [simulated.draw(rng, t) for t in range(chain.episode_length)]
 
         def loss(levels: np.ndarray) -> np.ndarray:  # of S candidates (N, S)
             candidates = levels.shape[1]
-            world = repeated(start, candidates, EPISODES)
-            wanted = np.repeat(levels.T, EPISODES, axis=0)
+            world = repeated(start, candidates, TUNING_EPISODES)
+            targets = np.repeat(levels.T, TUNING_EPISODES, axis=0)
             for draw in draws:
-                sent = np.minimum(self.orders(chain, world, wanted), chain.available(world))
+                sent = np.minimum(self.orders(chain, world, targets), chain.available(world))
                 world, _ = chain.settle(world, np.tile(draw, candidates), sent[..., None])
-            return -world["profit"].reshape(candidates, EPISODES).mean(axis=1)
+            return -world["profit"].reshape(candidates, TUNING_EPISODES).mean(axis=1)
 
-        most = [(0.0, 1.5 * level) for level in Newsvendor().chosen(chain)]
+        bounds = [(0.0, 1.5 * level) for level in Newsvendor().compute_levels(chain)]
         options = {"vectorized": True, "updating": "deferred", "polish": False, "rng": rng}
-        return differential_evolution(loss, most, **options).x
+        return differential_evolution(loss, bounds, **options).x
 
 
 class RunOut(BaseStock):
@@ -119,7 +121,7 @@ class Newsvendor(BaseStock):
     name = "newsvendor"
     description = "every stage orders up to a level, by the newsvendor formula"
 
-    def chosen(self, chain: SupplyChain) -> np.ndarray:
+    def compute_levels(self, chain: SupplyChain) -> np.ndarray:
         """Return the levels (N,)."""
         settings = chain.settings
         holding = np.array(chain.settings.holding_cost)
@@ -130,12 +132,15 @@ class Newsvendor(BaseStock):
         demand = stats.poisson(mean)
         if deviation is not None:
             demand = stats.norm(mean, deviation * np.sqrt(chain.risk_period))
-        surest = 0.9999  # cap on the service level, needed if holding stock is free
-        levels = [demand.ppf(np.minimum(above / (missing + cost), surest)) for cost in (holding[0], holding)]
+        max_service_level = 0.9999  # cap on the service level, needed if holding stock is free
+        levels = [
+            demand.ppf(np.minimum(above / (missing + cost), max_service_level))
+            for cost in (holding[0], holding)
+        ]
         return np.mean(levels, axis=0)
 
 
-class RollingPlan(Heuristic):
+class RollingOrderPlan(Heuristic):
     """Replans in every period assuming mean demand, and executes the first step of the plan."""
 
     name = "rolling_plan"
@@ -146,7 +151,9 @@ class RollingPlan(Heuristic):
         """Return requests (B, N, 1)."""
         chain: SupplyChain = self.field(env)
         expected = np.full(env.episode_length - env.state.time, chain.settings.demand)
-        plans = [chain.best_orders(env.state.world, copy, expected)[0] for copy in range(env.num_envs)]
+        plans = [
+            chain.best_orders(env.state.world, env_index, expected)[0] for env_index in range(env.num_envs)
+        ]
         return np.stack([plan[0] for plan in plans])[..., None]
 
 
@@ -170,7 +177,7 @@ class SupplyChain(Dynamics):
         material_cost: NonNegative = Field(0.5, description="per unit")
         discount: Annotated[float, Field(gt=0, le=1)] = Field(0.97, description="of money, per period")
 
-    heuristics = (OrderWhatWasSold, Newsvendor, BaseStock, RunOut, RollingPlan)
+    heuristics = (OrderWhatWasSold, Newsvendor, BaseStock, RunOut, RollingOrderPlan)
     num_features = 6
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
@@ -179,8 +186,8 @@ class SupplyChain(Dynamics):
         settings = self.settings
         stages = self.num_agents
         for name in ("stock", "lead_time", "capacity", "holding_cost"):
-            if (number := len(getattr(settings, name))) != stages:
-                rule = f"must have an entry for each of the {stages} agents, got {number}"
+            if (count := len(getattr(settings, name))) != stages:
+                rule = f"must have an entry for each of the {stages} agents, got {count}"
                 raise ConfigurationError(f"environment.dynamics.options.{name}: {rule}")
         kind = "with kind 'supply_chain'"
         problem.must_have(kind, num_resources=1, holding_cost=1.0, loss_cost=0.0, weights=None)
@@ -192,18 +199,20 @@ class SupplyChain(Dynamics):
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Return the initial state: starting stock and no goods in transit."""
-        copies, stages = self.cells[:2]
+        batch_size, stages = self.cells[:2]
         return {
-            "period": np.zeros(copies),
-            "stock": np.tile(np.array(self.settings.stock), (copies, 1)),  # (B, N)
-            "transit": np.zeros((copies, stages, self._lead.max() + 1)),  # (B, N, M) by periods until arrival
-            "owed": np.zeros(copies),
-            "profit": np.zeros(copies),
-            "filled": np.zeros(copies),  # demand so far that was met from stock
+            "period": np.zeros(batch_size),
+            "stock": np.tile(np.array(self.settings.stock), (batch_size, 1)),  # (B, N)
+            "transit": np.zeros(
+                (batch_size, stages, self._lead.max() + 1)
+            ),  # (B, N, M) by periods until arrival
+            "owed": np.zeros(batch_size),
+            "profit": np.zeros(batch_size),
+            "filled": np.zeros(batch_size),  # demand so far that was met from stock
             # Customer demand and shipments to each stage: latest values, running sums and sums of squares.
-            "flow": np.zeros((copies, stages + 1)),
-            "flow_sum": np.zeros((copies, stages + 1)),
-            "flow_squares": np.zeros((copies, stages + 1)),
+            "flow": np.zeros((batch_size, stages + 1)),
+            "flow_sum": np.zeros((batch_size, stages + 1)),
+            "flow_squares": np.zeros((batch_size, stages + 1)),
         }
 
     def draw(self, rng: np.random.Generator, time: int) -> np.ndarray:
@@ -216,24 +225,24 @@ class SupplyChain(Dynamics):
 
     def offer(self, world: World, demand: np.ndarray) -> Offer:
         """Let each stage order up to the amount that its supplier can ship."""
-        most = self.available(world)
-        price = np.zeros((*most.shape, 1))
-        price[:, -1, 0] = self.settings.material_cost * self._worth(world)
-        return Offer(most[..., None], price=price, features=self._features(world, most))
+        max_order = self.available(world)
+        price = np.zeros((*max_order.shape, 1))
+        price[:, -1, 0] = self.settings.material_cost * self._money_value(world)
+        return Offer(max_order[..., None], price=price, features=self._features(world, max_order))
 
     def settle(self, world: World, demand: np.ndarray, grants: np.ndarray) -> tuple[World, Outcome]:
         """Ship, receive and sell. The outcome is in money, discounted to the start of the episode."""
         settings = self.settings
         sent = grants[..., 0]
-        worth = self._worth(world)
+        money_value = self._money_value(world)
         transit = world["transit"].copy()
         transit[:, self._stages, self._lead] += sent
         stock = world["stock"] + transit[..., 0]
         stock[:, 1:] -= sent[:, :-1]
-        wanted = demand + world["owed"]
-        sold = np.minimum(wanted, stock[:, 0])
+        total_demand = demand + world["owed"]
+        sold = np.minimum(total_demand, stock[:, 0])
         stock[:, 0] -= sold
-        missing = wanted - sold
+        missing = total_demand - sold
         cost = stock * settings.holding_cost
         cost[:, 0] += settings.shortage_cost * missing
         earned = settings.price * sold - settings.material_cost * sent[:, -1] - cost.sum(axis=1)
@@ -243,16 +252,18 @@ class SupplyChain(Dynamics):
             "stock": stock,
             "transit": np.concatenate([transit[..., 1:], np.zeros((*stock.shape, 1))], axis=2),
             "owed": missing * (not settings.lost_sales),
-            "profit": world["profit"] + earned * worth / self._unit,
+            "profit": world["profit"] + earned * money_value / self._unit,
             "filled": world["filled"] + np.maximum(sold - world["owed"], 0.0),
             "flow": flow,
             "flow_sum": world["flow_sum"] + flow,
             "flow_squares": world["flow_squares"] + flow**2,
         }
         money = np.zeros((3, *grants.shape))
-        money[:, :, 0, 0] = np.stack([demand, sold, missing * settings.lost_sales]) * settings.price * worth
+        money[:, :, 0, 0] = (
+            np.stack([demand, sold, missing * settings.lost_sales]) * settings.price * money_value
+        )
         demanded, served, lost = money
-        return after, Outcome(demanded, served, (cost * worth[:, None])[..., None], lost)
+        return after, Outcome(demanded, served, (cost * money_value[:, None])[..., None], lost)
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the profit, the fill rate and the bullwhip ratio.
@@ -270,8 +281,8 @@ class SupplyChain(Dynamics):
     def available(self, world: World) -> np.ndarray:
         """Return the maximum shipment (B, N) to each stage in this period."""
         stock = world["stock"]
-        without_end = np.full((len(stock), 1), np.inf)
-        return np.minimum(np.concatenate([stock[:, 1:], without_end], axis=1), self.settings.capacity)
+        unlimited = np.full((len(stock), 1), np.inf)
+        return np.minimum(np.concatenate([stock[:, 1:], unlimited], axis=1), self.settings.capacity)
 
     def position(self, world: World) -> np.ndarray:
         """Return the echelon inventory position (B, N).
@@ -283,15 +294,15 @@ class SupplyChain(Dynamics):
     def plan(self, weights: np.ndarray, draws: Sequence[np.ndarray]) -> Plan:
         """Return the optimum given all future demand, by solving one linear programme per environment."""
         start = self.begin(np.random.default_rng(), 0)
-        pace = StepBudget(self.num_envs)
+        budget = StepBudget(self.num_envs)
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(self.num_envs)
-        for copy, demand in enumerate(np.stack(draws, axis=1)):  # (T,)
-            with pace.step():
-                grants[:, copy, :, 0], bound[copy] = self.best_orders(start, copy, demand)
+        for env_index, demand in enumerate(np.stack(draws, axis=1)):  # (T,)
+            with budget.step():
+                grants[:, env_index, :, 0], bound[env_index] = self.best_orders(start, env_index, demand)
         return Plan(grants, bound)
 
-    def best_orders(self, world: World, copy: int, demand: np.ndarray) -> tuple[np.ndarray, float]:
+    def best_orders(self, world: World, env_index: int, demand: np.ndarray) -> tuple[np.ndarray, float]:
         """Return one environment's optimal remaining orders (T, N) for ``demand`` (T,), and their profit.
 
         Raises:
@@ -299,21 +310,24 @@ class SupplyChain(Dynamics):
         """
         settings = self.settings
         steps = len(demand)
-        worth = settings.discount ** (world["period"][copy] + np.arange(steps))
-        stock, coming = world["stock"][copy][:, None], world["transit"][copy].cumsum(axis=1)  # (N, 1), (N, M)
+        discounts = settings.discount ** (world["period"][env_index] + np.arange(steps))
+        stock, incoming = (
+            world["stock"][env_index][:, None],
+            world["transit"][env_index].cumsum(axis=1),
+        )  # (N, 1), (N, M)
         # Stocks (N, T) after and before goods arrive, assuming no sales and no orders.
-        after = stock + coming[:, np.minimum(np.arange(steps), coming.shape[1] - 1)]
+        after = stock + incoming[:, np.minimum(np.arange(steps), incoming.shape[1] - 1)]
         before = np.concatenate([stock, after[:, :-1]], axis=1)
-        wanted = demand if settings.lost_sales else world["owed"][copy] + demand.cumsum()
-        uses, gain = self._flows(worth)
-        most = np.repeat([np.inf, *settings.capacity], steps)
+        sales_limit = demand if settings.lost_sales else world["owed"][env_index] + demand.cumsum()
+        uses, gain = self._build_lp(discounts)
+        upper = np.repeat([np.inf, *settings.capacity], steps)
         transport = np.repeat(self.constraints.capacity[:, 0], steps)
-        limits = np.concatenate([after[0], *before[1:], wanted, transport])
-        found = solve_lp(gain, uses, limits, most)
-        fixed = worth @ (settings.shortage_cost * wanted + settings.holding_cost @ after)
-        return found.x.reshape(-1, steps)[1:].T, -found.fun - fixed
+        limits = np.concatenate([after[0], *before[1:], sales_limit, transport])
+        solution = solve_lp(gain, uses, limits, upper)
+        fixed = discounts @ (settings.shortage_cost * sales_limit + settings.holding_cost @ after)
+        return solution.x.reshape(-1, steps)[1:].T, -solution.fun - fixed
 
-    def _flows(self, worth: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    def _build_lp(self, discounts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the LP's constraint matrix and objective coefficients for discount factors ``worth`` (T,).
 
         The variables are the sales and the shipments to each stage in each period: (N + 1) T columns. A flow
@@ -321,27 +335,27 @@ class SupplyChain(Dynamics):
         are also limited by demand, and each group shares its transport capacity: (N + 1 + K) T rows.
         """
         settings = self.settings
-        steps = len(worth)
+        steps = len(discounts)
         stages = self.num_agents
         uses = np.zeros((stages + 1, steps, stages + 1, steps))
         gain = np.zeros((stages + 1, steps))
-        gain[0] = settings.price * worth
-        gain[-1] = -settings.material_cost * worth
+        gain[0] = settings.price * discounts
+        gain[-1] = -settings.material_cost * discounts
         for i, (lead, cost) in enumerate(zip(settings.lead_time, settings.holding_cost, strict=True)):
             uses[i, :, i] = np.tri(steps)
             uses[i, :, i + 1] = -np.tri(steps, k=-lead - (i > 0))  # suppliers send before they receive
-            gain[i] += cost * worth @ np.tri(steps)
-            gain[i + 1] -= cost * worth @ np.tri(steps, k=-lead)
+            gain[i] += cost * discounts @ np.tri(steps)
+            gain[i + 1] -= cost * discounts @ np.tri(steps, k=-lead)
         uses[-1, :, 0] = np.eye(steps) if settings.lost_sales else np.tri(steps)
-        gain[0] += settings.shortage_cost * worth @ uses[-1, :, 0]
+        gain[0] += settings.shortage_cost * discounts @ uses[-1, :, 0]
         members = np.pad(self.constraints.membership, ((0, 0), (1, 0)))  # (K, N + 1) customers need none
         return np.concatenate([uses.reshape(gain.size, -1), np.kron(members, np.eye(steps))]), gain.ravel()
 
-    def _worth(self, world: World) -> np.ndarray:
+    def _money_value(self, world: World) -> np.ndarray:
         """Return the current value (B,) of a unit of money in the objective."""
         return self._unit * self.settings.discount ** world["period"]
 
-    def _features(self, world: World, most: np.ndarray) -> np.ndarray:
+    def _features(self, world: World, max_order: np.ndarray) -> np.ndarray:
         """Return the stage features (B, N, 6), given the maximum orders ``most`` (B, N).
 
         In order:
@@ -354,13 +368,13 @@ class SupplyChain(Dynamics):
         - whether the stage is the retailer.
         """
         demand, left = self.settings.demand, self.episode_length - world["period"][:, None]  # (B, 1)
-        lasts = self.position(world) / demand  # (B, N) periods
+        cover = self.position(world) / demand  # (B, N) periods
         ahead = np.minimum(self.risk_period, left)
-        order = (ahead - lasts) * demand + self._deviation * np.sqrt(ahead)
-        share = np.clip(order / np.maximum(most, 1e-9), 0.01, 0.99)
-        features = np.empty((*most.shape, self.num_features))
+        order = (ahead - cover) * demand + self._deviation * np.sqrt(ahead)
+        share = np.clip(order / np.maximum(max_order, 1e-9), 0.01, 0.99)
+        features = np.empty((*max_order.shape, self.num_features))
         features[..., 0] = np.log(share / (1.0 - share)) / 2.0
-        times = (self.risk_period - lasts, left - lasts, left - self.risk_period)
+        times = (self.risk_period - cover, left - cover, left - self.risk_period)
         features[..., 1:4] = np.clip(np.stack(times, axis=2) / 5.0, -3.0, 3.0)
         features[..., 4] = self.risk_period / self.risk_period[-1]
         features[..., 5] = self._stages == 0

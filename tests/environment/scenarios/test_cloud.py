@@ -11,7 +11,7 @@ import pytest
 
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.cloud import Cloud
-from camac_dra.environment.scenarios.cloud_workload import Usual, Workload, most_gpus
+from camac_dra.environment.scenarios.cloud_workload import TypicalPods, Workload, most_gpus
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.utils.config.config_loader import build_config
@@ -44,7 +44,7 @@ def files(tmp_path: Path) -> Any:
 # The published rules in plain loops ------------------------------------------------------------------
 
 
-def usual_kinds(pods: np.ndarray) -> list[tuple[tuple[int, ...], float]]:
+def typical_kinds(pods: np.ndarray) -> list[tuple[tuple[int, ...], float]]:
     """Return the pod kinds that cover 95 % of all pods, with their frequencies."""
     kinds: dict[tuple[int, ...], int] = {}
     for cpu, _, number, part, models in pods.tolist():
@@ -70,8 +70,8 @@ def fragments(cpu: int, cards: list[int], model: int, usual: list[tuple[tuple[in
 
 def test_fragmentation_matches_the_paper() -> None:
     workload = Workload.read("builtin:cloud/hosts.csv", "builtin:cloud/pods.csv")
-    kinds = Usual(workload)
-    usual = usual_kinds(workload.pods)
+    kinds = TypicalPods(workload)
+    usual = typical_kinds(workload.pods)
     tables = kinds.tables(np.ones((1, len(workload.pods))))
     rng = np.random.default_rng(0)
     cards = rng.choice([0, 20, 35, 50, 80, 100], size=(1, 8, 200))  # (B, G, N)
@@ -91,7 +91,7 @@ def test_fgd_placement_matches_the_published_algorithm() -> None:
     env.reset()
     policy = heuristics_of(env.config)["fgd"]()
     assert isinstance(env.dynamics, Cloud)
-    usual = usual_kinds(Workload.read("builtin:cloud/hosts.csv", "builtin:cloud/pods.csv").pods)
+    usual = typical_kinds(Workload.read("builtin:cloud/hosts.csv", "builtin:cloud/pods.csv").pods)
     placed = 0
     for _ in range(env.episode_length - 1):
         world = env.state.world

@@ -139,7 +139,7 @@ def test_optimal_schedules_reach_the_proven_makespans() -> None:
         assert env.state.world["best"].tolist() == [optima[name] for name in names]
 
 
-def shortest(times: np.ndarray, route: np.ndarray) -> float:
+def optimal_makespan(times: np.ndarray, route: np.ndarray) -> float:
     """Return the optimal makespan of orders (N, L) by trying every sequence on every machine."""
     orders = times.shape[0]
     machines = route.max() + 1
@@ -187,7 +187,7 @@ def test_bids_can_reach_but_not_beat_the_optimum() -> None:
                 bids = rng.random((3000, 3)) * there
                 episodes = env.step_requests(env.state.offer.most * bids[..., None]).episodes
             tries[waits] = min(episode["makespan"] for episode in episodes)
-        optimum = shortest(times, route)
+        optimum = optimal_makespan(times, route)
         assert tries[True] == optimum >= floor["best"][0]
         needed_to_wait += tries[False] > optimum
     assert needed_to_wait  # some optima require keeping a machine idle
@@ -204,7 +204,7 @@ class Fixed(Manufacturing):
 
     def begin(self, rng: np.random.Generator, episode: int) -> dict[str, np.ndarray]:
         times, route = (np.repeat(table[None], self.num_envs, axis=0) for table in self.orders)
-        return self.opened(times, route)
+        return self.initial_floor(times, route)
 
 
 def test_every_demanded_operation_starts_or_waits() -> None:

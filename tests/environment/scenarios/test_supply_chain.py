@@ -55,7 +55,7 @@ def chain_of(config: EnvironmentConfig, copies: int = 1) -> SupplyChain:
     return dynamics
 
 
-def played(chain: SupplyChain, demand: list[float], levels: list[float]) -> np.ndarray:
+def simulate_base_stock(chain: SupplyChain, demand: list[float], levels: list[float]) -> np.ndarray:
     """Simulate a base-stock policy on ``demand``; return the cumulative profit after each period."""
     world = chain.begin(np.random.default_rng(0), 0)
     profits = []
@@ -74,7 +74,7 @@ DEMAND += [23, 22, 16, 17, 21, 16, 22, 19, 15, 22, 15, 25, 25, 23, 17]
 @pytest.mark.parametrize(("lost_sales", "profit"), [(True, 434.77290102759093), (False, 434.9521502288416)])
 def test_profit_matches_or_gym(lost_sales: bool, profit: float) -> None:
     chain = chain_of(problem(lost_sales=lost_sales))
-    assert played(chain, DEMAND, [98, 213, 415])[-1] == pytest.approx(profit, abs=1e-9)
+    assert simulate_base_stock(chain, DEMAND, [98, 213, 415])[-1] == pytest.approx(profit, abs=1e-9)
 
 
 def test_published_base_stock_levels_earn_the_published_profit() -> None:
@@ -89,7 +89,7 @@ def test_costs_match_stockpyl() -> None:
     demand = [5.4967, 4.8617, 5.6477, 6.523, 4.7658, 4.7659, 6.5792, 5.7674]
     costs = [50.453, 43.9044, 39.6727, 38.27, 36.5825, 42.6898, 37.2799, 45.3534]
     levels = np.cumsum(TEXTBOOK["stock"]).tolist()
-    profits = played(chain_of(problem(**TEXTBOOK)), demand, levels)
+    profits = simulate_base_stock(chain_of(problem(**TEXTBOOK)), demand, levels)
     np.testing.assert_allclose(-np.diff(profits, prepend=0.0), costs, atol=0.005)
     long = problem({"environment.max_episode_length": 400}, **TEXTBOOK)
     cost = -evaluate(BaseStock(levels), long, 128, seed=0).episodes["profit"] / 400

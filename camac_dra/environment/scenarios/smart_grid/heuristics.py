@@ -133,34 +133,34 @@ class RollingPlan(Heuristic):
         sessions = self.field(env)
         state = env.state
         requests = np.zeros_like(env.state.pending)
-        copy, agent = np.nonzero(state.pending[..., 0])  # (J,)
-        if not len(copy):
+        env_index, agent = np.nonzero(state.pending[..., 0])  # (J,)
+        if not len(env_index):
             return requests
-        need = state.pending[copy, agent, 0]
+        need = state.pending[env_index, agent, 0]
         horizon = env.episode_length - state.time
-        length = np.clip(np.floor(state.draw.left[copy, agent]), 1, horizon).astype(int)  # (J,)
+        length = np.clip(np.floor(state.draw.left[env_index, agent]), 1, horizon).astype(int)  # (J,)
         # Variables (V,): the amount served to each session in each step before it leaves.
-        job = np.repeat(np.arange(len(copy)), length)
+        job = np.repeat(np.arange(len(env_index)), length)
         step = np.arange(len(job)) - np.repeat(np.cumsum(length) - length, length)
-        price = sessions.expected_prices(state.draw)[copy[job], step]
-        worth = (1.0 + env.config.loss_cost) * state.weights[copy, agent][job]
+        price = sessions.expected_prices(state.draw)[env_index[job], step]
+        unit_value = (1.0 + env.config.loss_cost) * state.weights[env_index, agent][job]
         # No session gets more than it needs, and no group more than its capacity.
-        rows = [_sums(job, np.ones(len(job)))]
+        rows = [_summing_matrix(job, np.ones(len(job)))]
         limits = [need]
         capacity = np.minimum(
             np.broadcast_to(state.capacity[..., 0], (env.num_envs, env.num_groups)), need.sum()
         )
         for members, limit in zip(env.constraints.groups.members, capacity.T, strict=True):
-            rows.append(_sums(copy[job] * horizon + step, members[agent[job]]))
+            rows.append(_summing_matrix(env_index[job] * horizon + step, members[agent[job]]))
             limits.append(np.repeat(limit, horizon)[: rows[-1].shape[0]])
-        gain = self._stay**step * (worth - price)
+        gain = self._stay**step * (unit_value - price)
         most = np.minimum(sessions.full_rate[agent, 0], need)[job]
         plan = solve_lp(gain, sparse.vstack(rows, format="csr"), np.concatenate(limits), most).x
-        requests[copy, agent, 0] = np.maximum(plan[step == 0], 0.0)
+        requests[env_index, agent, 0] = np.maximum(plan[step == 0], 0.0)
         return requests
 
 
-def _sums(row: np.ndarray, part: np.ndarray) -> sparse.csr_array:
+def _summing_matrix(row: np.ndarray, part: np.ndarray) -> sparse.csr_array:
     """Return the matrix that adds each of V variables, weighted by ``part`` (V,), to its ``row`` (V,)."""
     return sparse.csr_array((part, (row, np.arange(len(row)))))
 

@@ -18,8 +18,8 @@ from camac_dra.utils.schema.traces import SessionsConfig
 _FORECAST = re.compile(r"forecast_(0|[1-9]\d*)min")
 _EXAMPLE = "forecast_60min"
 _RECENT = pd.Timedelta(days=14)
-_FEWEST = 30  # minimum number of recent sessions for an estimate
-_MOST_KEEP = 0.3  # the quantile that 7 of 10 sessions reach
+_MIN_SESSIONS = 30  # minimum number of recent sessions for an estimate
+_STAY_QUANTILE = 0.3  # the quantile that 7 of 10 sessions reach
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +47,14 @@ class SessionTable:
 
         The share is 1 for days with too few recent sessions.
         """
-        said = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
-        share = (self.last - self.arrival)[said] / (self.announced - self.arrival)[said]
-        day = self.midnights[self.episode[said]]
+        has_estimate = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
+        share = (self.last - self.arrival)[has_estimate] / (self.announced - self.arrival)[has_estimate]
+        day = self.midnights[self.episode[has_estimate]]
         kept = np.ones(len(self.midnights))
-        for number, midnight in enumerate(self.midnights):
+        for index, midnight in enumerate(self.midnights):
             recent = share[(day < midnight) & (day >= midnight - _RECENT)]
-            if len(recent) >= _FEWEST:
-                kept[number] = np.quantile(recent, _MOST_KEEP)
+            if len(recent) >= _MIN_SESSIONS:
+                kept[index] = np.quantile(recent, _STAY_QUANTILE)
         return kept
 
 
@@ -75,7 +75,7 @@ def read_sessions(
             is set; a station name differs in case; or no session remains.
         ConfigurationError: the time zone is unknown.
     """
-    _refuse_unknown(config.timezone)
+    _check_timezone(config.timezone)
     amounts = ["amount"] if len(capacities) == 1 else [f"amount_{name}" for name in capacities]
     trace = Trace(config.sessions, ("station_id", "arrival", "departure", *amounts), ["estimated_departure"])
     arrival, departure = (trace.times(name, config.timezone) for name in ("arrival", "departure"))
@@ -100,36 +100,36 @@ def read_sessions(
         rows["announced"] = ((announced - midnight) / slot).fillna(np.inf)
     days = np.maximum((departure - arrival).dt.total_seconds() / 86_400.0, 1.0)
     for name, capacity in zip(amounts, capacities.values(), strict=True):
-        asked = trace.numbers(name)
+        requested = trace.numbers(name)
         rule = f"must be in unit-hours, as kWh of kW; all stations together have {24.0 * capacity:g} a day"
-        trace.refuse(asked > 24.0 * capacity * days, name, rule)
-        rows[name] = asked * (60.0 / config.slot_minutes)
+        trace.refuse(requested > 24.0 * capacity * days, name, rule)
+        rows[name] = requested * (60.0 / config.slot_minutes)
     first = pd.Timestamp(config.start or day.min())
     last = pd.Timestamp(config.end or day.max())
     rows = rows[(rows["agent"] >= 0) & (day >= first) & (day <= last)]
-    rows = _one_at_a_time(rows)
+    rows = _resolve_overlaps(rows)
     if rows.empty:
         raise TraceError(
             f"{config.sessions}: must have a session of at least one slot ({config.slot_minutes:g} minutes) "
             f"from {config.start or 'its first day'} to {config.end or 'its last day'}, got none"
         )
     episode, midnights = pd.factorize(rows["midnight"])
-    own = {name: rows[name].to_numpy() for name in ("agent", "arrival", "first", "last", "announced")}
+    arrays = {name: rows[name].to_numpy() for name in ("agent", "arrival", "first", "last", "announced")}
     return SessionTable(
         episode,
         amount=rows[amounts].to_numpy(),
         midnights=pd.DatetimeIndex(midnights),
         stations=stations,
-        **own,
+        **arrays,
     )
 
 
 def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
     """Raise if a selected station appears in the file only with different capitalisation."""
     idle = {name.casefold(): name for name in selected if name not in station.categories}
-    twins = [name for name in station.categories if name.casefold() in idle and name not in selected]
+    miscased = [name for name in station.categories if name.casefold() in idle and name not in selected]
     rule = "must be spelt as in environment.agent_names"
-    trace.refuse(station.isin(twins), "station_id", rule, list(idle.values()))
+    trace.refuse(station.isin(miscased), "station_id", rule, list(idle.values()))
 
 
 def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
@@ -147,7 +147,7 @@ def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: lis
         )
 
 
-def _refuse_unknown(timezone: str | None) -> None:
+def _check_timezone(timezone: str | None) -> None:
     try:
         ZoneInfo(timezone or "UTC")
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
@@ -157,7 +157,7 @@ def _refuse_unknown(timezone: str | None) -> None:
         ) from error
 
 
-def _one_at_a_time(rows: pd.DataFrame) -> pd.DataFrame:
+def _resolve_overlaps(rows: pd.DataFrame) -> pd.DataFrame:
     """Return the sessions that get at least one whole slot, sorted and with their first slot added."""
     rows = rows.sort_values(["midnight", "agent", "arrival", "last"])
     station = [rows["midnight"], rows["agent"]]
@@ -180,17 +180,17 @@ def read_prices(
     if config.price is None:
         return np.zeros((len(midnights), episode_length, 1)), np.zeros(0)
     trace = Trace(config.price, ("time", "price"))
-    leads = sorted(int(found[1]) for name in trace.columns if (found := _FORECAST.fullmatch(name)))
+    leads = sorted(int(match[1]) for name in trace.columns if (match := _FORECAST.fullmatch(name)))
     columns = ["price", *(f"forecast_{lead}min" for lead in leads)]
     if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
         trace.warn(f"{format_some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
     times = trace.times("time", config.timezone)
     trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be after that of the line above")
-    known = pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times))
+    prices = pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times))
     slot = pd.Timedelta(minutes=config.slot_minutes)
     begins = midnights.repeat(episode_length) + np.tile(np.arange(episode_length), len(midnights)) * slot
-    apart = times.diff().min() if len(times) > 1 else slot
-    newest = known.reindex(begins, method="ffill", tolerance=apart - pd.Timedelta(1, "us"))
+    interval = times.diff().min() if len(times) > 1 else slot
+    newest = prices.reindex(begins, method="ffill", tolerance=interval - pd.Timedelta(1, "us"))
     if newest["price"].isna().any():
         raise TraceError(
             f"{config.price}: must have a price for every slot of every day that is played, got none for "

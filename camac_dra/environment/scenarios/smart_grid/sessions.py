@@ -22,7 +22,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SessionsConfig
 
 _UNIT_HOURS = 4.0  # scales features in hours to order one
-_EQUAL = 1e-9  # tolerance for ties between gains; the earlier step wins
+_TIE_TOLERANCE = 1e-9  # tolerance for ties between gains; the earlier step wins
 
 
 @dataclass(slots=True, kw_only=True)
@@ -107,9 +107,11 @@ class SessionsDynamics(Queues):
         self.slot_hours = config.slot_minutes / 60.0
         self.lead_steps = leads / config.slot_minutes
         steps = np.arange(self.episode_length)
-        self._known = np.concatenate([[0.0], self.lead_steps])
+        self._price_offsets = np.concatenate([[0.0], self.lead_steps])
         # (1 + F, H) interpolation weights of the price and forecasts for each future step
-        self._between = np.stack([np.interp(steps, self._known, row) for row in np.eye(len(self._known))])
+        self._interpolation = np.stack(
+            [np.interp(steps, self._price_offsets, row) for row in np.eye(len(self._price_offsets))]
+        )
         capacity = constraints.groups.least_over_groups(constraints.capacity[None])[0]  # (N or 1, R)
         self.full_rate = np.minimum(constraints.agent_limit, capacity)  # (N, R)
         self.num_features = 7 + len(leads) + (0 if config.plan is None else 3)
@@ -117,30 +119,30 @@ class SessionsDynamics(Queues):
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Choose the days of new episodes, and their capacities."""
-        number = len(self.table.midnights)
+        num_days = len(self.table.midnights)
         if self.settings.order == "random":
-            self.days = rng.integers(number, size=self.num_envs)
+            self.days = rng.integers(num_days, size=self.num_envs)
         else:
-            self.days = (episode * self.num_envs + np.arange(self.num_envs)) % number
+            self.days = (episode * self.num_envs + np.arange(self.num_envs)) % num_days
         self.price_days = self.days
         if self.settings.shuffle_prices:
-            self.price_days = rng.integers(number, size=self.num_envs)
+            self.price_days = rng.integers(num_days, size=self.num_envs)
         low, high = self.settings.capacity_range
         self._capacity = None  # (B, K, R)
         if (low, high) != (1.0, 1.0):
             self._capacity = self.constraints.capacity * rng.uniform(low, high, (self.num_envs, 1, 1))
         # (H + 1, B, N) index of the session at each station in each step, or -1 if empty
         self._occupant = np.full((self.episode_length + 1, *self.cells[:2]), -1)
-        for copy, day in enumerate(self.days):
+        for env_index, day in enumerate(self.days):
             for j in np.flatnonzero(self.table.episode == day):
-                self._occupant[self.table.first[j] : self.table.last[j], copy, self.table.agent[j]] = j
+                self._occupant[self.table.first[j] : self.table.last[j], env_index, self.table.agent[j]] = j
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> SessionsDraw:
         """Return the events of step ``time``."""
         session, table = self._occupant[time], self.table  # (B, N)
         present = session >= 0
-        prices = self._prices[self.price_days, time] + self.tariff(time + self._known)  # (B, 1 + F)
+        prices = self._prices[self.price_days, time] + self.tariff(time + self._price_offsets)  # (B, 1 + F)
         return SessionsDraw(
             arrivals=np.where(
                 (present & (table.first[session] == time))[..., None], table.amount[session], 0.0
@@ -227,8 +229,10 @@ class SessionsDynamics(Queues):
 
         The tariff is exact. The rest is interpolated between the forecasts, and constant after the last one.
         """
-        besides = np.column_stack([draw.price[:, 0], draw.forecasts]) - self.tariff(draw.time + self._known)
-        return besides @ self._between + self.tariff(draw.time + np.arange(self.episode_length))
+        market_prices = np.column_stack([draw.price[:, 0], draw.forecasts]) - self.tariff(
+            draw.time + self._price_offsets
+        )
+        return market_prices @ self._interpolation + self.tariff(draw.time + np.arange(self.episode_length))
 
     def tariff(self, steps: np.ndarray) -> np.ndarray:
         """Return the tariff, scaled like prices, at ``steps`` since midnight. It repeats every day."""
@@ -255,13 +259,13 @@ class SessionsDynamics(Queues):
             per unit in the best later step, or 0 if there is no later step.
         """
         prices = self.expected_prices(draw)  # (B, H)
-        trust = np.power.outer(stays, np.arange(self.episode_length))  # (L, H)
-        gain = (trust * (worth - prices[:, None])).transpose(0, 2, 1)  # (B, H, L)
+        stay_probability = np.power.outer(stays, np.arange(self.episode_length))  # (L, H)
+        gain = (stay_probability * (worth - prices[:, None])).transpose(0, 2, 1)  # (B, H, L)
         later = gain - gain[:, :1]
         # (B, N)
         last = np.clip(np.floor(draw.left), 1, max(self.episode_length - draw.time, 1)).astype(int) - 1
         cells = np.arange(len(last))[:, None], last
-        better = np.cumsum(later > _EQUAL, axis=1)[cells]
+        better = np.cumsum(later > _TIE_TOLERANCE, axis=1)[cells]
         later[:, 0] = -np.inf
         return better, np.where(last[..., None] > 0, np.maximum.accumulate(later, axis=1)[cells], 0.0)
 
