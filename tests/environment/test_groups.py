@@ -48,7 +48,7 @@ def test_sums_and_minima_match_the_membership_matrix(membership: np.ndarray) -> 
     least = np.where(is_member, values[:, :, None], np.inf).min(axis=1)  # (B, N, R)
     np.testing.assert_array_equal(np.broadcast_to(groups.least_over_groups(values), least.shape), least)
     lowest = np.where(is_member, amounts[:, None], np.inf).min(axis=2)  # (B, K, R)
-    np.testing.assert_array_equal(groups.least_over_members(amounts), lowest)
+    np.testing.assert_array_equal(groups.min_over_members(amounts), lowest)
     np.testing.assert_array_equal(groups.members, membership)
 
 

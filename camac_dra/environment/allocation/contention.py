@@ -81,9 +81,9 @@ class ContentionModel:
         """
         load = self.groups.load(requests) * self.inverse(capacity)  # (B, K, R)
         overload = np.maximum(load, 1.0) - 1.0
-        share = self.share_under(load)
+        share = self.granted_share_at(load)
         if capacity is None and self._fast_path:
-            return Resolution(load, overload, share, requests * self.groups.least_or(share, 1.0))
+            return Resolution(load, overload, share, requests * self.groups.min_or_default(share, 1.0))
         usable = np.maximum(1.0 - self.contention * overload, self.floor)
         available = usable * (self._nominal if capacity is None else capacity)
         grants = self._allocate(
@@ -100,7 +100,7 @@ class ContentionModel:
         """Return 1 / capacity (B or 1, K, R): 0 for an infinite capacity, very large for a zero one."""
         return self._nominal_inverse if capacity is None else _inverse(capacity)
 
-    def share_under(self, load: np.ndarray) -> np.ndarray:
+    def granted_share_at(self, load: np.ndarray) -> np.ndarray:
         """Return the fraction of each request that proportional sharing grants at a group's ``load``."""
         filled = np.maximum(load, 1.0)
         share = filled - 1.0

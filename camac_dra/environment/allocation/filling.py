@@ -202,7 +202,7 @@ class _Filling:
         met = self.growing & (self.top <= stop)  # (B, N, R or 1)
         pulling = self.growing & self.drawn if self.bundled else self.growing  # (B, N, R)
         first = np.where(pulling, np.where(met, -1.0, stop), np.inf)  # (B, N, R)
-        closing = (groups.least_over_members(first) >= full_at) & (pull > 0.0)  # (B, K, R)
+        closing = (groups.min_over_members(first) >= full_at) & (pull > 0.0)  # (B, K, R)
         held = groups.least_over_groups(np.where(closing, 0.0, 1.0)) == 0.0  # (B, N or 1, R)
         if self.bundled:
             held = over_resources(np.logical_or, held & self.drawn)  # (B, N, 1)

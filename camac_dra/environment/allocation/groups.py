@@ -142,16 +142,16 @@ class Groups:
             least[:, agents] = np.minimum(least[:, agents], values.take(group, axis=1))
         return least
 
-    def least_or(self, values: FloatArray, default: float) -> FloatArray:
+    def min_or_default(self, values: FloatArray, default: float) -> FloatArray:
         """Return `least_over_groups` of finite ``values``, with ``default`` for an agent in no group."""
         least = self.least_over_groups(values)
         return least if self.covered else np.where(np.isfinite(least), least, default)
 
     def highest(self, values: FloatArray) -> FloatArray:
         """Return each agent's highest value over its groups (B, N or 1, R), 0 for an agent in no group."""
-        return values if self.single else -self.least_or(-values, 0.0)
+        return values if self.single else -self.min_or_default(-values, 0.0)
 
-    def least_over_members(self, values: FloatArray) -> FloatArray:
+    def min_over_members(self, values: FloatArray) -> FloatArray:
         """Return the minimum over each group's members, (B, N, R) to (B, K, R); infinity if it is empty."""
         if self.single:
             contiguous = np.ascontiguousarray(values.transpose(0, 2, 1))  # (B, R, N) reduces far faster

@@ -108,7 +108,7 @@ class Clearing:
         """
         available = np.broadcast_to(capacity, (len(total), *capacity.shape[1:]))  # (B, K, R)
         if self.groups is None:
-            level = self.classes.least_or(clearing_level(total, available), 0.0)
+            level = self.classes.min_or_default(clearing_level(total, available), 0.0)
             return demand_at(demand, level), level
         if len(prices) == 1:
             alone = clearing_level(self.groups.load(total[:, :, 0])[:, :, None], available)  # (B, K, R)
@@ -117,7 +117,7 @@ class Clearing:
             level = _class_price_levels(total, available, prices, self.groups)
         load = self.groups.load(demand_at(total, level))  # (B, K, R)
         fits = np.minimum(available / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
-        level, fits = (self.classes.least_or(part, 1.0) for part in (level, self.groups.least_or(fits, 1.0)))
+        level, fits = (self.classes.min_or_default(part, 1.0) for part in (level, self.groups.min_or_default(fits, 1.0)))
         return demand_at(demand, level) * fits, level
 
 

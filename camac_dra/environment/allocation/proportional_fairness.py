@@ -119,7 +119,7 @@ class _Programme:
         """Return the starting point: half of the proportional allocation."""
         fit = 1.0 / np.maximum(self.load(np.ones_like(self.requests)), 1.0)  # (P, K)
         point = _Point(len(self.live), self.groups)
-        point.share[:] = 0.5 * self.groups.least_or(fit[:, :, None], 1.0)[:, :, 0]
+        point.share[:] = 0.5 * self.groups.min_or_default(fit[:, :, None], 1.0)[:, :, 0]
         point.rest[:] = 1.0 - point.share
         point.premium[:] = np.where(self.live, self.weights, 1.0)
         point.room[:] = 1.0 - self.load(point.share)

@@ -58,7 +58,7 @@ def whole(
     while True:
         # A request that does not fit now never will. Filtering after every agent would cost more than
         # serving, so the batch size doubles in each round.
-        waiting &= over_resources(np.logical_and, requests <= groups.least_or(left, np.inf))[..., 0]
+        waiting &= over_resources(np.logical_and, requests <= groups.min_or_default(left, np.inf))[..., 0]
         if not waiting.any():
             return grants
         key = np.where(waiting, ranks, np.inf)  # (B, N)

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.foreign.values import are_choices, numbers_of
+from camac_dra.environment.foreign.values import is_valid_discrete, to_real_array
 from camac_dra.utils.errors import ActionError
 
 _TOLERANCE = 1e-3  # allowed difference between an agent's bound and the common one, relative to its range
@@ -105,7 +105,7 @@ def fit_action(agent: Hashable, space: Any, action: Any) -> tuple[Any, bool]:
     Raises:
         ActionError: the action is not finite, has the wrong size, or is an invalid discrete action.
     """
-    numbers = numbers_of(action)
+    numbers = to_real_array(action)
     if numbers is None or not _is_action(space, numbers.ravel()):
         raise ActionError(f"the action of {agent!r} must be in {space}, got {action!r}")
     numbers = numbers.ravel()
@@ -125,4 +125,4 @@ def _is_action(space: Any, numbers: np.ndarray) -> bool:
     """Return whether ``numbers`` (D,) is a valid action of a space, possibly after clipping."""
     if numbers.size != math.prod(space.shape):
         return False
-    return bool(np.isfinite(numbers).all()) if isinstance(space, spaces.Box) else are_choices(space, numbers)
+    return bool(np.isfinite(numbers).all()) if isinstance(space, spaces.Box) else is_valid_discrete(space, numbers)

@@ -19,7 +19,7 @@ import numpy as np
 
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
-from camac_dra.environment.foreign.values import describe_value, non_finite_error, numbers_of
+from camac_dra.environment.foreign.values import describe_value, non_finite_error, to_real_array
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
@@ -291,7 +291,7 @@ class CheckedEnvironment:
         for name, flag in flags.items():
             if flag is False or flag is None:
                 continue
-            number = numbers_of(flag)
+            number = to_real_array(flag)
             if number is None or number.size != 1 or math.isnan(number.item()):
                 raise ConfigurationError(
                     f"{label} must be True or False, got {describe_value(flag)} for {name!r}"
@@ -406,5 +406,5 @@ def _contains_mask(container: Any) -> bool:
 def _is_zero(reward: Any) -> bool:
     if reward is None or isinstance(reward, (int, float)):
         return not reward
-    numbers = numbers_of(reward)
+    numbers = to_real_array(reward)
     return numbers is not None and not numbers.any()

@@ -16,7 +16,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign.actions import fit_action
 from camac_dra.environment.foreign.checked import SETTING, CheckedEnvironment, Transition, possible_agents
-from camac_dra.environment.foreign.spaces import CommonSpaces, bounds_of
+from camac_dra.environment.foreign.spaces import CommonSpaces, action_bounds
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import warn_once
@@ -315,7 +315,7 @@ class ForeignVectorEnvironment:
         submitted = np.asarray(actions)
         if submitted.shape != expected:
             raise ActionError(f"actions must have the shape {expected}, got {submitted.shape}")
-        low, high = bounds_of(space)
+        low, high = action_bounds(space)
         present_mask = self._present.reshape(*self._present.shape, *[1] * (submitted.ndim - 2))
         numbers = np.where(present_mask, submitted, np.minimum(np.maximum(0, low), high))
         if isinstance(space, spaces.Box):

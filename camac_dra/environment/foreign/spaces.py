@@ -15,7 +15,7 @@ from gymnasium.spaces.utils import flatdim
 
 from camac_dra.environment.finite import all_finite
 from camac_dra.environment.foreign.actions import common_box, to_space
-from camac_dra.environment.foreign.values import flattened, non_finite_error, part_of, reshape_observation
+from camac_dra.environment.foreign.values import flattened, non_finite_error, get_observation_part, reshape_observation
 from camac_dra.utils.errors import ConfigurationError
 
 Space = spaces.Space[Any]
@@ -103,7 +103,7 @@ class CommonSpaces:
         """Like `write`, but skip the finiteness check, so that the caller can check all rows at once."""
         name = self.names[index]
         if self.masked:
-            value = part_of(name, value, OBSERVATION)
+            value = get_observation_part(name, value, OBSERVATION)
         if self._to_flatten is not None:
             row[: self._sizes[index]] = flattened(name, self._to_flatten[index], value)
         elif type(value) is np.ndarray and value.shape == row.shape and value.dtype.kind == "f":
@@ -200,7 +200,7 @@ class CommonSpaces:
         self._unit_scale = True
 
 
-def bounds_of(space: spaces.Space[Any]) -> tuple[Any, Any]:
+def action_bounds(space: spaces.Space[Any]) -> tuple[Any, Any]:
     """Return the inclusive lower and upper bounds of an action space."""
     if isinstance(space, spaces.Discrete):
         return 0, int(space.n) - 1

@@ -16,7 +16,7 @@ _CHOICES = (spaces.Discrete, spaces.MultiDiscrete)
 _MIN_CHARSET_SIZE = 10  # characters; a shorter charset could match its set order by chance
 
 
-def numbers_of(value: Any) -> np.ndarray | None:
+def to_real_array(value: Any) -> np.ndarray | None:
     """Return a value as an array of real numbers, or None if it is something else."""
     try:
         array = np.asarray(value)
@@ -27,7 +27,7 @@ def numbers_of(value: Any) -> np.ndarray | None:
     return array if array.dtype.kind in "biuf" else None
 
 
-def are_choices(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np.ndarray) -> bool:
+def is_valid_discrete(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np.ndarray) -> bool:
     """Return whether ``numbers`` (D,) are integers within the range of each component of a discrete space."""
     if isinstance(space, spaces.Discrete):
         choice = float(numbers[0]) - int(space.start)
@@ -49,7 +49,7 @@ def reshape_observation(agent: Hashable, shape: tuple[int, ...], observation: An
     Raises:
         ConfigurationError: the observation has a different shape or is not numeric.
     """
-    numbers = numbers_of(observation)
+    numbers = to_real_array(observation)
     if numbers is not None and numbers.shape == shape:
         return numbers
     if numbers is None or numbers.squeeze().shape != tuple(length for length in shape if length != 1):
@@ -64,7 +64,7 @@ def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> 
         ConfigurationError: a part is missing, has the wrong size, or is a discrete value out of range.
     """
     if isinstance(space, _ARRAYS):
-        numbers = numbers_of(observation)
+        numbers = to_real_array(observation)
         if numbers is None or (numbers.shape != space.shape and numbers.size != spaces.flatdim(space)):
             raise _observation_error(agent, path, f"be numbers of shape {space.shape}", observation)
         return numbers.ravel()
@@ -76,7 +76,7 @@ def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> 
         parts = space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces)
         return np.concatenate(
             [
-                flattened(agent, subspace, part_of(agent, observation, key, path), f"{path}[{key!r}]")
+                flattened(agent, subspace, get_observation_part(agent, observation, key, path), f"{path}[{key!r}]")
                 for key, subspace in parts
             ]
         )
@@ -109,7 +109,7 @@ def _is_sequence(value: Any) -> bool:
     return isinstance(value, list | tuple) or (hasattr(value, "ndim") and value.ndim > 0)
 
 
-def part_of(agent: Hashable, observation: Any, key: Any, path: str = "") -> Any:
+def get_observation_part(agent: Hashable, observation: Any, key: Any, path: str = "") -> Any:
     """Return an entry of an observation of a Dict or Tuple space.
 
     Raises:
@@ -122,9 +122,9 @@ def part_of(agent: Hashable, observation: Any, key: Any, path: str = "") -> Any:
 
 
 def _one_hot(agent: Hashable, space: Any, observation: Any, path: str) -> np.ndarray:
-    numbers = numbers_of(observation)
+    numbers = to_real_array(observation)
     size = 1 if isinstance(space, spaces.Discrete) else space.nvec.size
-    if numbers is None or numbers.size != size or not are_choices(space, numbers.ravel()):
+    if numbers is None or numbers.size != size or not is_valid_discrete(space, numbers.ravel()):
         raise _observation_error(agent, path, f"be in {space}", observation)
     if isinstance(space, spaces.Discrete):
         row = np.zeros(int(space.n), np.float32)

@@ -137,7 +137,7 @@ def _closed_form(
     # Value per unit of share (B, N, R)
     slope = objective.served_over_waiting * useful
     slope -= price * objective.price * requests
-    gain = groups.least_or(groups.load(slope), 0.0) - slope  # (B, N, R)
+    gain = groups.min_or_default(groups.load(slope), 0.0) - slope  # (B, N, R)
     gain *= increase
     if not (objective.losing_matters and np.count_nonzero(lost)):
         return gain if by_resource else objective.total(gain)
@@ -154,12 +154,12 @@ def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) ->
     """Return the increase (B, N, R) in the share granted to each agent's group without its request."""
     contention_model = step.contention_model
     groups = step.contention_model.groups
-    without = requests * groups.least_or(
+    without = requests * groups.min_or_default(
         contention_model.inverse(step.state.offer.capacity), 0.0
     )  # (B, N, R)
-    np.subtract(groups.least_or(resolution.load, 0.0), without, out=without)
-    increase = contention_model.share_under(without)
-    increase -= groups.least_or(resolution.share, 1.0)
+    np.subtract(groups.min_or_default(resolution.load, 0.0), without, out=without)
+    increase = contention_model.granted_share_at(without)
+    increase -= groups.min_or_default(resolution.share, 1.0)
     return increase
 
 
@@ -207,6 +207,6 @@ def _saved_by_sorting(
     whole -= whole[sentinels][row]
     growing = growing[np.append(sentinels[1:], len(row)) - 1][row] - growing
     first = np.arange(0.0, 2.0 * count, 2.0).reshape(num_envs, groups.num_groups, resources)
-    first = groups.least_or(first, 0.0)  # (B, N or 1, R) nothing grows for an agent in no group
+    first = groups.min_or_default(first, 0.0)  # (B, N or 1, R) nothing grows for an agent in no group
     position = np.searchsorted(key[order], first + increase) - 1  # (B, N, R)
     return whole[position] + growing[position] * increase

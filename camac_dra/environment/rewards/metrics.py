@@ -40,7 +40,7 @@ def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
     return np.divide(kept.sum(axis=1) ** 2, count * squares, out=np.ones(len(kept)), where=squares > 0.0)
 
 
-def jain_without_one(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
+def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
     """Return the leave-one-out `jain_index` (B, N) of the counted ``ratios`` (B, N)."""
     kept = ratios * counted
     total = kept.sum(axis=1, keepdims=True) - kept
@@ -61,7 +61,7 @@ def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> 
     ratios, has_demand = service_ratios(served, demanded, unit)
     service = (served / unit).mean(axis=2)  # (B, N)
     total = service.sum(axis=1)  # (B,)
-    return total * jain_index(ratios, has_demand), (total[:, None] - service) * jain_without_one(
+    return total * jain_index(ratios, has_demand), (total[:, None] - service) * leave_one_out_jain(
         ratios, has_demand
     )
 

@@ -31,8 +31,8 @@ from camac_dra.environment.scenarios.cloud_workload import (
     TypicalPods,
     Workload,
     count_true,
-    in_line,
-    most_gpus,
+    shuffled_indices,
+    max_usable_gpus,
     pod_requests,
     sample_indices,
 )
@@ -190,12 +190,12 @@ class Cloud(Dynamics):
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Sample empty hosts and the sequence of arriving pods."""
         (num_envs, agents, _), workload, options = self.cells, self._workload, self.settings
-        chosen = in_line(rng, num_envs, len(workload.hosts), agents)  # (B, N)
+        chosen = shuffled_indices(rng, num_envs, len(workload.hosts), agents)  # (B, N)
         cpu, memory, num_cards, model = workload.hosts[chosen].transpose(2, 0, 1)  # (B, N) each
         cards = PARTS * (np.arange(workload.hosts[:, 2].max())[:, None] < num_cards[:, None])  # (B, G, N)
         tables = self._default_tables
         length = self.episode_length + 1
-        sequence = in_line(rng, num_envs, len(workload.pods), length)  # (B, T + 1)
+        sequence = shuffled_indices(rng, num_envs, len(workload.pods), length)  # (B, T + 1)
         if options.stay == "trace":  # keep the recorded order, starting at a random pod
             sequence = (sequence[:, :1] + np.arange(length)) % len(workload.pods)
         elif options.variety:
@@ -365,7 +365,7 @@ class Cloud(Dynamics):
             grants.append(offer.most * best[..., None])
             world, _ = self.settle(world, draw, grants[-1])
         cards = world["gpus"] // PARTS  # (B,)
-        max_used = np.array([most_gpus(*episode) for episode in zip(cards, pods, strict=True)])  # (B,)
+        max_used = np.array([max_usable_gpus(*episode) for episode in zip(cards, pods, strict=True)])  # (B,)
         requested = (pods[..., NUMBER] * pods[..., PART]).sum(axis=1) / PARTS  # (B,)
         objective = Objective.of(weights, self.constraints, self.problem)
         bound = objective.served[..., -1].max(axis=1) * max_used - objective.lost[..., -1].mean(axis=1) * (

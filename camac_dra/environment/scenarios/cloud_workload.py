@@ -122,7 +122,7 @@ def pod_requests(pod: np.ndarray) -> np.ndarray:
     )
 
 
-def in_line(rng: np.random.Generator, num_envs: int, rows: int, length: int) -> np.ndarray:
+def shuffled_indices(rng: np.random.Generator, num_envs: int, rows: int, length: int) -> np.ndarray:
     """Return shuffled row indices (B, length). Every row appears once before any row repeats."""
     rounds = -(-length // rows)
     permutations = [np.argsort(rng.random((num_envs, rows)), axis=1) for _ in range(rounds)]
@@ -136,7 +136,7 @@ def sample_indices(rng: np.random.Generator, weights: np.ndarray, length: int) -
     return np.stack([np.searchsorted(*pair, side="right") for pair in zip(cumulative, tickets, strict=True)])
 
 
-def most_gpus(cards: int, pods: np.ndarray) -> float:
+def max_usable_gpus(cards: int, pods: np.ndarray) -> float:
     """Return an upper bound on the GPUs that ``pods`` (J, 5) can use on ``cards`` cards.
 
     Other resources are ignored. Packing a card is modelled as a flow from 0 to 100 hundredths (Valério de

@@ -186,7 +186,7 @@ class Manufacturing(Dynamics):
         floor = shop_floor.initial_floor(times, route, self.num_resources)
         num_operations, total_work = (times > 0.0).sum(axis=2), floor["left"]  # (B, N)
         total, exists = num_operations.sum(axis=1), num_operations > 0  # (B,), (B, N)
-        mean, best = times.sum(axis=(1, 2)) / total, shop_floor.least_rest(floor)  # (B,)
+        mean, best = times.sum(axis=(1, 2)) / total, shop_floor.remaining_time_bound(floor)  # (B,)
         share = exists / exists.sum(axis=1, keepdims=True)
         near = np.zeros(self._at_next_machine(floor, exists).shape)
         env_index, order, operation = np.nonzero(times[..., 1:])
@@ -230,7 +230,7 @@ class Manufacturing(Dynamics):
         clock = world["clock"][:, None]
         arrived = (world["left"] > 0.0) & (world["ready"] <= clock)  # (B, N)
         begins = arrived & (entries(grants, world["machine"]) > FULL_GRANT)
-        after = shop_floor.after_beginning(world, begins)
+        after = shop_floor.start_operations(world, begins)
         env_index, order = np.nonzero(begins)
         after["near"] = world["near"].copy()
         after["near"][env_index, order, after["machine"][env_index, order]] = 0.0
@@ -279,7 +279,7 @@ class Manufacturing(Dynamics):
         left = world["left"]
         ready = world["ready"]
         if self.settings.minimise == "makespan":
-            end = np.maximum(ready.max(axis=1), clock + shop_floor.least_rest(world))
+            end = np.maximum(ready.max(axis=1), clock + shop_floor.remaining_time_bound(world))
             return np.maximum(end, world["best"])[:, None]
         begins = np.where(left > 0.0, np.maximum(ready, clock[:, None]), ready)
         return np.maximum(begins + left - world["due"], 0.0)
@@ -287,7 +287,7 @@ class Manufacturing(Dynamics):
     def _features(self, world: World, left: np.ndarray, arrived: np.ndarray) -> np.ndarray:
         """Return the order features (B, N, X).
 
-        Times are in mean operation times; machine loads are relative to `shop_floor.least_rest`. In order:
+        Times are in mean operation times; machine loads are relative to `shop_floor.remaining_time_bound`. In order:
 
         - the duration of the next operation;
         - the time until the order reaches its next machine, and whether it is still on its way;
@@ -311,7 +311,7 @@ class Manufacturing(Dynamics):
         first = np.full(size, np.inf)
         np.minimum.at(first, cells[left], done[left])
         queue = np.bincount(cells.ravel(), (time * arrived).ravel(), size).reshape(floor)  # (B, M)
-        load = world["load"] / np.maximum(shop_floor.least_rest(world), 1.0)[:, None]  # (B, M)
+        load = world["load"] / np.maximum(shop_floor.remaining_time_bound(world), 1.0)[:, None]  # (B, M)
         idle = np.exp(-(np.maximum(world["free"] - clock, 0.0) + queue) / (PROXIMITY_SCALE * mean))
         needs = np.stack([load**4, load**8, load**4 * idle], axis=2)  # (B, M, 3)
         out = np.empty((*time.shape, self.num_features))

@@ -91,7 +91,7 @@ def initial_floor(times: np.ndarray, route: np.ndarray, num_machines: int) -> Wo
     return floor | _next_operations(floor)
 
 
-def after_beginning(floor: World, begins: np.ndarray) -> World:
+def start_operations(floor: World, begins: np.ndarray) -> World:
     """Start the next operation of the orders in the mask ``begins`` (B, N), and advance to the next event."""
     env_index, order = np.nonzero(begins)
     machine = floor["machine"][env_index, order]
@@ -107,7 +107,7 @@ def after_beginning(floor: World, begins: np.ndarray) -> World:
     return _after_failures(floor) if "failures" in floor else floor
 
 
-def least_rest(floor: World) -> np.ndarray:
+def remaining_time_bound(floor: World) -> np.ndarray:
     """Return a lower bound (B,) on the time needed to finish all operations that have not started."""
     clock = floor["clock"][:, None]
     left = floor["left"]

@@ -11,7 +11,7 @@ import pytest
 
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.cloud import Cloud
-from camac_dra.environment.scenarios.cloud_workload import TypicalPods, Workload, most_gpus
+from camac_dra.environment.scenarios.cloud_workload import TypicalPods, Workload, max_usable_gpus
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.utils.config.config_loader import build_config
@@ -218,7 +218,7 @@ def test_demand_and_host_resources_are_conserved(options: dict[str, Any]) -> Non
 @pytest.mark.slow
 def test_bound_is_exact_on_a_small_case_and_fgd_comes_close() -> None:
     pods = np.array([[1, 1, 1, part, 1] for part in (81, 81, 30, 30, 30)])
-    assert most_gpus(2, pods) == pytest.approx(1.71)  # 0.81, and 0.3 three times
+    assert max_usable_gpus(2, pods) == pytest.approx(1.71)  # 0.81, and 0.3 three times
     comparison = compare([heuristics_of(problem())["fgd"]()], problem(), 3, seed=0)
     share = comparison.rows["fgd"].share_of_oracle
     assert share is not None

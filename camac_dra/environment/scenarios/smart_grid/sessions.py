@@ -42,7 +42,7 @@ class SessionsDraw(Draw):
         return np.where(np.isfinite(self.announced), np.maximum(self.announced, 0.0), 0.0)
 
     @property
-    def left_by_experience(self) -> np.ndarray:
+    def expected_steps_left(self) -> np.ndarray:
         """(B, N) steps until the expected departure, with the announced stay scaled by ``kept``."""
         assert self.announced is not None
         known = np.isfinite(self.announced)
@@ -221,7 +221,7 @@ class SessionsDynamics(Queues):
         if rule == "arrival":
             return draw.arrived
         if rule == "experience":
-            return draw.left_by_experience - need
+            return draw.expected_steps_left - need
         return {"index": None, "deadline": draw.left, "laxity": draw.left - need}[rule]
 
     def expected_prices(self, draw: SessionsDraw) -> np.ndarray:
