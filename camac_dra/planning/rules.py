@@ -1,13 +1,20 @@
-"""The sharing rules that a plan compares."""
+"""The sharing rules that a plan compares: the environment's queue disciplines, and learned bids."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 import numpy as np
 
-from camac_dra.environment.allocation.deadlines import Keys, Order, least_slack, oldest_first, worth_first
+from camac_dra.environment.allocation.deadlines import Order
+from camac_dra.environment.dynamics.queue_heuristics import (
+    PATIENCE_HEURISTICS,
+    FixedQuotas,
+    LeastSlack,
+    QuotasLent,
+)
 from camac_dra.planning.learning import learned
 from camac_dra.planning.queues import Rule, Work
 
@@ -20,27 +27,27 @@ class Way:
     rule: Callable[[Work], Rule]
 
 
-def _by(keys: Keys, work: Work) -> Order:
-    """Return the service order that ``keys`` defines for the work."""
+def _static_rule(discipline: type[LeastSlack], work: Work) -> Rule:
+    """Return the rule that applies a queue discipline to the workload."""
     classes = work.classes
-    return Order.of(classes.patience, [keys(classes.patience, classes.worth)])
+    order = Order.of(classes.patience, [discipline.sort_keys(classes.patience, classes.worth)])
+    return Rule(order, fixed=discipline is FixedQuotas, lent=discipline is QuotasLent)
 
 
-def _bids(work: Work) -> Rule:
-    """Return the rule of learned bids.
+def _bidding_rule(work: Work) -> Rule:
+    """Return the rule that serves work in the order of learned bids.
 
     If all work has the same value, bids depend only on slack, so this is least slack first without learning.
     """
-    return learned(work) if np.ptp(work.worth) > 0.0 else Rule(_by(least_slack, work))
+    return learned(work) if np.ptp(work.worth) > 0.0 else _static_rule(LeastSlack, work)
 
 
-TODAY = "fixed_quotas"
-POOL = "least_slack"
+TODAY = FixedQuotas.name
+POOL = LeastSlack.name
 WAYS = {
-    TODAY: Way("a fixed share for each team", lambda work: Rule(_by(least_slack, work), fixed=True)),
-    "quotas_lent": Way("fixed shares, idle ones lent", lambda work: Rule(_by(least_slack, work), lent=True)),
-    "first_come": Way("one pool, first come first served", lambda work: Rule(_by(oldest_first, work))),
-    POOL: Way("one pool, urgent work first", lambda work: Rule(_by(least_slack, work))),
-    "worth_first": Way("one pool, valuable work first", lambda work: Rule(_by(worth_first, work))),
-    "learned": Way("one pool, learned bids", _bids),
+    **{
+        discipline.name: Way(discipline.description, partial(_static_rule, discipline))
+        for discipline in PATIENCE_HEURISTICS
+    },
+    "learned": Way("one pool, learned bids", _bidding_rule),
 }

@@ -10,7 +10,14 @@ import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.allocation.constraints import lending_shares
-from camac_dra.environment.allocation.deadlines import Order, Pools, least_slack, oldest_first, worth_first
+from camac_dra.environment.allocation.deadlines import (
+    Keys,
+    Order,
+    Pools,
+    least_slack,
+    oldest_first,
+    worth_first,
+)
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -22,6 +29,7 @@ class LeastSlack(Heuristic):
 
     name = "least_slack"
     description = "one pool, urgent work first"
+    sort_keys: Keys = staticmethod(least_slack)  # defines the service order; see `Order.of`
     agreement = PerfectAgreement()
 
     @classmethod
@@ -33,13 +41,9 @@ class LeastSlack(Heuristic):
         """Compute a service order per environment, since agent weights can differ between them."""
         patience = self.field(env).patience
         worths, which = np.unique(env.state.weights, axis=0, return_inverse=True)
-        order = Order.of(patience, [self._keys(patience, worth) for worth in worths])
+        order = Order.of(patience, [self.sort_keys(patience, worth) for worth in worths])
         self._newest = np.moveaxis(order.newest, 1, 2)[which.ravel()]  # (B, N, L + 1)
         self._pools = Pools(env.constraints.groups)
-
-    def _keys(self, patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
-        """Return the sort keys for `Order.of`, given the agents' patience and value."""
-        return least_slack(patience, worth)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return feasible requests (B, N, R)."""
@@ -67,9 +71,7 @@ class OldestFirst(LeastSlack):
 
     name = "first_come"
     description = "one pool, first come first served"
-
-    def _keys(self, patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
-        return oldest_first(patience, worth)
+    sort_keys = staticmethod(oldest_first)
 
 
 class WorthFirst(LeastSlack):
@@ -77,9 +79,7 @@ class WorthFirst(LeastSlack):
 
     name = "worth_first"
     description = "one pool, valuable work first"
-
-    def _keys(self, patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
-        return worth_first(patience, worth)
+    sort_keys = staticmethod(worth_first)
 
 
 class FixedQuotas(LeastSlack):
@@ -129,7 +129,8 @@ def _served(pools: Pools, first: np.ndarray, units: np.ndarray) -> np.ndarray:
     return pools.served(in_first, places - 1, np.broadcast_to(units, (copies, units.shape[1])))[0]
 
 
-PATIENCE_HEURISTICS: tuple[type[Heuristic], ...] = (
+# The queue disciplines. `planning.rules` builds its sharing rules from this table, in this order.
+PATIENCE_HEURISTICS: tuple[type[LeastSlack], ...] = (
     FixedQuotas,
     QuotasLent,
     OldestFirst,
