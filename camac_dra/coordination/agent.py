@@ -32,7 +32,9 @@ from camac_dra.utils.errors import (
 STATE_UPDATE = "state_update"
 """The `type` of a message whose `data` is the sender's state."""
 TOPIC = "state of an Agent"  # distinctive, because user code publishes on the same bus
-STATE, TIME = "state", "time"  # keys of the published value
+# Keys of the published value.
+STATE = "state"
+TIME = "time"
 
 _CACHE_SECONDS = 1.0  # how long the neighbours' states are cached
 _log = logging.getLogger(__name__)
@@ -98,8 +100,7 @@ class Agent:
         check_one_of("agent_id", agent_id, env.agent_ids, AgentError)
         if agent_id in env.agents:
             raise AgentError(
-                f"agent_id must be unique in the environment, got {agent_id!r}, which is already in use. "
-                "Close the existing agent first"
+                f"agent_id {agent_id!r} is already in use in this environment. Close the existing agent first"
             )
         self.agent_id = self.id = agent_id
         self.env = env
@@ -314,9 +315,9 @@ class Agent:
     def _store_state(self, sender_id: str | None, message: dict[str, Any]) -> None:
         data = np.asarray(message.get("data"))
         if data.dtype.kind not in "fiub":
-            raise AgentError(f"{self.agent_id}: data of a state_update must be numbers, got {data.dtype}")
+            raise AgentError(f"{self.agent_id}: state_update data must be numeric, got dtype {data.dtype}")
         if not np.isfinite(data).all():
-            raise AgentError(f"{self.agent_id}: data of a state_update must be finite, got {data}")
+            raise AgentError(f"{self.agent_id}: state_update data must be finite, got {data}")
         if sender_id is not None:
             self._neighbor_states[sender_id] = data
             self._received_at[sender_id] = time.time()
@@ -329,5 +330,6 @@ def _make_policy(model: Any, space: spaces.Space[Any], seed: int | None) -> Poli
     if isinstance(model, Policy):
         return model
     raise AgentError(
-        f"model must have an act(observation) method for the action space {space}, got {type(model).__name__}"
+        f"model: {type(model).__name__} has no act(observation) method, which the action space {space} "
+        "requires"
     )

@@ -75,7 +75,7 @@ class ConflictResolver:
         agents, resources, requests, weights = zip(*claims, strict=True)
         if len(set(resources)) > 1 or len(set(agents)) < len(agents):
             raise AllocationError(
-                f"conflicts must refer to one resource and name each agent once, got {conflicts}. "
+                f"conflicts must all be for one resource, with at most one claim per agent, got {conflicts}. "
                 "Use resolve_all for several resources"
             )
         amounts = np.array(requests)[:, None]  # (N, 1)
@@ -101,7 +101,7 @@ class ConflictResolver:
         return {name: self.resolve([claim for claim in claims if claim[1] == name]) for name in resources}
 
     def _capacity_of(self, resource: str, largest: float) -> float:
-        """Return the capacity of a resource, which defaults to the ``largest`` claim."""
+        """Return a resource's capacity, or the ``largest`` claim if no capacity was set."""
         if not isinstance(self._capacity, Mapping):
             return largest if self._capacity is None else float(self._capacity)
         return float(self._capacity[check_one_of("resource", resource, self._capacity, ResourceError)])
@@ -117,7 +117,8 @@ def _parse_claim(conflict: Conflict) -> Conflict:
     """Validate a claim and return it with its amount and weight as floats."""
     try:
         agent, resource, requested, weight = conflict
-        requested, weight = float(requested), float(weight)
+        requested = float(requested)
+        weight = float(weight)
         valid = isinstance(agent, str) and isinstance(resource, str)
     except (TypeError, ValueError):
         valid = False

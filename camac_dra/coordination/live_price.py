@@ -42,11 +42,13 @@ class NoPrice:
 PriceSource = Callable[[float], np.ndarray | NoPrice]
 """A function from a Unix time to the price (R,) at that time. It must not raise."""
 
-_NOT_REPORTED = NoPrice(Fault.MISSING, "The plant reported no price. Make it report one, or use --price FILE")
+_NOT_REPORTED = NoPrice(
+    Fault.MISSING, "The plant reported no price. Add a price to its measurements, or use --price FILE"
+)
 
 
 def base_price(problem: EnvironmentConfig) -> float:
-    """Return the price used in training for resources that have no price series."""
+    """Return the constant price that training used for resources without a price series."""
     replay = problem.dynamics.replay
     return 0.0 if replay is None else replay.price_base
 
@@ -89,8 +91,9 @@ class LivePrice:
             if price.max() > self._cap:
                 self._record_fault(
                     Fault.CAPPED,
-                    f"The price {price.max():g} would make it cheaper to miss deadlines, so it is capped at "
-                    f"{self._cap:g}. Check that it has the same unit as the prices used in training",
+                    f"The price {price.max():g} was capped at {self._cap:g}, because missing deadlines would "
+                    "otherwise be cheaper than running work. Check that the price has the same unit as the "
+                    "prices used in training",
                 )
             return
         self._record_fault(price.fault, f"{price.message}. Decisions continue without a current price")
@@ -105,8 +108,11 @@ class LivePrice:
         if isinstance(reading, NoPrice):
             return reading
         if not np.isfinite(reading).all():
-            rule = f"must be a finite number for each resource, got {reading.tolist()}: check its source"
-            return NoPrice(Fault.UNREADABLE, f"The price {rule}")
+            return NoPrice(
+                Fault.UNREADABLE,
+                f"The price must be a finite number for each resource, got {reading.tolist()}. "
+                "Check the price source",
+            )
         if np.abs(reading).max() > self._limit:
             return NoPrice(
                 Fault.ABSURD,

@@ -1,4 +1,4 @@
-"""The queue model of a real plant: amounts are measured, and the age of work is inferred from their changes.
+"""The queue model of a real plant. Queue sizes are measured, and the age of work is inferred from them.
 
 Axes: N agents, R resources, P steps until the deadline. Arrays have a leading environment axis of size 1.
 """
@@ -42,7 +42,10 @@ class MeasuredQueues(Queues):
         constraints: Constraints,
         num_envs: int,
     ) -> None:
-        """Use the ``training`` clock. For agents that bid by slack, deadlines count in its steps too."""
+        """Create the queues with the step length and time zone of the ``training`` clock.
+
+        For agents that bid by slack, deadlines are also counted in training steps.
+        """
         # The options of the problem's configured dynamics do not apply to this class.
         super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)
         self.problem = problem
@@ -65,7 +68,7 @@ class MeasuredQueues(Queues):
         return self.measured
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Return an offer that lets agents request up to the measured demand."""
+        """Return the step's request limits: each agent may request up to its measured demand."""
         return super().offer(*_reconcile(world, draw))
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:

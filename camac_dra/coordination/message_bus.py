@@ -65,7 +65,7 @@ class MessageBus(OpenBus):
     sender's process is alive. Values may be lost, and publishing never blocks.
 
     A message is copied when it is sent, and may be up to 16 MiB. A tensor view counts only its own elements.
-    Classes and functions defined in a script or notebook are sent along with the message, as in Ray's own
+    Classes and functions defined in a script or notebook are pickled with the message, as in Ray's own
     calls.
 
     All methods are thread-safe. They raise `BusArgumentError` for an invalid argument, and all but `close`
@@ -112,8 +112,8 @@ class MessageBus(OpenBus):
         """Register this process as the receiver of an agent's messages.
 
         Messages that a previous instance of the agent did not acknowledge are delivered again, except for
-        those covered by ``marks``. If another process has registered the agent, it is pinged first, and loses
-        the agent unless it responds within 2 seconds.
+        those covered by ``marks``. If another process has registered the agent, that process is pinged first,
+        and this one takes over if no reply arrives within 2 seconds.
 
         Args:
             agent_id: the agent's ID.
@@ -144,8 +144,7 @@ class MessageBus(OpenBus):
                     return
                 if status == "taken" and taken_before:
                     raise DuplicateAgentError(
-                        f"agent_id: must be unique, got {inbox.agent_id!r}, which is already registered "
-                        "in another live process"
+                        f"agent_id: {inbox.agent_id!r} is already registered in another live process"
                     )
                 taken_before = taken_before or status == "taken"
                 self._client.check_open()

@@ -221,7 +221,7 @@ class Plant(ABC):
     def _timeliness(
         self, before: EnvironmentState, info: Mapping[str, np.ndarray]
     ) -> tuple[np.ndarray, np.ndarray] | tuple[None, None]:
-        """Return a step's `Effect.on_time` and `Effect.late`."""
+        """Return the amounts of work that were on time and late in a step; see `Effect`."""
         patience = getattr(self.env.dynamics, "patience", None)
         if patience is None or before.offer.recent is None:
             return None, None
@@ -315,7 +315,7 @@ class MeasuredPlant(Plant):
             PlantError: ``interval`` is negative or not finite, or the first measurement is invalid.
         """
         if not 0.0 <= interval < math.inf:
-            raise PlantError(f"interval must be a finite number of seconds, zero or more, got {interval}")
+            raise PlantError(f"interval must be a finite, non-negative number of seconds, got {interval}")
         section = environment_section(config)
         self.interval = interval
         self.training_clock = TrainingClock.of(section)
@@ -409,7 +409,7 @@ class MeasuredPlant(Plant):
     def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
         """Return the work (1, N, R) done in the step just measured, or None if usage is unknown.
 
-        An unused grant serves nothing while the work is still reported, so that work keeps its age.
+        Work that was granted capacity but is still reported as pending is not done, and keeps its age.
         """
         used = self._measurement.used
         if used is None:
@@ -426,7 +426,7 @@ class MeasuredPlant(Plant):
         self.env.reset(0)
 
     def _publish_measurement(self, *, first: bool = False) -> None:
-        """Hand the last measurement to the model, with the price and the time."""
+        """Pass the last measurement, the price and the current time to the model."""
         measured = self._measurement
         now = self._wall_clock()
         reading = measured.price if self._price_source is None else self._price_source(now)
@@ -442,7 +442,7 @@ class MeasuredPlant(Plant):
         self._measured_queues.timestamp = now
 
     def _measure_and_validate(self, *, first: bool = False) -> Measurement:
-        """Take and validate a measurement. A bad price becomes NaN, except that the ``first`` one raises."""
+        """Take and validate a measurement. An invalid price raises if ``first``, or else becomes NaN."""
         measurement = self.measure()
         groups = self.env.constraints.capacity.shape
         cells = (self.env.num_agents, self.env.num_resources)

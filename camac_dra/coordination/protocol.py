@@ -219,7 +219,9 @@ class Protocol:
             try:
                 if time.monotonic() > deadline:
                     late += 1
-                    raise TimeoutError(f"no turn within {self._settings.message_timeout:g} s")
+                    raise TimeoutError(
+                        f"the agent did not get a turn within {self._settings.message_timeout:g} s"
+                    )
                 action = np.asarray(by_id[name].act(observations[name]))[None]
                 intended[index] = reader.from_agent_actions(
                     action, index, max_request[index], share[index], agent_menu
@@ -242,13 +244,13 @@ class Protocol:
 
 def _check_agents(agents: Sequence[Agent]) -> list[Agent]:
     return [
-        check_instance("each of agents", agent, Agent, ProtocolError)
+        check_instance("each item of agents", agent, Agent, ProtocolError)
         for agent in check_list("agents", agents, "Agent", ProtocolError)
     ]
 
 
 def _shared_environment(team: Sequence[Agent]) -> Environment:
-    """Return the agents' environment, after checking that they all share it and one bus."""
+    """Return the agents' environment, after checking that all agents use the same environment and bus."""
     if len({agent.id for agent in team}) != len(team):
         raise ProtocolError(f"agents must not contain duplicates, got {[agent.id for agent in team]}")
     envs = {id(agent.env) for agent in team}
@@ -256,7 +258,7 @@ def _shared_environment(team: Sequence[Agent]) -> Environment:
     if len(envs) > 1 or len(buses) > 1:
         raise ProtocolError(
             "agents must share one environment and one bus, "
-            f"got {len(envs)} environments and {len(buses)} buses"
+            f"but they use {len(envs)} environments and {len(buses)} buses"
         )
     return team[0].env
 

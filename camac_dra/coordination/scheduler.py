@@ -55,7 +55,7 @@ class Scheduler:
                 combined with `simultaneous`.
         """
         if slots is not None and order == "simultaneous":
-            raise ConfigurationError(f"slots must be omitted with order 'simultaneous', got {slots}")
+            raise ConfigurationError(f"slots={slots} cannot be combined with order='simultaneous'")
         self.order: Order = check_one_of("order", order, ORDERS, ConfigurationError)
         self._slots: int | None = check_integer("slots", slots, 1, ConfigurationError, optional="for all")
         check_integer("seed", seed, 0, ConfigurationError, optional="for a random seed")

@@ -22,8 +22,9 @@ from camac_dra.migrations.settings import REPLACED, migrated
 
 VERSION = 1
 VERSION_2 = (  # the error message for version 2 checkpoints
-    "commits efb2a50 to 81956b8 wrote version 2, and the observations changed between them: load it with the "
-    "commit that wrote it, which is recorded in the run's provenance.json"
+    "version 2 cannot be converted, because the observations changed between the commits that wrote it "
+    "(efb2a50 to 81956b8). To use this checkpoint, load it with the commit that wrote it, which is recorded "
+    "in the run's provenance.json"
 )
 
 Tensors = dict[str, torch.Tensor]  # by name
@@ -67,7 +68,7 @@ def _parse_integers(text: str) -> list[int]:
 def without_retired(
     settings: Mapping[str, Any], *, to_act: bool = False
 ) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return the migrated settings, and by path the advice for each retired setting that was dropped.
+    """Return the migrated settings, and a mapping from each dropped setting's path to advice about it.
 
     Retired training settings can always be dropped. With ``to_act``, so can environment and coordination
     settings that do not affect observations.
@@ -76,42 +77,47 @@ def without_retired(
         InexactError: a retired setting cannot be dropped.
     """
     result, retired = migrated(settings)
-    unneeded = ("training.", "environment.", "coordination.") if to_act else ("training.",)
-    seen = ("environment.agent_indicator", "environment.default_resource_limit")
-    needed = {
-        path: rule for path, rule in retired.refused.items() if path in seen or not path.startswith(unneeded)
+    droppable = ("training.", "environment.", "coordination.") if to_act else ("training.",)
+    affect_observations = ("environment.agent_indicator", "environment.default_resource_limit")
+    blocking = {
+        path: rule
+        for path, rule in retired.refused.items()
+        if path in affect_observations or not path.startswith(droppable)
     }
-    if needed:
-        raise InexactError("; ".join(f"{path} {rule}" for path, rule in needed.items()))
+    if blocking:
+        raise InexactError("; ".join(f"{path} {rule}" for path, rule in blocking.items()))
     return result, {path: REPLACED[path][1] for path in retired.refused if path in REPLACED}
 
 
 def kinds(
     policies: Sequence[str], assignment: Sequence[int], problem: Problem | None
 ) -> dict[str, tuple[str, Sequence[int]]]:
-    """Return each policy that is needed now, by name: the old policy that it copies, and its agents.
+    """Return a mapping from each converted policy's name to (source policy, agent indices).
 
-    ``assignment`` (N,) is each training agent's index in ``policies``. A single shared policy may also
-    act for a different set of agents.
+    ``assignment`` (N,) is each training agent's index in ``policies``. An old policy is split if its agents
+    now observe in different units. A single shared policy may also act for a different set of agents.
 
     Raises:
         InexactError: that different set of agents would need more than one policy.
     """
     members: list[Sequence[int]] = [
-        [agent for agent, own in enumerate(assignment) if own == place] for place in range(len(policies))
+        [agent for agent, assigned in enumerate(assignment) if assigned == index]
+        for index in range(len(policies))
     ]
     if problem is None:
         return {policy: (policy, agents) for policy, agents in zip(policies, members, strict=True)}
-    others = len(policies) == 1 and len(problem.neighbours) != len(assignment)
-    if others:
+    agents_changed = len(policies) == 1 and len(problem.neighbours) != len(assignment)
+    if agents_changed:
         members = [[*range(len(problem.neighbours))]]
     result: dict[str, tuple[str, Sequence[int]]] = {
         policy if number == 0 else f"{policy} {number + 1}": (policy, agents)
-        for policy, own in zip(policies, members, strict=True)
-        for number, agents in enumerate(problem.alike(own))
+        for policy, assigned in zip(policies, members, strict=True)
+        for number, agents in enumerate(problem.group_by_units(assigned))
     }
-    if others and len(result) > 1:
-        raise InexactError("the new agents' observations would use different units for different agents")
+    if agents_changed and len(result) > 1:
+        raise InexactError(
+            "one shared policy cannot control the new agents, because their observation units differ"
+        )
     return result
 
 
@@ -128,7 +134,7 @@ class Policy:
     weights: Tensors
     problem: Problem | None  # None: a third-party environment, whose observations are unchanged
     agents: Sequence[int]  # the agents it controls, which all observe in the same units
-    components: int  # of an action
+    components: int  # number of action components
     model: Mapping[str, Any]  # the section ``model`` of the settings, as saved in version 1
 
     @cached_property
@@ -152,7 +158,7 @@ class Policy:
 
     @property
     def _has_scaler(self) -> bool:
-        """Whether the policy has an observation scaler, which then absorbs the changes of unit."""
+        """Whether the policy has an observation scaler. If so, unit changes are applied to the scaler."""
         return "observation_scaler.scale" in self.weights
 
     def migrated(self) -> Tensors:
@@ -160,24 +166,26 @@ class Policy:
         result = self._convert_tensors(self.weights, -1.0)
         if self.layout is not None and self._has_scaler:
             mean, scale = (f"observation_scaler.{name}" for name in ("mean", "scale"))
-            result[mean] = self.layout.moved(result[mean], 1.0)
-            moved = self.layout.moved(result[scale], -1.0)
+            result[mean] = self.layout.convert(result[mean], 1.0)
+            moved = self.layout.convert(result[scale], -1.0)
             result[scale] = torch.where(moved > 0.0, moved, 1.0)
         if self.layout is not None and not self.layout.keeps_positions:
             models = {name.partition("model.")[0] for name in result if "torso.model." in name}
             result |= {f"{torso}places": self.layout.places for torso in models}
-        # A Q-network's torso and advantages are the policy, too.
+        # A Q-network's torso and advantage head also serve as its policy.
         for old, new in (("valued.torso.", "torso."), ("valued.advantage.", "output.")):
             result |= {name.replace(old, new): result[name] for name in [*result] if name.startswith(old)}
         return result
 
     def optimizer(self, old: Mapping[str, Any]) -> dict[str, Any]:
-        """Convert the optimiser state of one flat weight vector to a state per weight."""
+        """Convert the optimiser state from one flat vector to one entry per weight tensor."""
         learned = {name: weight for name, weight in self.weights.items() if not _NOT_LEARNED.match(name)}
         (group,) = old["param_groups"]
-        kept = old["state"].get(0, {})
-        by_weight: dict[int, dict[str, Any]] = {number: {} for number in range(len(learned))} if kept else {}
-        for key, value in kept.items():
+        flat_state = old["state"].get(0, {})
+        by_weight: dict[int, dict[str, Any]] = (
+            {number: {} for number in range(len(learned))} if flat_state else {}
+        )
+        for key, value in flat_state.items():
             parts = [value] * len(learned)
             if torch.is_tensor(value) and value.ndim:
                 # Gradients change with the units of inputs.
@@ -188,11 +196,11 @@ class Policy:
         return {"state": by_weight, "param_groups": [{**group, "params": [*range(len(learned))]}]}
 
     def _convert_tensors(self, tensors: Tensors, power: float) -> Tensors:
-        """Rename weight-shaped tensors, and reorder the columns of those that belong to input layers."""
+        """Give weights (or their optimiser moments) their current names and input column order."""
         result = {}
         for name, tensor in tensors.items():
             name = re.sub(r"^(online|critics)\.", "valued.", name.removeprefix("policy."))
-            if "." not in self.model["type"] or "torso.model." not in name:  # else it is the user's own
+            if "." not in self.model["type"] or "torso.model." not in name:  # skip custom models
                 name = renumber_layers(name)
             if name.startswith(("valued.value.", "target.value.")):  # now one per component
                 tensor = tensor.repeat(self.components, *[1] * (tensor.ndim - 1))
@@ -205,13 +213,13 @@ class Policy:
     def _convert_input_weight(self, weight: torch.Tensor, power: float) -> torch.Tensor:
         """Reorder and rescale the observation columns of an input layer's weight (H, ...)."""
         assert self.layout is not None
-        whole = weight.shape[1] // self.layout.size * self.layout.size
-        seen = weight[:, :whole].unflatten(1, (-1, self.layout.size))
-        return torch.cat([self.layout.moved(seen, power).flatten(1), weight[:, whole:]], dim=1)
+        width = weight.shape[1] // self.layout.size * self.layout.size
+        observed = weight[:, :width].unflatten(1, (-1, self.layout.size))
+        return torch.cat([self.layout.convert(observed, power).flatten(1), weight[:, width:]], dim=1)
 
 
 def _split_vector(vector: torch.Tensor, weights: Tensors) -> Tensors:
-    """Split a flat vector into one tensor per weight; each starts at a multiple of 16."""
+    """Split a flat vector into one tensor per weight. Each tensor starts at a multiple of 16 elements."""
     result = {}
     start = 0
     for name, weight in weights.items():
@@ -231,7 +239,7 @@ def training(
     metrics: Mapping[str, Any],
     policies: Mapping[str, Policy],
 ) -> dict[str, Any]:
-    """Convert the training state. Running episodes and replay buffers are dropped, as ``lost`` reports.
+    """Convert the training state. Running episodes and replay buffers are dropped, with a note in ``lost``.
 
     Raises:
         InexactError: the state cannot be converted exactly, for example if policies need different scalers.
@@ -239,12 +247,14 @@ def training(
     first = next(iter(policies.values()))
     layouts = [policy.layout for policy in policies.values()]
     if any(layout != layouts[0] for layout in layouts):
-        raise InexactError("the agents observe in units that differ today, but share one normaliser")
+        raise InexactError(
+            "all agents share one normaliser, but their observations are in units that differ today"
+        )
     heads = first.model["num_heads"] or 4
     width = first.model["attention_width"] or 64
     if first.model["type"] == "communication" and (heads, width) != (4, 64):
         raise InexactError(
-            "the communication critic had 4 heads and a width of 64, regardless of the settings"
+            "the saved communication critic has 4 heads and a width of 64, which does not match the settings"
         )
     parts: dict[str, Any] = {
         "optimizers": {
@@ -256,7 +266,7 @@ def training(
         counts = state["trainer"]
         model = convert_model_spec(state["model"])
         if state["learner"].get("critic"):
-            raise InexactError(f"a Trainer's critic for a {model['class']} now has a different architecture")
+            raise InexactError(f"the architecture of the Trainer's critic for {model['class']} has changed")
         learner = _convert_learner_state(state["learner"]["moments"], state["learner"]["learner"], layouts[0])
         trainer = {
             "episodes": counts["episodes"],
@@ -270,7 +280,7 @@ def training(
     algorithm = state["algorithm"]
     rng_state = state["global_generators"]
     learner = _convert_learner_state(algorithm, algorithm["learner"], layouts[0])
-    key = "Episodes and replay" if "updates" in learner else "Episodes"
+    dropped = "Running episodes and the replay buffer" if "updates" in learner else "Running episodes"
     fresh_state = {"memory": None, "env_runner": None, "counters": algorithm["counters"]}
     generators = {
         "python": (rng_state["python"][0], tuple(rng_state["python"][1]), rng_state["python"][2]),
@@ -285,7 +295,7 @@ def training(
         **parts,
         "state": {"algorithm": {"learner": learner, **fresh_state}, "global_generators": generators},
         "metrics": _convert_history(metrics),
-        "lost": f"{key} begin anew: version 1 kept them in another form",
+        "lost": f"{dropped} begin anew: version 1 kept them in another form",
     }
 
 
@@ -293,12 +303,15 @@ def _convert_learner_state(
     normalisers: Mapping[str, Any], learner: Mapping[str, Any], layout: FeatureMap | None
 ) -> dict[str, Any]:
     """Convert a learner's state, excluding its weights and optimisers."""
-    seen = dict(normalisers["observation_moments"])
+    moments = dict(normalisers["observation_moments"])
     if layout is not None:
-        seen |= {"mean": layout.moved(seen["mean"], 1.0), "squares": layout.moved(seen["squares"], 2.0)}
+        moments |= {
+            "mean": layout.convert(moments["mean"], 1.0),
+            "squares": layout.convert(moments["squares"], 2.0),
+        }
     returns = normalisers.get("return_moments", normalisers.get("target_moments"))
     result = {
-        "observation_moments": seen,
+        "observation_moments": moments,
         "return_moments": returns,
         "generator": learner["shuffle_generator"],
     }
@@ -308,7 +321,7 @@ def _convert_learner_state(
 
 
 def _convert_history(metrics: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the metrics history, keeping every second, fourth, ... iteration of a long run."""
+    """Convert the metrics history, downsampling long runs by a power of two."""
     curves = metrics["curves"]
     iterations = len(curves.get("iteration", ()))
     every = 1 << (max(iterations - 1, 0) // 1000).bit_length()

@@ -51,7 +51,7 @@ _DATA = {
 
 
 class _Parcel(NamedTuple):
-    """A message with out-of-band arrays, an expiry time, or both."""
+    """A legacy message wrapper that carries out-of-band arrays, an expiry time, or both."""
 
     head: bytes
     arrays: tuple[Any, ...]
@@ -69,7 +69,7 @@ class _DataOnlyUnpickler(pickle.Unpickler):
         if module == _BUS and name in _BUS_TYPES:
             return _BUS_TYPES[name]
         if (module, name) not in _DATA:
-            raise pickle.UnpicklingError(f"{module}.{name} is no plain data")
+            raise pickle.UnpicklingError(f"refusing to load {module}.{name}, which is no plain data type")
         return super().find_class(module, name)
 
 
@@ -89,7 +89,7 @@ def convert_offsets(marks: Mapping[str, Any]) -> dict[str, Any]:
     """Convert a recipient's saved acknowledged offsets to the current format."""
     handed: dict[str, Any] = {}
     for name, mark in marks["handed"].items():
-        if isinstance(mark, Mapping):  # of a sender, by client
+        if isinstance(mark, Mapping):  # old format: one offset per client of this sender
             handed |= {session_name(name, client): number for client, number in mark.items()}
         else:
             handed[name] = mark
@@ -125,7 +125,7 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
         raise ValueError(f"{name}: {error}") from error
     for stream, envelopes in pending.items():
         if missing := set(range(min(envelopes, default=0), max(envelopes, default=0))) - envelopes.keys():
-            settled[stream] = max(missing)  # their file is gone, so they and all before them were settled
+            settled[stream] = max(missing)  # a gap means a deleted file, which was fully settled
     runs = [
         (*stream, number, 1, pickle.dumps([envelope], 5))
         for stream, envelopes in sorted(pending.items(), key=_stream_age_key)
@@ -165,7 +165,7 @@ def _read_records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
         if len(record) == length and zlib.crc32(record) == checksum:
             yield _read(record)
         elif position < len(data) or not record.startswith(_PICKLE[: len(record)]):
-            raise ValueError(f"byte {start} begins no record of a message bus")
+            raise ValueError(f"the file is damaged or is not a journal (byte {start} begins no record)")
 
 
 def _pending_envelopes(

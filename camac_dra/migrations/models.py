@@ -39,24 +39,27 @@ def convert_model_spec(model: Mapping[str, Any]) -> dict[str, Any]:
     config = {key: value for key, value in model["config"].items() if key not in _LEARNING_ARGUMENTS}
     for argument, default in _REMOVED_ARGUMENTS.items():
         if config.pop(argument, default) != default:
-            raise InexactError(f"a {name} has no {argument} any more, got {model['config'][argument]}")
+            raise InexactError(
+                f"the model uses a removed option: a {name} has no {argument} any more, "
+                f"got {model['config'][argument]}"
+            )
     return {"class": f"camac_dra.models.{_MOVED_MODULES.get(module, module)}.{name}", "config": config}
 
 
 def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a model file's contents in the current format; raises like `convert_model_spec`."""
-    found = convert_model_spec(record)
+    """Convert a model file's contents to the current format. Raises `InexactError` for a removed option."""
+    spec = convert_model_spec(record)
     weights = dict(record["weights"])
     training = record["training"]
-    name = found["class"].rpartition(".")[2]
-    if found["class"].startswith("camac_dra.models."):
+    name = spec["class"].rpartition(".")[2]
+    if spec["class"].startswith("camac_dra.models."):
         weights = {renumber_layers(key): value for key, value in weights.items()}
     if name == "PolicyNetwork":
         weights = {
             re.sub(r"^(policy\.|(?=observation_scaler\.))", "actor.", key): weights[key] for key in weights
         }
     if name == "QNetwork" and "value.weight" in weights:  # each branch has a value of its own
-        branches = found["config"]["branches"]
+        branches = spec["config"]["branches"]
         for key in ("value.weight", "value.bias"):
             weights[key] = weights[key].repeat(branches, *[1] * (weights[key].ndim - 1))
     if name == "DQNAgent":
@@ -65,9 +68,9 @@ def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
             "updates": training["updates"],
             "rng": training["generator"],
         }
-    return {**record, **found, "weights": weights, "training": training}
+    return {**record, **spec, "weights": weights, "training": training}
 
 
 def renumber_layers(name: str) -> str:
-    """Return a weight's current name, in which activations count as layers."""
-    return re.sub(r"\blayers\.(\d+)\.(?=weight|bias)", lambda found: f"{2 * int(found[1])}.", name)
+    """Return a weight's current name. Layer indices are doubled, because activations now count as layers."""
+    return re.sub(r"\blayers\.(\d+)\.(?=weight|bias)", lambda match: f"{2 * int(match[1])}.", name)

@@ -1,4 +1,4 @@
-"""Public names that have moved, and where they are now."""
+"""The old and new import paths of public names that have moved."""
 
 from __future__ import annotations
 
@@ -71,22 +71,22 @@ MOVED = {  # {old module: {new module: names}}
 
 def moved_from(module: str) -> Callable[[str], Any]:
     """Return a module ``__getattr__`` that resolves moved names and warns about their new location."""
-    places = {name: place for place, names in MOVED[module].items() for name in names.split()}
+    new_modules = {name: new_module for new_module, names in MOVED[module].items() for name in names.split()}
 
     def __getattr__(name: str) -> Any:  # noqa: N807 (a module's own, PEP 562)
-        if name not in places:
+        if name not in new_modules:
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
-        new = f"{places[name]}.{name}"
-        warnings.warn(f"{module}.{name} is {new} now: import it from there", DeprecationWarning, stacklevel=2)
-        found = getattr(import_module(places[name]), name)
-        setattr(sys.modules[module], name, found)  # so that the warning appears once
-        return found
+        new = f"{new_modules[name]}.{name}"
+        warnings.warn(f"{module}.{name} is {new} now. Update the import", DeprecationWarning, stacklevel=2)
+        value = getattr(import_module(new_modules[name]), name)
+        setattr(sys.modules[module], name, value)  # so that the warning appears once
+        return value
 
     return __getattr__
 
 
 def keep_importable(module: str) -> None:
-    """Keep a removed module importable for its names in `MOVED`; its package calls this."""
+    """Register a stub for a removed module, so that the names listed in `MOVED` can still be imported."""
     old = ModuleType(module)
     old.__getattr__ = moved_from(module)  # type: ignore[method-assign]
     sys.modules[module] = old

@@ -15,46 +15,50 @@ import torch
 from camac_dra.migrations.models import InexactError
 
 _PER_RESOURCE = ("new", "waiting", "last request", "last grant", "load", "overload", "price", "capacity")
-_NEIGHBOUR_FEATURES = ("demand above", "demand alike", "demand below")  # of neighbours, by their weight
+_NEIGHBOUR_FEATURES = ("demand above", "demand alike", "demand below")  # by weight
 _Column = tuple[str, int, int | None]  # (feature, resource, agent); agent None is the observer
 
 
 @dataclass(frozen=True)
 class Problem:
-    """The facts about an allocation problem that determine its observations, as plain values."""
+    """The properties of an allocation problem that determine its observations, as plain values."""
 
     settings: Mapping[str, Any]  # the section ``environment`` as saved in version 1
-    rows: int  # of a graph observation, the own one included
+    rows: int  # rows of a graph observation, including the agent's own
     objectives: int  # number of objective weights in the observation
-    days: bool  # whether a trace that is replayed has times of day
+    days: bool  # whether the replayed trace has times of day
     neighbours: np.ndarray  # (N,) number of neighbours
     membership: np.ndarray  # (K, N) 0/1, group membership
     sizes: np.ndarray  # (K, R) how many members may use a resource
     capacity: np.ndarray  # (K, R) infinite where a group does not bind
     agent_limit: np.ndarray  # (N, R)
-    mean_weight: float  # of agents
+    mean_weight: float  # mean agent weight
 
     def __post_init__(self) -> None:
         dynamics = self.settings["dynamics"]
         if dynamics["kind"] == "sessions":
             raise InexactError(
-                "agents saw the whole slot since which a session is there, but now see minutes"
+                "the policy was trained to observe session times in slots (the whole slot since which a "
+                "session is there), but these times are now observed in minutes"
             )
         if dynamics["kind"] == "synthetic" and dynamics["synthetic"]["yield_low"] < 1.0:
-            raise InexactError("agents could not ask for what is lost on the way (yield_low), and now can")
+            raise InexactError(
+                "with yield_low below 1, agents can now request extra to cover what is lost on the way, but "
+                "the policy was trained without that option"
+            )
 
     @property
     def observation_type(self) -> str:
-        """``environment.observation_type``: partial, full or graph."""
+        """The value of ``environment.observation_type``: partial, full or graph."""
         return str(self.settings["observation_type"])
 
     @property
     def shape(self) -> tuple[int, ...]:
-        """Shape of an observation today."""
-        size = len(self._feature_labels(today=True, by_row=True))
+        """The shape of an observation in the current format."""
+        size = len(self._feature_labels(current=True, by_row=True))
         return (self.rows, size + 1) if self.observation_type == "graph" else (size,)
 
-    def alike(self, agents: Sequence[int]) -> list[list[int]]:
+    def group_by_units(self, agents: Sequence[int]) -> list[list[int]]:
         """Group agents by the units of their observations; each group needs its own converted policy."""
         if self.observation_type == "graph":  # a row may describe any agent
             return [[*agents]]
@@ -66,38 +70,49 @@ class Problem:
         ]
 
     def layout(self, agents: Sequence[int], *, by_row: bool) -> FeatureMap:
-        """Return the mapping from old to current features for a group from `alike`, whole or per row.
+        """Return the mapping from old to current features for one group of agents from `group_by_units`.
+
+        If ``by_row``, the mapping covers one row of a graph observation instead of all rows.
 
         Raises:
             InexactError: the rows of a graph observation would need different units.
         """
-        then, now = (self._feature_labels(today=today, by_row=by_row) for today in (False, True))
+        old_labels, new_labels = (
+            self._feature_labels(current=current, by_row=by_row) for current in (False, True)
+        )
         units = self._unit_factors()
         factors = []
-        for feature, resource, owner in now:
+        for feature, resource, owner in new_labels:
             scale = units.get((feature, resource), np.ones(len(self.neighbours)))
             if self.observation_type == "graph" and np.ptp(scale) > 1e-9:
-                raise InexactError(f"the observed {feature} would use different units for different agents")
-            factors.append(float(scale[owner if owner is not None and self.observation_type == "full" else agents[0]]))
-        places = {column: place for place, column in enumerate(then)}
-        return FeatureMap(len(then), [places.get(column, len(then)) for column in now], factors)
+                raise InexactError(f"the feature {feature!r} would need a different unit for each agent")
+            factors.append(
+                float(scale[owner if owner is not None and self.observation_type == "full" else agents[0]])
+            )
+        old_indices = {column: index for index, column in enumerate(old_labels)}
+        return FeatureMap(
+            len(old_labels), [old_indices.get(column, len(old_labels)) for column in new_labels], factors
+        )
 
-    def _feature_labels(self, *, today: bool, by_row: bool) -> list[_Column]:
+    def _feature_labels(self, *, current: bool, by_row: bool) -> list[_Column]:
         """Return a label for each feature of an observation."""
         resources = range(self.capacity.shape[1])
         own = [(feature, resource) for feature in _PER_RESOURCE for resource in resources]
-        heard = [
-            (feature, resource) for feature in _NEIGHBOUR_FEATURES for resource in resources if self.observation_type == "partial"
+        from_neighbours = [
+            (feature, resource)
+            for feature in _NEIGHBOUR_FEATURES
+            for resource in resources
+            if self.observation_type == "partial"
         ]
         day = [("day", 0), ("day", 1)]
         rest = [("over", 0), ("weight", 0), ("present", 0)]
         objectives = [("objective", number) for number in range(self.objectives)]
-        if today:
-            own += [*heard, *day, *rest, *objectives]
+        if current:
+            own += [*from_neighbours, *day, *rest, *objectives]
         elif self.days:  # the trace appended the time of day, and its usual columns were empty
-            own += [("nothing", 0), ("nothing", 1), *rest, *day, *objectives, *heard]
+            own += [("nothing", 0), ("nothing", 1), *rest, *day, *objectives, *from_neighbours]
         else:
-            own += [*day, *rest, *objectives, *heard]
+            own += [*day, *rest, *objectives, *from_neighbours]
         columns: list[_Column] = [(*column, None) for column in own]
         if self.observation_type == "graph" and not by_row:
             return [(*column, row) for row in range(self.rows) for column in [*own, ("mask", 0)]]
@@ -112,22 +127,23 @@ class Problem:
         inside = self.membership[:, :, None] > 0
         shares = np.where(inside, (self.capacity / sizes)[:, None], np.inf)  # (K, N, R)
         share = shares.min(axis=0)  # (N, R)
-        # Of several groups that are equally tight the smallest counted; where none binds, the agent's limit.
+        # Version 1 used the smallest of several equally tight groups, or the agent's limit if none binds.
         members = np.where(shares <= share * (1.0 + 1e-9), sizes[:, None], np.inf).min(axis=0)
         bound = np.isfinite(share)
         members = np.where(bound, members, 1.0)
         share = np.where(bound, share, self.agent_limit)
         largest = np.where(share.max(axis=0) > 0.0, share.max(axis=0), 1.0)  # (R,)
-        then = np.where(share > 0.0, share, 1.0)
-        now = np.where(share > 0.0, share, largest)
+        old_unit = np.where(share > 0.0, share, 1.0)
+        new_unit = np.where(share > 0.0, share, largest)
         scale = {("weight", 0): np.full(len(share), self._old_mean_weight() / self.mean_weight)}
-        scale |= {("capacity", resource): part for resource, part in enumerate((now / largest).T)}
-        if (
-            self.observation_type == "partial"
-        ):  # demand was in shares of the whole capacity, and is in fair shares of each
-            demand = then * members / (now * np.maximum(self.neighbours, 1)[:, None])
+        scale |= {("capacity", resource): part for resource, part in enumerate((new_unit / largest).T)}
+        if self.observation_type == "partial":
+            # Neighbours' demand was a share of the whole capacity, and is now in fair shares per neighbour.
+            demand = old_unit * members / (new_unit * np.maximum(self.neighbours, 1)[:, None])
             scale |= {
-                (feature, resource): part for feature in _NEIGHBOUR_FEATURES for resource, part in enumerate(demand.T)
+                (feature, resource): part
+                for feature in _NEIGHBOUR_FEATURES
+                for resource, part in enumerate(demand.T)
             }
         return scale
 
@@ -140,13 +156,13 @@ class Problem:
 
 @dataclass(frozen=True)
 class FeatureMap:
-    """The old position and the unit conversion factor of each of the F current features."""
+    """Maps an old observation to the current format: each feature's old index and unit conversion factor."""
 
     size: int  # number of old features
     source: list[int]  # (F,) old index; ``size`` for a new feature
     factors: list[float]  # (F,)
 
-    def moved(self, values: torch.Tensor, power: float = 0.0) -> torch.Tensor:
+    def convert(self, values: torch.Tensor, power: float = 0.0) -> torch.Tensor:
         """Reorder values (..., size) to (..., F), and multiply them by the factors raised to ``power``."""
         moved = torch.nn.functional.pad(values, (0, 1))[..., self.source]
         return moved * torch.tensor(self.factors, dtype=values.dtype) ** power
@@ -158,7 +174,10 @@ class FeatureMap:
 
     @property
     def places(self) -> torch.Tensor:
-        """The current index of each old feature (size,). Removed ones map to new ones; both are always 0."""
+        """The current index of each old feature (size,).
+
+        A removed feature takes the index of a new feature, which is safe because both are always 0.
+        """
         new = [place for place, source in enumerate(self.source) if source == self.size]
         return torch.tensor(
             [self.source.index(old) if old in self.source else new.pop() for old in range(self.size)]

@@ -22,15 +22,24 @@ REPLACED: dict[str, tuple[Any, str]] = {
     "environment.default_resource_limit": (1000.0, "list every resource in environment.resource_limits"),
     "environment.weight_values": ([1.0, 2.0, 4.0], "environment.weights sets each agent's weight"),
     "environment.weight_probabilities": ([0.5, 0.3, 0.2], "environment.weights sets each agent's weight"),
-    "environment.hybrid_fairness": (0.3, "reward_function 'weighted' mixes by environment.objective_weights"),
-    "environment.objective_scales.service": (1.0, "multiply environment.objective_weights.service by it"),
-    "environment.objective_scales.cost": (1.0, "multiply environment.objective_weights.cost by it"),
+    "environment.hybrid_fairness": (0.3, "use reward_function 'weighted' with environment.objective_weights"),
+    "environment.objective_scales.service": (
+        1.0,
+        "multiply environment.objective_weights.service by this value instead",
+    ),
+    "environment.objective_scales.cost": (
+        1.0,
+        "multiply environment.objective_weights.cost by this value instead",
+    ),
     "environment.objective_scales": ({}, "environment.objective_weights sets each objective's weight"),
     "environment.slo_target": (0.9, "the target is fixed at 90 % of an agent's demand"),
-    "environment.topology_options.edge_weight": (1.0, "multiply environment.message_delay by it"),
-    "environment.dynamics.synthetic.price_phase": (1.0, "dynamics.kind 'replay' can replay any prices"),
-    "environment.dynamics.synthetic.shock_probability": (0.0, "dynamics.kind 'replay' can replay any demand"),
-    "environment.dynamics.replay.random_start": (True, "set order to 'sequential' there"),
+    "environment.topology_options.edge_weight": (
+        1.0,
+        "multiply environment.message_delay by this value instead",
+    ),
+    "environment.dynamics.synthetic.price_phase": (1.0, "use dynamics.kind 'replay' for custom prices"),
+    "environment.dynamics.synthetic.shock_probability": (0.0, "use dynamics.kind 'replay' for custom demand"),
+    "environment.dynamics.replay.random_start": (True, "set the replay option 'order' to 'sequential'"),
     "environment.dynamics.sessions.stations": (None, "environment.agent_names selects the stations"),
     "environment.dynamics.sessions.exclude_stations": ([], "environment.agent_names selects the stations"),
     "environment.dynamics.sessions.departures": (
@@ -41,12 +50,12 @@ REPLACED: dict[str, tuple[Any, str]] = {
         True,
         "agents observe all forecasts in the price file",
     ),
-    "model.message_bits": (None, "model.message_size says how long a message is"),
-    "training.value_clip": (None, "training.normalize_returns keeps values on one scale"),
-    "training.value_loss_coeff": (0.5, "model.learning_rate is the step size of policies and critics"),
-    "training.curriculum.mechanism": ([], "environment.mechanism holds for the whole training"),
-    "training.curriculum.contention": ([], "environment.contention holds for the whole training"),
-    "training.curriculum": ({}, "the problem is the same for the whole training"),
+    "model.message_bits": (None, "model.message_size sets the message length"),
+    "training.value_clip": (None, "use training.normalize_returns to scale the value targets"),
+    "training.value_loss_coeff": (0.5, "model.learning_rate applies to both policies and critics"),
+    "training.curriculum.mechanism": ([], "environment.mechanism stays fixed during training"),
+    "training.curriculum.contention": ([], "environment.contention stays fixed during training"),
+    "training.curriculum": ({}, "the environment settings stay fixed during training"),
     "training.learning_starts": (0, "learning begins with the first batch"),
     "training.prioritized_replay": (False, "the replay buffer is always sampled uniformly"),
     "coordination.message_loss": (0.0, "`deploy --chaos drop=0.05` drops protocol messages"),
@@ -59,15 +68,15 @@ WITHOUT_EFFECT: dict[str, tuple[Any, str]] = {
     "environment.objective_scales.fairness": (1.0, "a number of at least 0"),  # objectives have one scale
     "environment.dynamics.synthetic.shock_size": (2.0, "a number of at least 0"),  # there are no shocks
     "environment.dynamics.synthetic.shock_duration": (10, "a whole number of at least 1"),
-    "training.sampler": ("array", "one of array, stock"),
+    "training.sampler": ("array", "'array' or 'stock'"),
     "training.overlap": (None, "true or false"),
     "training.yield_to_learner": (None, "true or false"),
     "training.learner_threads": (None, "a whole number of at least 1"),
-    "coordination.rounds": (None, "a whole number of at least 1"),  # agents agree exactly in one
+    "coordination.rounds": (None, "a whole number of at least 1"),  # agreement is now exact
 }
 _VALID: dict[str, Callable[[Any], bool]] = {
     "true or false": lambda value: isinstance(value, bool),
-    "one of array, stock": lambda value: value in ("array", "stock"),
+    "'array' or 'stock'": lambda value: value in ("array", "stock"),
     "a number of at least 0": lambda value: _is_number(value) and value >= 0,
     "a whole number of at least 0": lambda value: _is_number(value) and value >= 0 and value % 1 == 0,
     "a whole number of at least 1": lambda value: _is_number(value) and value >= 1 and value % 1 == 0,
@@ -75,7 +84,7 @@ _VALID: dict[str, Callable[[Any], bool]] = {
 
 RETIRED = {**WITHOUT_EFFECT, **REPLACED}  # a section's settings must precede the section
 
-# By path: choices of a setting that have another name today.
+# By path: the old and new names of renamed choices.
 RENAMED_CHOICES: dict[str, dict[str, str]] = {
     path: {"auction": "priority"} for path in ("environment.mechanism", "coordination.conflict_resolver")
 }
@@ -83,7 +92,7 @@ RENAMED_CHOICES: dict[str, dict[str, str]] = {
 
 @dataclass
 class RetiredMessages:
-    """Messages by path about retired settings that are rejected or ignored; the rest are dropped silently."""
+    """Errors (``refused``) and warnings (``ignored``) about retired settings, keyed by the setting's path."""
 
     refused: dict[str, str] = field(default_factory=dict)
     ignored: dict[str, str] = field(default_factory=dict)
@@ -107,7 +116,7 @@ def migrated(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessag
 
 
 def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
-    """Drop the retired settings that can be ignored from dotted overrides; also return the messages."""
+    """Return the dotted overrides without ignorable retired settings, along with errors and warnings."""
     retired = RetiredMessages()
     for path in RETIRED.keys() & overrides.keys():
         _check_retired(path, overrides[path], retired)
@@ -117,18 +126,21 @@ def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, An
 
 
 def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
-    default, rest = RETIRED[path]
+    default, detail = RETIRED[path]
     if value is None or value == default:
         return
     if path in REPLACED:
         rule = (
-            f"is gone, and must be {_format_value(default)} or left out, got {_format_value(value)}: {rest}"
+            f"is gone, so the value {_format_value(value)} is no longer supported; {detail}. "
+            f"Remove this setting, or set it to {_format_value(default)}"
         )
         retired.refused[path] = rule
-    elif _VALID[rest](value):
+    elif _VALID[detail](value):
         retired.ignored[path] = f"{_format_value(value)} has no effect any more"
     else:
-        rule = f"has no effect any more, and must be {rest} or left out, got {_format_value(value)}"
+        rule = (
+            f"must be {detail}, got {_format_value(value)}. This setting is now ignored, so you can remove it"
+        )
         retired.refused[path] = rule
 
 
@@ -136,7 +148,7 @@ def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
 
 
 def _keep_old_defaults(settings: dict[str, Any]) -> None:
-    """Preserve the meaning of files that list old defaults, which now mean something else.
+    """Adjust a saved configuration whose old default values now have a different meaning.
 
     Runs of commit 05a069e saved every setting. With a protocol, a ``max_multiple`` of 3 and a null
     ``deferral_price`` now select other values, as does a null ``factored_credit`` with dqn. Epsilon used
@@ -183,17 +195,17 @@ def _name_agents_by_station(settings: dict[str, Any]) -> None:
 
 
 def _drop_unused_weights(settings: dict[str, Any]) -> None:
-    """Drop the weight distribution if weights are fixed, or if it gives every agent of a trace 1."""
+    """Drop the weight distribution if the weights are fixed, or if a replayed trace uses only weight 1."""
     environment, _ = _section_of(settings, "environment.weights")
     dynamics, _ = _section_of(settings, "environment.dynamics.kind")
-    alike = dynamics.get("kind") in ("replay", "sessions") and environment.get("weight_values") == [1.0]
-    if alike or environment.get("weights") is not None:
+    uniform = dynamics.get("kind") in ("replay", "sessions") and environment.get("weight_values") == [1.0]
+    if uniform or environment.get("weights") is not None:
         environment.pop("weight_values", None)
         environment.pop("weight_probabilities", None)
 
 
 def _drop_unused_credit(settings: dict[str, Any]) -> None:
-    """Drop the old default of marginal credit for third-party environments."""
+    """Drop ``credit: marginal``, the old default, from configurations for third-party environments."""
     environment, name = _section_of(settings, "environment.credit")
     if environment.get("factory") is not None and environment.get(name) == "marginal":
         del environment[name]

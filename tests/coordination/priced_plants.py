@@ -1,4 +1,4 @@
-"""A real plant on a virtual clock, and a problem with a dated trace for it."""
+"""A measured plant on a virtual clock, and a matching problem with a dated trace."""
 
 from __future__ import annotations
 

@@ -173,7 +173,7 @@ def test_invalid_message_becomes_a_dead_letter_and_the_agent_continues(env, bus)
     bus.flush(1.0)
     (letter,) = bus.dead_letters("agent_0")
     assert letter.message == {"type": "state_update", "data": "no numbers"}
-    assert "data of a state_update must be numbers" in letter.reason
+    assert "state_update data must be numeric" in letter.reason
     assert agents[1].get_status()["rejected"] == 1
 
 
@@ -253,7 +253,7 @@ def test_invalid_arguments_are_rejected(env, bus) -> None:
     with pytest.raises(AgentError, match=r"got 'agent_9'\. Did you mean"):
         Agent("agent_9", env, DQNAgent(size, actions), bus=bus)
     Agent("agent_0", env, DQNAgent(size, actions), bus=bus)
-    with pytest.raises(AgentError, match=r"got 'agent_0', which is already in use. Close the existing"):
+    with pytest.raises(AgentError, match=r"'agent_0' is already in use in this environment\. Close the"):
         Agent("agent_0", env, DQNAgent(size, actions), bus=bus)
     with pytest.raises(ModelError, match=f"must decide on Discrete.{actions}."):
         Agent("agent_1", env, DQNAgent(size, actions + 1), bus=bus)

@@ -40,7 +40,7 @@ class TestObjectives:
         np.testing.assert_allclose(kept.ravel(), [3.0, 1.5, 0.5])
 
     def test_weighted_favours_higher_weights(self) -> None:
-        """At high prices, agents spend their requests' values (4, 8 and 16), and share in that ratio."""
+        """At high prices, the capacity is shared in proportion to the requests' values (4, 8 and 16)."""
         kept = agreed("weighted", np.full((1, 3, 1), 4.0), weights=[1.0, 2.0, 4.0], capacity=3.5)
         np.testing.assert_allclose(kept.ravel(), [0.5, 1.0, 2.0], rtol=1e-6)
 
@@ -57,7 +57,7 @@ class TestObjectives:
         arrays.arrays(np.float64, (3, 2), elements=st.floats(0.0, 60.0)),
         arrays.arrays(np.int8, (3, 5), elements=st.integers(0, 1)),
     )
-    def test_result_fits_every_capacity_and_wastes_none(
+    def test_agreed_requests_fit_the_capacity_without_waste(
         self, name, requests, weights, queues, capacity, members
     ) -> None:
         groups = Groups.from_membership(members)
@@ -93,7 +93,7 @@ def test_agents_in_one_process_form_one_party() -> None:
 
 def test_disconnected_topology_is_rejected() -> None:
     apart = Topology(["a", "b", "c", "d"], [("a", "b"), ("c", "d")])
-    with pytest.raises(ConfigurationError, match="needs a connected topology, got separate parts"):
+    with pytest.raises(ConfigurationError, match="needs a connected topology, but this one is disconnected"):
         Partners.of("distributed_consensus", apart, np.arange(4))
 
 

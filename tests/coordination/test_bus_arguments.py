@@ -88,7 +88,7 @@ def test_settings_of_the_wrong_type_are_rejected(value: Any) -> None:
     with pytest.raises(BusArgumentError, match=r"num_shards: must be .*, got "):
         MessageBus(backend="local", num_shards=value)
     if value != "x":
-        with pytest.raises(JournalError, match=r"journal: must be a writable folder, got "):
+        with pytest.raises(JournalError, match=r"journal: cannot use .* as the journal folder: "):
             MessageBus(backend="local", journal=value)
 
 

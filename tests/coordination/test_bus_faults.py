@@ -123,7 +123,7 @@ def test_killed_shard_does_not_block_callers_and_recovers_its_state(
     ray_cluster.kill(caller)
 
 
-def test_a_bus_passed_to_other_processes_is_the_same_bus(bus: MessageBus, ray_cluster: Any) -> None:
+def test_bus_can_be_shared_with_other_processes(bus: MessageBus, ray_cluster: Any) -> None:
     assert pickle.loads(pickle.dumps(bus)) is bus
     caller = remote(ray_cluster, Caller, bus)
     ray_cluster.get(caller.call.remote("register", "there"))
@@ -132,9 +132,7 @@ def test_a_bus_passed_to_other_processes_is_the_same_bus(bus: MessageBus, ray_cl
     assert ray_cluster.get(caller.call.remote("send", "there", "here", {"n": 2}))
     assert bus.receive("here") == {"n": 2}
     assert "here" in ray_cluster.get(caller.call.remote("broadcast", "there", {"n": 3}))
-    with pytest.raises(
-        DuplicateAgentError, match="got 'there', which is already registered in another live process"
-    ):
+    with pytest.raises(DuplicateAgentError, match="'there' is already registered in another live process"):
         bus.register("there")
     ray_cluster.get(caller.call.remote("close"))
     assert bus.receive("here") == {"n": 3}, "closing a handle does not close the bus"
@@ -162,7 +160,7 @@ def test_close_stops_all_shard_actors(ray_cluster: Any) -> None:
     ray_cluster.get(caller.call.remote("register", "there"))
     bus.close()
     assert wait_until(lambda: set(actor_pids("ShardActor")) <= before)
-    with pytest.raises(Exception, match=r"cannot be used: its actor for shard .* has stopped permanently"):
+    with pytest.raises(Exception, match=r"cannot be used: the actor for shard .* has stopped permanently"):
         wait_until(lambda: ray_cluster.get(caller.call.remote("stats")) is None)
     ray_cluster.kill(caller)
 
@@ -230,7 +228,8 @@ print(set(errors), failed, ray.is_initialized(), [t.name for t in threading.enum
 """
     completed = in_another_process(ray_cluster, script)
     reason = (
-        "the message bus cannot be used: ray.shutdown() was called while it was open. Close the bus first"
+        "the message bus cannot be used: ray.shutdown() was called while the bus was open. "
+        "Close the bus first"
     )
     assert completed.stdout.splitlines()[-1:] == [f"{ {reason} } [] False []"], (
         completed.stdout + completed.stderr
@@ -264,8 +263,8 @@ print("reader waits:", reader.is_alive())
 """
 
 
-def test_no_thread_is_inside_ray_when_its_core_worker_is_freed(ray_cluster: Any) -> None:
-    """Such a thread would wake up in freed memory, and then hang or crash."""
+def test_ray_shutdown_waits_for_bus_threads_to_leave_ray_calls(ray_cluster: Any) -> None:
+    """A thread still inside a Ray call would wake up in freed memory, and then hang or crash."""
     completed = in_another_process(ray_cluster, SHUTS_DOWN)
     assert (completed.returncode, completed.stdout) == (0, "inside Ray: []\nreader waits: False\n"), (
         completed.stderr

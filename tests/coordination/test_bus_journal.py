@@ -58,7 +58,7 @@ def recovered(folder: Path) -> dict[str, list[int]]:
     return by_recipient
 
 
-def test_synced_messages_are_recovered_until_they_are_settled(tmp_path: Path) -> None:
+def test_synced_messages_are_recoverable_until_acknowledged(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     assert journal.recover() == []
     add(journal, "b", 1, 2, 3)
@@ -72,7 +72,7 @@ def test_synced_messages_are_recovered_until_they_are_settled(tmp_path: Path) ->
         assert recovered(tmp_path) == {"b": [3, 4, 5]}, "settled in the middle of a run"
 
 
-def test_fully_settled_journal_leaves_no_file(tmp_path: Path) -> None:
+def test_journal_file_is_removed_once_all_messages_are_acknowledged(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "b", 1)
@@ -113,7 +113,7 @@ def test_recovery_tolerates_processes_that_are_starting_or_exiting(
     assert starting.exists()
 
 
-def test_settled_traffic_does_not_drop_other_streams_messages(tmp_path: Path) -> None:
+def test_settling_one_stream_keeps_the_messages_of_other_streams(tmp_path: Path) -> None:
     """Each stream keeps its unsettled messages, however much is written and settled in between."""
     journal = Journal(tmp_path)
     journal.recover()
@@ -195,7 +195,7 @@ def test_write_failure_is_raised_on_every_sync(tmp_path: Path) -> None:
 
 
 def test_messages_are_not_sent_while_the_journal_is_failing(tmp_path: Path) -> None:
-    """Otherwise a caller that retries would send the message twice."""
+    """If a failed send still delivered the message, a caller that retries would send it twice."""
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus._journal is not None
         bus._journal._database.execute("PRAGMA max_page_count = 4")
@@ -224,7 +224,7 @@ def test_journal_resumes_when_disk_space_is_available(tmp_path: Path) -> None:
     assert recovered(tmp_path)["b"][1:] == [2]
 
 
-def test_repeated_settling_keeps_only_the_unsettled_message(tmp_path: Path) -> None:
+def test_only_the_unacknowledged_message_remains_after_many_acknowledgements(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     for number in range(1, 4):
@@ -262,7 +262,9 @@ def test_journal_from_a_later_version_is_rejected_and_left_intact(tmp_path: Path
         database.execute(f"CREATE TABLE {table}")
     database.close()
     content = (tmp_path / "later.sqlite").read_bytes()
-    with pytest.raises(JournalError, match=r"later\.sqlite: its tables belong to another version: \w+; have"):
+    with pytest.raises(
+        JournalError, match=r"later\.sqlite: the database has tables from another version: \w+; have"
+    ):
         MessageBus(backend="local", journal=tmp_path)
     assert [path.read_bytes() for path in tmp_path.iterdir()] == [content]
 
@@ -271,12 +273,12 @@ def test_sync_after_close_raises(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     journal.close()
-    with pytest.raises(JournalError, match="cannot be written: it was closed"):
+    with pytest.raises(JournalError, match="cannot be written: the journal is closed"):
         journal.sync()
 
 
 @pytest.mark.slow
-def test_killed_process_loses_no_admitted_message(root: Path, tmp_path: Path) -> None:
+def test_accepted_messages_survive_a_killed_process(root: Path, tmp_path: Path) -> None:
     result = subprocess.run(
         [sys.executable, "-c", SENDER, str(tmp_path)], cwd=root, capture_output=True, text=True, timeout=60
     )
@@ -290,7 +292,7 @@ def test_killed_process_loses_no_admitted_message(root: Path, tmp_path: Path) ->
 
 def test_unwritable_folder_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(JournalError, match=r"journal: must be a writable folder, got .*file"):
+    with pytest.raises(JournalError, match=r"journal: cannot use .*file.* as the journal folder"):
         Journal(tmp_path / "file")
 
 
@@ -312,9 +314,7 @@ def test_reading_a_journal_executes_no_code(tmp_path: Path, wrap: Any) -> None:
     journal.add("b", SENDER_SESSION, 1, [("a", wrap(bad))])
     journal.sync()
     journal.close()
-    with pytest.raises(
-        JournalError, match=r"must hold messages of plain data, got .*system is not plain data; "
-    ):
+    with pytest.raises(JournalError, match=r"expected valid journal files, got .*system is not plain data; "):
         MessageBus(backend="local", journal=tmp_path / "journal")
     assert not (tmp_path / "ran").exists()
 
@@ -323,9 +323,11 @@ def test_bus_with_a_journal_accepts_only_plain_data(tmp_path: Path) -> None:
     message = {"array": np.arange(3), "set": {1}, "large": np.zeros(10**5)}
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus.send("a", "b", message)
-        with pytest.raises(MessageError, match=r"must be plain data .* got \['at'\]: pathlib\..* is not"):
+        with pytest.raises(
+            MessageError, match=r"only plain data .* keys \['at'\] was rejected: pathlib\..* is not"
+        ):
             bus.send("a", "b", {"at": tmp_path})
-        with pytest.raises(MessageError, match=r"must be plain data .* collections\.Counter is not"):
+        with pytest.raises(MessageError, match=r"only plain data .* collections\.Counter is not"):
             bus.send("a", "b", Counter("aab"))
     with MessageBus(backend="local", journal=tmp_path) as bus:
         received = bus.receive("b")

@@ -104,7 +104,7 @@ TestBusMachine.settings = settings(max_examples=60, stateful_step_count=60, dead
 
 
 def test_rejected_message_is_not_a_dead_letter_until_acknowledged() -> None:
-    """Otherwise a recipient that crashes in between would receive a message that is also a dead letter."""
+    """If the recipient crashes before acknowledging, the message is redelivered, so it cannot be dead yet."""
     machine = BusMachine()
     machine.send(sender="a", recipient="a", count=2)
     machine.deliver_everything()

@@ -104,7 +104,7 @@ def test_nested_views_are_sent_without_the_rest_of_their_storage(
     np.testing.assert_array_equal(column, batch.numpy()[:9, 4])
 
 
-def test_journal_stores_one_row_of_an_oversized_batch(tmp_path: Path) -> None:
+def test_row_of_an_oversized_tensor_can_be_sent_with_a_journal(tmp_path: Path) -> None:
     batch = torch.zeros(100_000, 64)
     batch[5] = 1.0
     with MessageBus(backend="local", journal=tmp_path) as bus:
@@ -148,7 +148,7 @@ def test_local_classes_and_functions_keep_their_identity(bus: MessageBus) -> Non
     assert type(got[Side.BUY][0]) is pair
 
 
-def test_message_is_readable_after_its_local_class_is_collected(bus: MessageBus) -> None:
+def test_message_is_readable_after_its_local_class_is_garbage_collected(bus: MessageBus) -> None:
     kind = dataclasses.make_dataclass("Offer", ["units"])
     reference = weakref.ref(kind)
     bus.send("a", "b", {"offer": kind(5)})
@@ -170,13 +170,15 @@ def test_receiving_does_not_modify_the_senders_class(bus: MessageBus) -> None:
     assert Counted.count == 1
 
 
-def test_unpicklable_class_is_rejected_only_for_other_processes(
+def test_unpicklable_class_is_rejected_only_on_a_cross_process_bus(
     bus: MessageBus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guarded = type("Guarded", (), {"__module__": "__main__", "lock": threading.Lock()})
     monkeypatch.setattr(sys.modules["__main__"], "Guarded", guarded, raising=False)
     assert type(delivered(bus, guarded())) is guarded
-    with pytest.raises(MessageError, match=r"'offer': Guarded.*lock.*define it in a module"):
+    with pytest.raises(
+        MessageError, match=r"'offer' \(of type Guarded.*lock.*Define it in an importable module"
+    ):
         encode({"offer": guarded()}, portable=True)
 
 

@@ -22,7 +22,7 @@ def push(shard: Shard, client: str, now: float = 0.0, **fields: Any) -> None:
 def run(
     first: int, *, settled: int = 0, sender_session: str = "one", starts_resend: bool | None = None
 ) -> Segment:
-    """Return a one-message segment for agent r. By default, the first unsettled one starts a resend."""
+    """Return a one-message segment for agent r. By default, the first unsettled segment starts a resend."""
     return Segment(
         "r",
         EnvelopeRun(sender_session, first, 1, b""),
@@ -50,7 +50,7 @@ def shard() -> Shard:
     return new_shard
 
 
-def test_messages_to_an_unhosted_agent_are_resent_once_it_registers(shard: Shard) -> None:
+def test_messages_to_an_unregistered_agent_are_resent_once_it_registers(shard: Shard) -> None:
     shard.forget("three")
     push(shard, "one", segments=[run(1), run(2)])
     assert shard.register(0.0, "two", 1, "r") == "ok"
@@ -69,13 +69,13 @@ def test_unknown_sender_is_asked_to_resend(shard: Shard) -> None:
     assert collect(shard, "one").resend == ["r"]
 
 
-def test_acknowledgements_go_to_the_client_that_adopted_the_log(shard: Shard) -> None:
+def test_acknowledgements_go_to_the_client_that_recovered_the_journal(shard: Shard) -> None:
     push(shard, "two", segments=[run(1, sender_session="dead")])
     push(shard, "three", acks=[Ack("r", "dead", 1)])
     assert collect(shard, "two").acks == [Ack("r", "dead", 1)]
 
 
-def test_a_live_host_keeps_its_agent_and_a_silent_one_loses_it(shard: Shard) -> None:
+def test_agent_is_reassigned_only_if_its_host_does_not_respond(shard: Shard) -> None:
     assert shard.register(5.0, "two", 1, "r") == "wait"
     assert collect(shard, "three").ping
     assert shard.alive(5.1, "three", 1)
@@ -88,7 +88,7 @@ def test_a_live_host_keeps_its_agent_and_a_silent_one_loses_it(shard: Shard) -> 
     assert collect(shard, "one").acks == []
 
 
-def test_dead_senders_queued_messages_are_still_delivered(shard: Shard) -> None:
+def test_queued_messages_are_delivered_after_their_sender_dies(shard: Shard) -> None:
     push(shard, "one", segments=[run(1)])
     for client in ("two", "three"):
         assert shard.alive(DEAD_AFTER_SECONDS, client, 1)
@@ -97,7 +97,7 @@ def test_dead_senders_queued_messages_are_still_delivered(shard: Shard) -> None:
     assert arrived(shard, "three") == [1]
 
 
-def test_unregistered_agents_undelivered_messages_are_rejected(shard: Shard) -> None:
+def test_undelivered_messages_are_rejected_when_the_recipient_unregisters(shard: Shard) -> None:
     push(shard, "one", segments=[run(1), run(2), run(3)])
     shard.unregister("three", "r", {"handed": {"one": 2}, "returned": [["one", 1, "no"]]})
     shard.tick(1.0)
@@ -124,8 +124,8 @@ def test_messages_wait_for_an_agent_that_reregistered_and_then_crashed(shard: Sh
     assert collect(shard, "one").resend == ["r"]
 
 
-def test_previous_hosts_values_are_dropped_when_an_agent_moves(shard: Shard) -> None:
-    """Their versions may be higher than any that the new host publishes."""
+def test_published_values_are_dropped_when_an_agent_moves_to_another_host(shard: Shard) -> None:
+    """The old values may have higher versions than any that the new host publishes."""
     push(shard, "three", values=[TopicValue("r", "state", 100, b"old", "three")])
     assert shard.register(1.0, "two", 1, "r") == "wait"
     assert shard.register(1.1 + CHALLENGE_SECONDS, "two", 1, "r") == "ok"
@@ -161,7 +161,7 @@ def test_uploads_of_an_older_session_are_ignored(shard: Shard) -> None:
 
 
 def test_agent_that_moved_to_another_host_is_not_treated_as_unregistered() -> None:
-    """This holds even if the shard and the new host both crash afterwards."""
+    """The agent stays registered even if the shard and the new host both crash afterwards."""
     here, there, sender = (BusClient(name, 1, 10, lambda shard: None) for name in ("one", "two", "three"))
 
     def connect_all(shard: Shard, *clients: BusClient) -> None:

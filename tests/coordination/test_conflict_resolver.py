@@ -29,7 +29,7 @@ def test_each_strategy_gives_the_expected_shares(strategy, expected):
 
 
 @pytest.mark.slow
-def test_without_a_capacity_weighted_random_is_a_lottery_for_the_largest_claim():
+def test_weighted_random_picks_one_winner_if_no_capacity_is_set():
     resolver = ConflictResolver(seed=3)
     claims = [("a", "slot", 1.0, 1.0), ("b", "slot", 1.0, 3.0)]
     wins = [resolver.resolve(claims) for _ in range(2000)]
@@ -57,7 +57,7 @@ def test_resolve_all_divides_each_resource_independently():
     claims = [("a", "cpu", 8.0, 1.0), ("a", "memory", 3.0, 1.0), ("b", "cpu", 8.0, 1.0)]
     resolver = ConflictResolver("proportional", {"cpu": 10, "memory": 4})
     assert resolver.resolve_all(claims) == {"cpu": {"a": 5.0, "b": 5.0}, "memory": {"a": 3.0}}
-    with pytest.raises(AllocationError, match=r"one resource .* Use resolve_all for several resources"):
+    with pytest.raises(AllocationError, match=r"one resource, .* Use resolve_all for several resources"):
         resolver.resolve(claims)
 
 
@@ -82,8 +82,8 @@ def test_grants_never_exceed_requests_or_capacity(amounts, capacity, strategy):
 @pytest.mark.parametrize(
     ("claims", "message"),
     [
-        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "refer to one resource .*, got .*disk"),
-        ([("a", "cpu", 1.0, 1.0), ("a", "cpu", 2.0, 1.0)], "name each agent once, got"),
+        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "all be for one resource .*, got .*disk"),
+        ([("a", "cpu", 1.0, 1.0), ("a", "cpu", 2.0, 1.0)], "at most one claim per agent, got"),
         ([("a", "cpu", np.nan, 1.0)], "non-negative request and a finite, positive weight, got .*nan"),
         ([("a", "cpu", -1.0, 1.0)], "non-negative request and a finite, positive weight, got .*-1.0"),
         ([("a", "cpu", 1.0, 0.0)], "non-negative request and a finite, positive weight, got .*0.0"),

@@ -95,7 +95,7 @@ class Parties:
 
 @both_protocols
 @pytest.mark.parametrize(("kind", "count"), [("ring", 6), ("fully_connected", 5), ("star", 7), ("ring", 1)])
-def test_all_parties_learn_the_total_within_the_predicted_cost(protocol, kind, count) -> None:
+def test_all_parties_learn_the_total_demand_within_the_predicted_message_cost(protocol, kind, count) -> None:
     environment = {"num_agents": count, "topology": kind}
     agreement = make_agreement({"environment": environment, "coordination": {"protocol": protocol}})
     assert agreement is not None
@@ -112,7 +112,7 @@ def test_all_parties_learn_the_total_within_the_predicted_cost(protocol, kind, c
 @both_protocols
 @pytest.mark.parametrize("kind", ["ring", "star", "fully_connected"])
 @pytest.mark.parametrize("count", [2, 4, 10])
-def test_silent_party_delays_only_one_decision(protocol, kind, count) -> None:
+def test_unresponsive_party_delays_only_one_decision(protocol, kind, count) -> None:
     parties = Parties(protocol, kind, count)
     usual = max(parties.decide().seconds for _ in range(5))
     late, *others = [parties.decide(silent=[1]) for _ in range(10)]
@@ -143,7 +143,7 @@ def test_bus_outage_delays_only_one_decision(protocol) -> None:
 
 
 @both_protocols
-def test_dead_party_has_no_demand_and_its_replacement_is_heard(protocol) -> None:
+def test_dead_party_counts_as_zero_demand_until_it_is_replaced(protocol) -> None:
     parties = Parties(protocol)
     usual = max(parties.decide().seconds for _ in range(5))
     dead = [parties.decide(gone=[2]) for _ in range(3)]
@@ -169,7 +169,7 @@ def test_lost_and_late_messages_cause_little_delay(protocol, count) -> None:
 
 
 @both_protocols
-def test_each_side_of_a_partition_agrees_separately(protocol) -> None:
+def test_each_side_of_a_network_partition_agrees_separately(protocol) -> None:
     parties = Parties(protocol, "fully_connected", 6)
     late, *others = [parties.decide(cut=[0, 1, 2]) for _ in range(4)]
     assert late.seconds < SECONDS / 4

@@ -24,7 +24,9 @@ from tests.coordination.small_plants import problem
         ([-50.5], Fault.ABSURD, "same unit as the prices in training"),
     ],
 )
-def test_a_bad_price_keeps_the_last_good_one_and_warns_once(tmp_path, caplog, bad, fault, advice) -> None:
+def test_invalid_price_falls_back_to_the_last_valid_price_with_one_warning(
+    tmp_path, caplog, bad, fault, advice
+) -> None:
     plant = Service(traced(tmp_path), price=[-0.25])
     assert plant.shown_price == (-0.25, True)
     plant.price = bad
@@ -40,12 +42,12 @@ def test_a_bad_price_keeps_the_last_good_one_and_warns_once(tmp_path, caplog, ba
     assert advice in warning
 
 
-def test_mean_weight_is_used_until_the_first_valid_price(tmp_path: Path) -> None:
+def test_price_defaults_to_the_mean_agent_weight_until_a_valid_reading(tmp_path: Path) -> None:
     assert Service(traced(tmp_path), price=[210.0]).shown_price == (0.5, False)
     assert Service(traced(tmp_path, slack=True)).shown_price == (0.5, False)
 
 
-def test_non_slack_agents_see_zero_if_the_plant_has_no_price(tmp_path: Path) -> None:
+def test_missing_price_is_zero_for_agents_that_do_not_bid_by_slack(tmp_path: Path) -> None:
     for section in (traced(tmp_path), problem(gpu=10.0)):
         plant = Service(section)
         plant.step()

@@ -82,7 +82,7 @@ def test_measured_usage_decides_which_work_was_done(tmp_path, includes_usage, gr
     assert timeliness(plant.step(grant, then)) == expected
 
 
-def test_a_real_plant_has_no_episodes_and_keeps_no_log(tmp_path: Path) -> None:
+def test_real_plant_runs_without_episodes_or_an_episode_log(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=1.0)
     for _ in range(10):
         assert plant.step().episodes == []
@@ -134,7 +134,9 @@ def test_gpu_carbon_configuration_runs_on_a_real_plant() -> None:
 
 
 @pytest.mark.parametrize(("slack", "steps"), [(True, 3), (False, 6)])
-def test_only_slack_agents_count_deadlines_in_training_steps(tmp_path, slack: bool, steps: int) -> None:
+def test_deadlines_use_the_training_step_length_only_for_slack_bidding(
+    tmp_path, slack: bool, steps: int
+) -> None:
     assert Service(traced(tmp_path, slack=slack), HOUR / 2).env.dynamics.patience.tolist() == [steps, steps]
 
 

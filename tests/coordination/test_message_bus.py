@@ -107,7 +107,7 @@ def test_an_agent_may_send_to_itself(make_bus: MakeBus) -> None:
 
 
 @pytest.mark.slow
-def test_concurrent_threads_lose_and_duplicate_nothing(make_bus: MakeBus) -> None:
+def test_concurrent_threads_neither_lose_nor_duplicate_messages(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=50, num_shards=2, timeout=60.0)
     history = History()
     count = 400
@@ -210,7 +210,7 @@ def test_full_queue_applies_backpressure(make_bus: MakeBus) -> None:
 
 
 @pytest.mark.slow
-def test_a_sender_waits_for_room(make_bus: MakeBus) -> None:
+def test_send_blocks_until_the_queue_has_room(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=1)
     assert bus.send("a", "b", {"n": 0})
     sent: list[bool] = []
@@ -249,7 +249,9 @@ def test_agents_are_registered_on_first_use(make_bus: MakeBus) -> None:
     assert [bus.receive("ann"), bus.get_message_queue("cat")] == [{"n": 3}, [{"n": 2}, {"n": 3}]]
     bus.register("cat", acknowledge="manual")
     assert bus.receive("cat") == {"n": 2}
-    with pytest.raises(UnknownAgentError, match=r"agent_id: must be registered .* got 'bobby'.*'bob'"):
+    with pytest.raises(
+        UnknownAgentError, match=r"agent_id: must be an agent .* registered .* got 'bobby'.*'bob'"
+    ):
         bus.unregister("bobby")
 
 
@@ -287,7 +289,7 @@ def test_manual_mode_keeps_messages_outstanding_until_acknowledged(make_bus: Mak
     received = [bus.receive("m") for _ in range(2)]
     marks = bus.marks("m")
     assert bus.receive("m") == {"n": 2}
-    with pytest.raises(MessageDeliveryTimeout, match=r"flush: all messages .* got 3 .* 'm' \(3\)"):
+    with pytest.raises(MessageDeliveryTimeout, match=r"flush: timed out .* with 3 unack.* 'm' \(3\)"):
         bus.flush(timeout=0.2)
     bus.acknowledge("m", marks)
     assert wait_until(lambda: bus.stats()["outstanding"] == 1)
@@ -297,7 +299,7 @@ def test_manual_mode_keeps_messages_outstanding_until_acknowledged(make_bus: Mak
 
 
 @on_one_backend
-def test_marks_record_deliveries_and_malformed_marks_are_rejected(make_bus: MakeBus) -> None:
+def test_delivery_offsets_are_recorded_and_validated(make_bus: MakeBus) -> None:
     bus = make_bus("a")
     bus.register("m", acknowledge="manual")
     for number in range(4):
@@ -305,7 +307,7 @@ def test_marks_record_deliveries_and_malformed_marks_are_rejected(make_bus: Make
     assert [bus.receive("m") for _ in range(2)] == [{"n": 0}, {"n": 1}]
     assert bus.marks("m")["handed"]
     with pytest.raises(
-        BusArgumentError, match=r"marks: must be a result of bus\.marks\(agent_id\), got \{'a': 3\}"
+        BusArgumentError, match=r"marks: must be a value returned by bus\.marks\(agent_id\), got \{'a': 3\}"
     ):
         bus.acknowledge("m", {"a": 3})
 
@@ -344,7 +346,7 @@ def test_undecodable_message_becomes_a_dead_letter(make_bus: MakeBus) -> None:
     assert bus.receive("b") == {"n": 1}
     assert wait_until(lambda: len(bus.dead_letters()) == 1)
     (letter,) = bus.dead_letters()
-    assert letter.reason.startswith("cannot be decoded: invalid literal")
+    assert letter.reason.startswith("the message cannot be decoded: invalid literal")
     assert letter.message is None
 
 
@@ -414,7 +416,7 @@ def test_forked_process_cannot_use_its_parents_bus(make_bus: MakeBus, tmp_path: 
         finally:
             os._exit(0)
     os.waitpid(child, 0)
-    assert "was forked from the one that opened it" in (tmp_path / "error").read_text()
+    assert "opened by the parent of this forked process" in (tmp_path / "error").read_text()
     assert bus.send("a", "b", {"n": 3})
     assert [bus.receive("b"), bus.receive("b")] == [{"n": 1}, {"n": 3}]
 
@@ -504,7 +506,7 @@ def test_invalid_messages_are_rejected(make_bus: MakeBus) -> None:
     bus = make_bus()
     with pytest.raises(MessageError, match=r"message: must be a dict, got list"):
         bus.send("a", "b", [1])  # type: ignore[arg-type]
-    with pytest.raises(MessageError, match=r"must be picklable, got 'lock': lock"):
+    with pytest.raises(MessageError, match=r"cannot pickle the entry 'lock' \(of type lock\)"):
         bus.send("a", "b", {"fine": 1, "lock": threading.Lock()})
     with pytest.raises(MessageError, match=r"at most 16,777,216 bytes, got 24,000,"):
         bus.send("a", "b", {"data": np.zeros(3_000_000)})
@@ -530,7 +532,7 @@ def test_out_of_range_arguments_are_rejected(make_bus: MakeBus) -> None:
         bus.register("d", acknowledge="never")  # type: ignore[arg-type]
     with pytest.raises(
         DuplicateAgentError,
-        match=r"agent_id: must be unique, got 'a', which is already registered in this process",
+        match=r"agent_id: 'a' is already registered in this process",
     ):
         bus.register("a")
 
@@ -600,5 +602,5 @@ def test_journaled_messages_survive_closing_the_bus(make_bus: MakeBus, tmp_path:
 def test_local_bus_has_no_shard_actor_to_kill() -> None:
     with MessageBus(backend="local") as bus:
         assert "shards" not in bus.stats(shards=False)
-        with pytest.raises(BusArgumentError, match=r"index of a bus actor \(a local bus has none\), got 0"):
+        with pytest.raises(BusArgumentError, match=r"index of a shard actor, got 0\. A local bus has no"):
             bus.kill_shard(0)

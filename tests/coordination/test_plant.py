@@ -59,7 +59,7 @@ def test_allocate_respects_capacity_and_has_no_side_effects() -> None:
         plant.allocate(np.full_like(state.askable, np.nan))
 
 
-def test_grants_not_from_allocate_are_applied_without_contention() -> None:
+def test_custom_grants_are_applied_without_contention_loss() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
     plant.allocate(state.askable * 100.0)
@@ -78,7 +78,7 @@ def test_plant_ignores_the_configured_protocol_and_reports_conflicts() -> None:
     assert outcome.conflict
 
 
-def test_watch_gives_fair_shares_in_the_simulated_plant() -> None:
+def test_simulated_plant_grants_fair_shares_in_shadow_mode() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
     plant.allocate(state.askable * 100.0)
@@ -138,7 +138,7 @@ def test_steps_are_as_long_as_the_interval() -> None:
     assert plant.slept[2:] == [0.0, 1.5]
 
 
-def test_measured_capacity_and_presence_limit_the_grants() -> None:
+def test_grants_respect_measured_capacity_and_absent_agents() -> None:
     plant = Bench([[3.0, 5.0]], capacity=[[1.0]], price=[2.0], present=[True, False])
     state = plant.observe()
     assert state.present.tolist() == [True, False]
@@ -146,7 +146,7 @@ def test_measured_capacity_and_presence_limit_the_grants() -> None:
     assert plant.allocate(np.array([[3.0], [5.0]])).tolist() == [[1.0], [0.0]]
 
 
-def test_watch_reports_usage_without_actuating() -> None:
+def test_shadow_mode_reports_usage_without_applying_grants() -> None:
     bench = Bench([[3.0, 5.0], [0.0, 0.0], [1.0, 0.0]])
     assert bench.allocate(bench.observe().askable).tolist() == [[1.5], [2.5]]
     bench.waiting[:] = [[2.0], [4.5]]  # served by the plant's own scheduler

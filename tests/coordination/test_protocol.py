@@ -62,7 +62,7 @@ def team(env: Environment, bus: MessageBus, names=None) -> list[Agent]:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_protocol_matches_the_environments_agreement(bus, strategy: str) -> None:
+def test_protocol_matches_the_agreement_built_into_the_environment(bus, strategy: str) -> None:
     env = make_env()
     agents = team(env, bus)
     protocol = Protocol(strategy)
@@ -134,7 +134,7 @@ def test_protocol_matches_negotiation_by_messages(bus, strategy: str, objective:
         ("distributed_consensus", "tree", 15, 15 * 2 * 299),
     ],
 )
-def test_large_groups_send_no_messages_but_report_the_distributed_cost(
+def test_in_process_agreement_reports_message_cost_without_sending_messages(
     bus, monkeypatch, strategy: str, topology: str, rounds: int, messages: int
 ) -> None:
     calls = Counter[str]()
@@ -185,7 +185,7 @@ def test_agents_without_a_turn_before_the_timeout_are_reported(
         outcome = protocol.coordinate(agents)
         assert clock.now == 2.0 * decision  # the second agent was still acting at the timeout
         assert list(outcome["faults"]) == env.agent_ids[2:]
-        assert outcome["faults"]["agent_4"] == "TimeoutError: no turn within 1.5 s"
+        assert outcome["faults"]["agent_4"] == "TimeoutError: the agent did not get a turn within 1.5 s"
         assert outcome["residual"] == 0.6
         for resource, capacity in env.resources.capacities.items():
             assert outcome["intended"]["agent_4"][resource] <= capacity / 5 * (1 + 1e-9)
@@ -323,7 +323,7 @@ def test_conflicts_are_resolved_by_the_resolver() -> None:
     assert protocol.resolve_conflicts(claims) == {"a": 2.0, "b": 2.0}
 
 
-def test_initiate_succeeds_only_with_agents(bus) -> None:
+def test_initiate_returns_false_without_agents(bus) -> None:
     protocol = Protocol()
     assert not protocol.initiate()
     assert protocol.coordinate([])["allocation"] == {}
@@ -336,7 +336,7 @@ def test_invalid_agents_and_settings_are_rejected(bus) -> None:
     two = make_env()
     agents = team(one, bus, ["agent_0"])
     with MessageBus(backend="local") as other:
-        with pytest.raises(ProtocolError, match="got 2 environments and 2 buses"):
+        with pytest.raises(ProtocolError, match="they use 2 environments and 2 buses"):
             Protocol().coordinate([*agents, *team(two, other, ["agent_1"])])
     with pytest.raises(ProtocolError, match="must not contain duplicates, got"):
         Protocol().coordinate([*agents, *agents])

@@ -84,7 +84,7 @@ def test_priority_order_is_descending_and_stable():
             lambda: Scheduler("random", slots=0),
             "slots must be a whole number of at least 1, or None for all, got 0",
         ),
-        (lambda: Scheduler(slots=2), "slots must be omitted with order 'simultaneous', got 2"),
+        (lambda: Scheduler(slots=2), "slots=2 cannot be combined with order='simultaneous'"),
         (lambda: Scheduler().schedule(["a", "a"]), "must not contain duplicates, got"),
         (lambda: Scheduler("random", slots="2"), "slots must be a whole number .* got '2'"),
         (lambda: Scheduler("random", seed=-1), "seed must be a whole number of at least 0, .* got -1"),

@@ -79,7 +79,7 @@ def test_limits_are_written_in_the_kernel_format(groups: Path) -> None:
     assert (limits(groups), limits(groups, "memory.high")) == (["max 100000"] * 2, ["max"] * 2)
     with pytest.raises(PlantError, match="the plant is closed"):
         plant.actuate(np.ones((2, 2)))
-    with pytest.raises(ConfigurationError, match=r"search/search/cpu\.max must exist: create the group"):
+    with pytest.raises(ConfigurationError, match=r"search/search/cpu\.max does not exist\. Create the group"):
         CgroupPlant(str(groups / "search"), problem(cpu=2.0), 1.0)
 
 
@@ -118,7 +118,7 @@ def test_deleted_group_does_not_affect_the_others(groups: Path) -> None:
     assert (groups / "ads" / "cpu.max").read_text() == "max 100000"
 
 
-def test_memory_demand_ignores_cache_and_grows_only_with_stalls_at_the_limit(groups: Path) -> None:
+def test_memory_demand_excludes_cache_and_grows_only_under_memory_pressure(groups: Path) -> None:
     plant = CgroupPlant(str(groups), problem(memory=8.0), 0.01)
     write_files(
         groups / "search",
@@ -241,7 +241,7 @@ def test_limits_are_restored_without_extended_attributes(groups: Path, monkeypat
 
 def test_no_limit_is_set_if_any_limit_file_is_read_only(groups: Path, monkeypatch) -> None:
     monkeypatch.setattr(os, "access", lambda path, _: path.parent.name != "ads")  # tests may run as root
-    with pytest.raises(PlantError, match=r"ads/cpu\.max: must be writable"):
+    with pytest.raises(PlantError, match=r"ads/cpu\.max: is not writable"):
         CgroupPlant(str(groups), problem(cpu=2.0), 0.01).actuate(np.ones((2, 1)))
     assert limits(groups) == ["max 100000"] * 2
 
@@ -249,7 +249,7 @@ def test_no_limit_is_set_if_any_limit_file_is_read_only(groups: Path, monkeypatc
 @pytest.mark.parametrize(
     ("plant", "message"),
     [
-        ("cgroups:", "must exist, got ''"),
+        ("cgroups:", "folder '' does not exist"),
         ("http://127.0.0.1", "must be cgroups:FOLDER or kubernetes:CONTEXT"),
     ],
 )

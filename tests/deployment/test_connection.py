@@ -37,7 +37,7 @@ def test_unusable_price_file_is_rejected(tmp_path: Path, price: str) -> None:
             open_plant(path, section, 0, 0.0, shadow=False, price_file=file)
 
 
-def test_missing_price_rejects_slack_agents_and_closes_the_plant(tmp_path, monkeypatch) -> None:
+def test_slack_bidding_without_a_price_raises_and_closes_the_plant(tmp_path, monkeypatch) -> None:
     closed = []
     monkeypatch.setattr(Service, "close", lambda plant: closed.append(plant.now))
     with pytest.raises(ConfigurationError, match=r"--plant: reports no price.*--price FILE"):
@@ -46,7 +46,9 @@ def test_missing_price_rejects_slack_agents_and_closes_the_plant(tmp_path, monke
 
 
 @pytest.mark.parametrize(("slack", "baseline", "interval"), [(False, False, 0.0), (True, True, HOUR)])
-def test_missing_price_only_warns_for_other_policies(tmp_path, caplog, slack, baseline, interval) -> None:
+def test_missing_price_only_warns_if_the_policy_does_not_need_it(
+    tmp_path, caplog, slack, baseline, interval
+) -> None:
     section = traced(tmp_path, slack=slack, patience=3)
     assert open_plant(OWN, section, 0, 0.0, shadow=False, baseline=baseline).interval == interval
     (warning,) = caplog.messages
@@ -54,7 +56,7 @@ def test_missing_price_only_warns_for_other_policies(tmp_path, caplog, slack, ba
 
 
 @pytest.mark.slow
-def test_interval_of_slack_agents_defaults_to_the_training_step(tmp_path, price) -> None:
+def test_interval_defaults_to_the_training_step_length_for_slack_bidding(tmp_path, price) -> None:
     section = traced(tmp_path, slack=True, replay={"timezone": "Europe/Berlin"})
     own = open_plant(OWN, section, 0, 0.0, shadow=False, price_file=price)
     own.step()
@@ -67,7 +69,7 @@ def test_interval_of_slack_agents_defaults_to_the_training_step(tmp_path, price)
     )
 
 
-def test_different_interval_warns_and_keeps_deadlines_in_steps(tmp_path, price, caplog) -> None:
+def test_interval_that_differs_from_training_warns_that_deadlines_scale(tmp_path, price, caplog) -> None:
     plant = open_plant(OWN, traced(tmp_path, slack=True), 0, 900.0, shadow=False, price_file=price)
     assert plant.env.dynamics.patience.tolist() == [3, 3]
     (warning,) = caplog.messages

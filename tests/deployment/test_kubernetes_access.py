@@ -113,9 +113,9 @@ def test_credential_plugin_is_rerun_when_its_token_expires(
     with contextlib.closing(Api("")) as api:
         for _ in range(4):
             assert list(api.objects("namespaces"))
-    with pytest.raises(PlantError, match="must print a token, got exit code 1: please log in"):
+    with pytest.raises(PlantError, match=r"plugin .* failed with exit code 1: please log in"):
         lists_namespaces()
-    with pytest.raises(PlantError, match="got only clientKeyData: run `kubectl proxy`"):
+    with pytest.raises(PlantError, match=r"no token, only clientKeyData\. Run `kubectl proxy`"):
         lists_namespaces()
 
 
@@ -134,7 +134,7 @@ def test_rotating_service_account_token_is_used_inside_a_pod(
     monkeypatch.setattr(credentials, "ACCOUNT", tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("KUBECONFIG")
-    with pytest.raises(PlantError, match="must contain this pod's service account"):
+    with pytest.raises(PlantError, match="cannot load this pod's service account"):
         Api("")
     shutil.copy(kubernetes.authority, tmp_path / "ca.crt")
     (tmp_path / "token").write_text("expired")
@@ -175,13 +175,13 @@ def test_the_first_of_several_kubeconfigs_wins(kubernetes: ControlPlane, tmp_pat
             r"403 Forbidden: .* cannot list resource \"namespaces\""
             r".*kubernetes-plant\.yaml lists the required permissions",
         ),
-        ({"as": "somebody"}, {}, "uses 'as', which is not supported: run `kubectl proxy`"),
+        ({"as": "somebody"}, {}, r"uses 'as', which is not supported\. Run `kubectl proxy`"),
         ({}, {"certificate-authority": None}, "certificate verify failed"),
         ({}, {"tls-server-name": "other.example"}, "Hostname mismatch"),
         (
             {},
             {"certificate-authority": "lost.crt"},
-            "must be a usable kubeconfig, got FileNotFoundError.*lost.crt",
+            "cannot load the kubeconfig: FileNotFoundError.*lost.crt",
         ),
     ],
 )
@@ -194,9 +194,9 @@ def test_failed_login_reports_the_cause(log_in: Any, user: Any, cluster: Any, me
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "must be a kubeconfig with a context, got none"),
-        ("users:\n- token: secret: [", r"config, line 2: must be valid YAML$"),
-        ("- a list", "must be a usable kubeconfig"),
+        ("", "the kubeconfig defines no context"),
+        ("users:\n- token: secret: [", r"config, line 2: not valid YAML$"),
+        ("- a list", "cannot load the kubeconfig"),
     ],
 )
 def test_invalid_kubeconfig_reports_the_cause(tmp_path: Path, monkeypatch, text: str, message: str) -> None:
@@ -238,12 +238,16 @@ def test_tls_is_tunnelled_through_the_kubeconfig_proxy(kubernetes: ControlPlane,
 @pytest.mark.parametrize("body", [b"<html>Log in</html>", {"hello": 1}, {"metadata": {}, "items": [{}]}])
 def test_non_kubernetes_server_is_rejected(body: Any) -> None:
     with serving(lambda request: request.reply(body)) as url:
-        with pytest.raises(PlantError, match=f"{url}.*: must respond (with JSON|like a Kubernetes API), got"):
+        with pytest.raises(
+            PlantError,
+            match=f"{url}.*: (expected a (JSON|Kubernetes API) response, got"
+            "|the response is not valid for a Kubernetes API:)",
+        ):
             KubernetesPlant(url, problem(cpu=1.0), 0.0)
 
 
 @pytest.mark.slow
-def test_transient_errors_are_retried_and_the_guard_cleans_up_after_an_outage(
+def test_plant_retries_transient_errors_and_cleans_up_after_an_outage(
     kubernetes: ControlPlane, monkeypatch
 ) -> None:
     """The statuses follow the Kubernetes API conventions, section "HTTP Status codes"."""
@@ -277,7 +281,7 @@ def test_transient_errors_are_retried_and_the_guard_cleans_up_after_an_outage(
 
 
 @pytest.mark.slow
-def test_missing_permission_to_wake_controllers_only_warns(kubernetes, monkeypatch, caplog) -> None:
+def test_missing_permission_to_patch_controller_status_only_warns(kubernetes, monkeypatch, caplog) -> None:
     def respond(request: Request) -> None:
         if request.path.endswith("/status"):
             request.headers.replace_header("Authorization", "")  # anonymous: the server's own 403
@@ -320,7 +324,7 @@ def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.Monkey
     [
         (
             "watch=1",
-            r"Cannot watch for pods above a quota, and will retry: .*403 Forbidden.* cannot watch "
+            r"Cannot watch for pods above a quota \(will retry\): .*403 Forbidden.* cannot watch "
             r".* lists the required permissions",
         ),
         ("/extra/eviction", r"/extra .*it could not be evicted: .*403 Forbidden.*pods/eviction"),

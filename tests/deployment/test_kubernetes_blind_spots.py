@@ -28,7 +28,7 @@ CLAIM = {"resourceClaims": [{"name": "gpus", "resourceClaimName": "eight"}]}
     ],
     ids=["claim", "gate", "priority"],
 )
-def test_blind_spot_warning_is_logged_once_per_namespace(
+def test_warning_about_pods_that_quotas_mishandle_is_logged_once_per_namespace(
     teams, start: Start, caplog, extra_spec, warning
 ) -> None:
     search, ads = teams
@@ -63,7 +63,7 @@ def test_unschedulable_pods_share_one_warning(teams, start: Start, caplog) -> No
         team.patch("pods/large/status", {"status": {"conditions": [condition]}})
     start(cpu=4.0)
     search, ads = (team.name for team in teams)
-    assert f"{search} (such as pods/large), {ads} (such as pods/large) fit on no node" in caplog.text
+    assert f"{search} (such as pods/large), {ads} (such as pods/large) do not fit on any node" in caplog.text
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def test_permanently_failed_job_indexes_are_not_demand(teams, start: Start) -> N
 
 @settings(derandomize=True)
 @given(st.sets(st.integers(0, 60)))
-def test_count_indexes_handles_any_grouping(indexes: set[int]) -> None:
+def test_count_indexes_parses_ranges_and_single_indexes(indexes: set[int]) -> None:
     groups = groupby(enumerate(sorted(indexes)), key=lambda pair: pair[1] - pair[0])
     runs = [[index for _, index in group] for _, group in groups]
     text = ",".join(f"{run[0]}-{run[-1]}" if len(run) > 2 else ",".join(map(str, run)) for run in runs)

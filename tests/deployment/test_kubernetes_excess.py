@@ -92,7 +92,7 @@ def test_pod_above_its_quota_stays_if_capacity_is_spare(teams, start: Start, cap
 
 
 @pytest.mark.slow
-def test_pod_within_its_quota_is_not_evicted_for_another_namespaces_excess(
+def test_pod_within_its_quota_is_not_evicted_when_another_namespace_exceeds_its_quota(
     teams, start: Start, caplog
 ) -> None:
     search, ads = teams
@@ -104,7 +104,8 @@ def test_pod_within_its_quota_is_not_evicted_for_another_namespaces_excess(
     create_excess_pod(ads, "extra")
     eventually(lambda: f"{ads.name}/extra above its quota, so it was evicted" in caplog.text)
     assert (
-        f"{search.name}/extra above its quota; it stays, because its namespace has opted out" in caplog.text
+        f"{search.name}/extra above its quota. The pod keeps running because its namespace has opted out"
+        in caplog.text
     )
     assert (search.held(), ads.held()) == (2.0, 1.0)
     assert ads.get("pods/lawful")
@@ -180,7 +181,11 @@ def test_evictions_are_rate_limited_per_namespace(teams, start: Start, caplog, m
     fill_cluster(teams, start)
     for name in ("first", "second"):
         create_excess_pod(teams[0], name)
-    eventually(lambda: "/second above its quota; it stays, because 1 pods of its namespace" in caplog.text)
+    eventually(
+        lambda: (
+            "/second above its quota. The pod keeps running because 1 pods of its namespace" in caplog.text
+        )
+    )
     assert (teams[0].get("pods/first"), teams[0].held()) == (None, 2.0)
 
 
@@ -218,7 +223,7 @@ def test_pod_older_than_the_age_limit_is_not_evicted(teams, start: Start, caplog
     monkeypatch.setattr(eviction, "MAX_POD_AGE", -1.0)
     fill_cluster(teams, start)
     create_excess_pod(teams[0], "extra")
-    message = r"it stays, because it is already \d+ s old according to this machine's clock"
+    message = r"The pod keeps running because it is already \d+ s old according to this machine's clock"
     eventually(lambda: re.search(message, caplog.text))
     assert teams[0].get("pods/extra")
 
@@ -235,7 +240,7 @@ def test_only_the_run_that_owns_the_quota_evicts(teams, start: Start, caplog) ->
 
 
 @pytest.mark.slow
-def test_without_eviction_an_excess_pod_is_counted_and_other_quotas_shrink(kubernetes, teams, caplog) -> None:
+def test_excess_pod_shrinks_other_quotas_if_eviction_is_off(kubernetes, teams, caplog) -> None:
     search, ads = teams
     config = problem([search.name, ads.name], cpu=3.0)
     for team in teams:
@@ -248,7 +253,9 @@ def test_without_eviction_an_excess_pod_is_counted_and_other_quotas_shrink(kuber
         eventually(lambda: [*map(cpu_quota, teams)] == [1.0, 2.0])
         plant.measure()
         create_excess_pod(search, "extra")
-        eventually(lambda: "/extra above its quota; it stays, because eviction is off" in caplog.text)
+        eventually(
+            lambda: "/extra above its quota. The pod keeps running because eviction is off" in caplog.text
+        )
         assert plant.incidents() == {f"a pod above its quota stayed in {search.name}": 1}
         plant.measure()
         plant.actuate(np.array([[1.0], [2.0]]))
@@ -280,7 +287,7 @@ def resize(team: Team, name: str, cpu: int, reason: str = "") -> None:
     [(1, 3, "Infeasible", 1), (1, 3, "Deferred", 3), (3, 1, "", 3)],
     ids=["infeasible", "growing", "shrinking"],
 )
-def test_resized_pod_is_charged_like_the_quota_and_causes_no_wrong_eviction(
+def test_usage_of_a_resized_pod_matches_the_kubernetes_quota_count(
     teams, start: Start, caplog, before, after, reason, charged
 ) -> None:
     search, ads = teams
@@ -301,7 +308,7 @@ def test_resized_pod_is_charged_like_the_quota_and_causes_no_wrong_eviction(
 
 
 @pytest.mark.slow
-def test_pod_outside_the_quota_scope_warns_and_causes_no_wrong_eviction(teams, start, caplog) -> None:
+def test_pod_outside_the_quota_scope_causes_a_warning_but_no_eviction(teams, start, caplog) -> None:
     search = teams[0]
     plant = fill_cluster(teams, start)
     search.create("pods", "ignored", {**pod_spec(100), "resources": {}})

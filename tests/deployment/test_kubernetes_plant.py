@@ -61,7 +61,7 @@ def test_demand_is_existing_pods_plus_the_controllers_missing_pods(
 
 
 @pytest.mark.slow
-def test_daemon_sets_count_as_demand_and_missing_node_capacity_warns(
+def test_daemon_set_demand_on_undersized_nodes_is_measured_with_a_warning(
     kubernetes, teams, start: Start, caplog
 ) -> None:
     status = {"allocatable": {"cpu": "16"}, "capacity": {"cpu": "16"}}
@@ -123,7 +123,7 @@ def test_pod_usage_matches_the_kubernetes_quota_count(teams: list[Team], start: 
 
 
 @pytest.mark.slow
-def test_nothing_starts_while_running_pods_exceed_the_capacity(teams, start: Start, caplog) -> None:
+def test_no_new_pod_starts_while_running_pods_exceed_the_capacity(teams, start: Start, caplog) -> None:
     search, ads = teams
     search.run("deployments", "web", 1, replicas=5)
     ads.run("deployments", "web", 1, replicas=1)
@@ -132,7 +132,7 @@ def test_nothing_starts_while_running_pods_exceed_the_capacity(teams, start: Sta
     assert plant.incidents() == {"pods held more cpu than the capacity": 1}
     decide_until(plant, lambda: search.quota() and ads.quota())
     assert (cpu_quota(search), cpu_quota(ads)) == (3.0, 0.0), "not even a replacement fits"
-    assert caplog.text.count("Pods hold 6 of cpu, but its capacity is 4") == 1
+    assert caplog.text.count("Pods have requested 6 cpu in total, but the capacity is 4") == 1
     ads.patch("deployments/web", {"spec": {"replicas": 4}})
     search.patch("deployments/web", {"spec": {"replicas": 2}})
     decide_until(plant, lambda: ads.held() == 2.0)
@@ -155,7 +155,7 @@ def test_report_names_the_team_whose_pods_block_another(teams: list[Team], start
 
 
 @pytest.mark.slow
-def test_jobs_get_their_share_and_close_restores_the_cluster(teams: list[Team], start: Start) -> None:
+def test_jobs_are_limited_to_their_share_until_the_plant_closes(teams: list[Team], start: Start) -> None:
     search, ads = teams
     search.create("resourcequotas", "theirs", {"hard": {"pods": "50"}})
     before = [team.limits() for team in teams]
@@ -176,7 +176,9 @@ def test_jobs_get_their_share_and_close_restores_the_cluster(teams: list[Team], 
 
 
 @pytest.mark.slow
-def test_controllers_are_woken_when_their_pods_fit_and_on_close(kubernetes, teams, start: Start) -> None:
+def test_blocked_controllers_retry_once_their_pods_fit_or_the_plant_closes(
+    kubernetes, teams, start: Start
+) -> None:
     def woken(events: list[dict[str, Any]]) -> set[str]:
         return {
             item["objectRef"]["name"] for item in events if item["objectRef"].get("subresource") == "status"
@@ -216,7 +218,9 @@ def test_idle_controller_gets_at_most_an_equal_share_of_headroom(teams, start: S
 
 
 @pytest.mark.slow
-def test_bare_pods_are_admitted_one_at_a_time_next_to_a_greedy_team(teams: list[Team], start: Start) -> None:
+def test_standalone_pods_are_admitted_one_at_a_time_despite_a_greedy_team(
+    teams: list[Team], start: Start
+) -> None:
     search, ads = teams
     assert ads.try_pod("first", 1)
     plant = start(cpu=4.0)
@@ -262,7 +266,7 @@ def test_miscounted_quota_is_recounted(teams: list[Team], start: Start, wrong: s
 
 
 @pytest.mark.slow
-def test_no_controller_is_woken_until_an_undercount_is_corrected(
+def test_controllers_are_not_woken_while_the_quota_undercounts_usage(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
     def is_woken() -> bool:
@@ -321,9 +325,9 @@ def test_capacity_is_reassigned_only_after_the_lowered_quota_takes_effect(
 @pytest.mark.slow
 def test_misspelled_namespace_and_unknown_resource_are_rejected(teams: list[Team]) -> None:
     name = teams[0].name
-    with pytest.raises(PlantError, match=f"got none named '{name}x'. Did you mean '{name}'"):
+    with pytest.raises(PlantError, match=f"namespace that does not exist: '{name}x'. Did you mean '{name}'"):
         KubernetesPlant("", problem([f"{name}x"], cpu=1.0), 0.0)
-    with pytest.raises(PlantError, match=r"got 'gpus' in environment\.resource_limits\. Did you mean 'gpu'"):
+    with pytest.raises(PlantError, match=r"environment\.resource_limits: .* got 'gpus'\. Did you mean 'gpu'"):
         KubernetesPlant("", problem([name], gpus=1.0), 0.0)
 
 
@@ -428,12 +432,12 @@ def test_no_quota_is_written_if_one_namespace_refuses_it(teams: list[Team], tmp_
         )
         == 2
     )
-    assert f"{ads.name}/resourcequotas: must succeed, got 403 Forbidden" in capsys.readouterr().err
+    assert f"{ads.name}/resourcequotas failed with 403 Forbidden" in capsys.readouterr().err
     assert search.limits() == []
 
 
 @pytest.mark.slow
-def test_manifest_command_runs_in_shadow_mode_with_only_list_requests(
+def test_command_in_the_manifest_sends_only_list_requests_in_shadow_mode(
     kubernetes, teams, tmp_path: Path, monkeypatch
 ) -> None:
     parts = {item["kind"]: item for item in yaml.safe_load_all(MANIFEST.read_text())}

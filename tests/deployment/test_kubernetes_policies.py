@@ -39,7 +39,7 @@ def with_policy(kubernetes: ControlPlane, teams: list[Team]) -> Iterator[Team]:
 
 
 @pytest.mark.slow
-def test_pods_that_a_policy_or_a_scoped_quota_refused_stay_refused(with_policy, teams, start: Start) -> None:
+def test_plant_does_not_loosen_admission_policies_or_scoped_quotas(with_policy, teams, start: Start) -> None:
     def admissions() -> list[list[bool]]:
         requests = [{}, {"memory": "1Mi"}, {GPU: "1"}, {"cpu": "1"}]
         return [[team.admits(pod_spec(amounts)) for amounts in requests] for team in teams]
@@ -59,8 +59,8 @@ def test_pods_without_requests_warn_and_are_admitted_unchanged(teams, start: Sta
     assert search.try_pod("before", {})
     plant = start(cpu=4.0, memory=4.0)
     assert (
-        f"Pods in the namespace {search.name} (such as pods/before) request no cpu or no memory"
-        in caplog.text
+        f"Pods in the namespace {search.name} (such as pods/before) do not request cpu or do not "
+        "request memory" in caplog.text
     )
     decide_until(plant, search.quota)
     assert search.try_pod("after", {})
@@ -116,7 +116,7 @@ def test_workloads_that_a_quota_would_refuse_fail_before_the_first_write(
 
 
 @pytest.mark.slow
-def test_later_workload_with_incomplete_requests_warns_and_allows_a_restart(
+def test_incomplete_requests_added_after_startup_only_warn_even_on_restart(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]
@@ -166,7 +166,7 @@ def test_workloads_that_relied_on_old_default_requests_fail_the_check(teams, sta
 
 
 @pytest.mark.slow
-def test_inherited_quota_on_other_resources_does_not_skip_the_request_check(teams, start: Start) -> None:
+def test_pod_requests_are_checked_despite_a_leftover_quota_on_other_resources(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {f"requests.{GPU}": "1"}})
     search.create("pods", "old", BARE_INIT_CONTAINER, finalizers=["example.com/keep"])
@@ -179,11 +179,11 @@ def test_inherited_quota_on_other_resources_does_not_skip_the_request_check(team
 
 @pytest.mark.slow
 @pytest.mark.parametrize("key", ["resourcequotas", "count/resourcequotas"])
-def test_too_few_quota_slots_fail_before_the_first_write(teams, start: Start, key) -> None:
+def test_limit_on_the_number_of_quotas_is_detected_before_the_first_write(teams, start: Start, key) -> None:
     search, ads = teams
     ads.create("resourcequotas", "theirs", {"hard": {key: "2"}})
     eventually(lambda: ads.get("resourcequotas/theirs")["status"].get("used") == {key: "1"})
-    with pytest.raises(PlantError, match="must allow 2 more ResourceQuotas, got 1"):
+    with pytest.raises(PlantError, match="needs 2 more ResourceQuotas, but its existing quotas allow only 1"):
         start(cpu=4.0, gpu=1.0).actuate(np.ones((2, 2)))
     assert search.limits() == []
 
@@ -208,7 +208,7 @@ def test_namespace_without_quota_or_permissions_does_not_block_the_others(
 
 
 @pytest.mark.slow
-def test_template_completed_by_admission_passes_the_request_check(teams, start: Start) -> None:
+def test_requests_added_at_admission_satisfy_the_startup_check(teams, start: Start) -> None:
     search = teams[0]
     defaults = {"limits": [{"type": "Container", "defaultRequest": {"memory": "1Mi"}}]}
     search.create("limitranges", "webhook", defaults)  # deleted below, so only the pod shows its effect
@@ -227,7 +227,7 @@ def test_missing_pod_level_request_triggers_a_warning(teams, start: Start, caplo
     spec = {**pod_spec({}), "resources": {"requests": {"memory": "1Mi"}}}
     search.create("pods", "whole", spec)
     decide_until(start(cpu=4.0), search.quota)
-    assert "(such as pods/whole) request no cpu, so quotas do not limit" in caplog.text
+    assert "(such as pods/whole) do not request cpu, so quotas do not limit" in caplog.text
     assert search.admits(spec)
 
 
@@ -245,7 +245,7 @@ def test_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
 
 
 @pytest.mark.slow
-def test_run_with_other_resources_replaces_both_quotas(teams, start: Start) -> None:
+def test_new_run_with_different_resources_replaces_the_old_quotas(teams, start: Start) -> None:
     search = teams[0]
     decide_until(start(cpu=4.0, gpu=1.0), lambda: search.quota("camac-dra-devices"))
     decide_until(start(gpu=1.0), lambda: list(search.quota()) == [f"requests.{GPU}"])
@@ -254,7 +254,7 @@ def test_run_with_other_resources_replaces_both_quotas(teams, start: Start) -> N
 
 
 @pytest.mark.slow
-def test_pod_overhead_is_charged_like_the_managed_quota(kubernetes, teams, start) -> None:
+def test_pod_overhead_is_counted_the_same_way_as_in_kubernetes(kubernetes, teams, start) -> None:
     search = teams[0]
     runtime = {
         "metadata": {"name": search.name},
@@ -283,7 +283,7 @@ def test_close_succeeds_when_a_terminating_namespace_has_lost_its_permissions(te
 
 
 @pytest.mark.slow
-def test_manifests_grant_reads_everywhere_and_writes_only_where_applied(
+def test_rbac_manifests_grant_cluster_wide_reads_but_only_namespaced_writes(
     kubernetes: ControlPlane, teams
 ) -> None:
     def rights(namespace: str, account: str = ACCOUNT) -> set[tuple[str, str]]:

@@ -31,7 +31,7 @@ def open_price_file(folder: Path, text: str) -> PriceFile:
     return PriceFile(write_price_file(folder / "price.csv", text), problem(gpu=1.0), BERLIN)
 
 
-def test_plant_keeps_the_last_good_price_through_file_faults(tmp_path: Path, caplog) -> None:
+def test_last_valid_price_is_kept_while_the_file_is_stale_or_invalid(tmp_path: Path, caplog) -> None:
     path = tmp_path / "now.txt"
     plant = Service(traced(tmp_path), price=[9.0])
     plant.set_price_source(
@@ -113,8 +113,8 @@ def test_half_written_archive_is_reported_as_unreadable(tmp_path: Path) -> None:
     [
         ("0,21", "one number such as 0.21, .* got '0,21'"),
         ("inf", "got 'inf'"),
-        ("step,price\n100,1\n101,2\n102,4\n", "must have dates or times of day"),
-        ("time,price a,price b\n07:00,3,4\n22:00,1,2\n", "keep only the time and the price"),
+        ("step,price\n100,1\n101,2\n102,4\n", "must contain dates or times of day"),
+        ("time,price a,price b\n07:00,3,4\n22:00,1,2\n", "keep only the time and price columns"),
     ],
 )
 def test_unreadable_file_is_rejected_at_startup(tmp_path: Path, text: str, message: str) -> None:

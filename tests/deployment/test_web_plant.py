@@ -52,7 +52,9 @@ def test_state_is_fetched_and_grants_are_posted() -> None:
         assert outcome.served.tolist() == [[3.0, 1.0], [0.0, 0.0]]
         assert plant.observe().askable.tolist() == [[0.0, 0.0], [1.0, 0.0]]
         state["demand"] = {"sales": {"cpu": 1}}
-        with pytest.raises(PlantError, match=r"demand must name only known agents .*, got 'sales'"):
+        with pytest.raises(
+            PlantError, match=r"demand contains 'sales', which is not one of the known agents"
+        ):
             plant.watch()
 
 
@@ -60,11 +62,14 @@ def test_state_is_fetched_and_grants_are_posted() -> None:
 @pytest.mark.parametrize(
     ("state", "message"),
     [
-        ({"demand": {"search": {"CPU": 3}}}, r"known resources \(cpu\), got 'CPU'"),
-        ({"demand": {}, "capacity": {"gpu": 3}}, r"capacity must name only known resources"),
+        ({"demand": {"search": {"CPU": 3}}}, r"'CPU', which is not one of the known resources \(cpu\)"),
+        (
+            {"demand": {}, "capacity": {"gpu": 3}},
+            r"capacity contains 'gpu', which is not one of the known resources",
+        ),
         ({"demand": {"search": {"cpu": 1e300}}}, r"measured demand must be at most 1e\+15, got 1e\+300"),
         ({"demand": {"search": {"cpu": 10**400}}}, r"demand must contain only numbers, got {'cpu': 1000"),
-        ({"demand": {"search": {"cpu": "nan"}}}, r"/state: demand must be zero or more, got {'cpu': 'nan'}"),
+        ({"demand": {"search": {"cpu": "nan"}}}, r"/state: demand must be non-negative, got {'cpu': 'nan'}"),
         ({"demand": {"search": None}}, r"demand must be an object keyed by resources, got None"),
         (
             {"demand": {}, "capacity": {"cpu": "all"}},
@@ -72,8 +77,8 @@ def test_state_is_fetched_and_grants_are_posted() -> None:
         ),
         ({"demand": {}, "capacity": 3}, r"capacity must be an object keyed by resources, got 3"),
         ({"demand": {}, "used": ["search"]}, r"used must be an object keyed by agents, got \['search'\]"),
-        (None, "must have 'demand' by agent and resource, got None"),
-        (b"<html>Please log in</html>", r"/state: must respond with JSON, got '<html>Please log in"),
+        (None, "expected an object with 'demand' by agent and resource, got None"),
+        (b"<html>Please log in</html>", r"/state: expected a JSON response, got '<html>Please log in"),
     ],
 )
 def test_malformed_state_is_rejected(state: Any, message: str) -> None:
@@ -85,9 +90,9 @@ def test_malformed_state_is_rejected(state: Any, message: str) -> None:
 @pytest.mark.parametrize(
     ("status", "headers", "message"),
     [
-        (302, {"Location": "/elsewhere"}, "must succeed, got 302"),
-        (404, {}, "/state: must succeed, got 404 Not Found"),
-        (401, {}, "got 401 Unauthorized; check PLANT_TOKEN"),
+        (302, {"Location": "/elsewhere"}, "the request failed with 302"),
+        (404, {}, "/state: the request failed with 404 Not Found"),
+        (401, {}, r"failed with 401 Unauthorized\. Check PLANT_TOKEN"),
         (200, {"Content_Length": "99"}, r"IncompleteRead\(14 bytes read, 85 more expected\)"),
     ],
 )
@@ -103,7 +108,7 @@ def test_error_statuses_redirects_and_truncated_bodies_raise(
 def test_oversized_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 10)
     with serving(lambda request: request.reply(IDLE)) as url:
-        with pytest.raises(PlantError, match="must respond with at most 10 bytes"):
+        with pytest.raises(PlantError, match="the response exceeds the limit of 10 bytes"):
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 
@@ -112,8 +117,8 @@ def test_invalid_or_unreachable_url_raises() -> None:
     with serving(print) as closed:
         pass
     for url, message in [
-        (closed, "/state: must respond with JSON, got ConnectionRefusedError"),
-        ("http://a b", "must respond with JSON, got LocationParseError"),
+        (closed, "/state: the request failed with ConnectionRefusedError"),
+        ("http://a b", "the request failed with LocationParseError"),
         ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1:port'"),
         (closed.replace("//", "//me:secret@"), "^127.0.0.1: the URL must not include a user name"),
     ]:
@@ -125,7 +130,7 @@ def test_invalid_or_unreachable_url_raises() -> None:
 @pytest.mark.parametrize(
     "start", [b"HTTP/1.0 200 OK\r\n\r\n", b"HTTP/1.0 200 OK\r\nSlow:"], ids=["body", "header"]
 )
-def test_trickling_response_hits_the_deadline(monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
+def test_slowly_streamed_response_times_out(monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
     def trickle(request: Request) -> None:
         request.wfile.write(start)
         while True:
@@ -179,7 +184,7 @@ def reply_and_keep_alive(request: Request, body: Any) -> None:
 
 
 @pytest.mark.parametrize(("status", "expected"), [(503, [0.0, 0.2, 0.4, 0.8]), (413, [0.0]), (307, [0.0])])
-def test_only_busy_statuses_are_retried(monkeypatch, status: int, expected: list[float]) -> None:
+def test_only_transient_error_statuses_are_retried(monkeypatch, status: int, expected: list[float]) -> None:
     paths = []
     pauses = []
 
@@ -208,7 +213,7 @@ def test_unanswered_post_is_repeated_only_on_a_pooled_connection(pooled: bool, e
     with serving(respond) as url, closing(HttpClient(url)) as client:
         if pooled:
             client.request("GET", "/")
-        with pytest.raises(PlantError, match="got RemoteDisconnected"):
+        with pytest.raises(PlantError, match="failed with RemoteDisconnected"):
             client.request("POST", "/", {})
     assert len(posts) == expected_posts
 
@@ -232,7 +237,7 @@ def test_close_does_not_disturb_requests_in_other_threads() -> None:
             assert list(threads.map(request_and_close, range(64))) == list(range(64))
 
 
-def test_compressed_body_is_never_expanded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compressed_body_is_never_decompressed(monkeypatch: pytest.MonkeyPatch) -> None:
     compressed = gzip.compress(b" " * 100_000)
     lines = []
     monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 1000)

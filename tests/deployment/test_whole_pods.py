@@ -27,11 +27,11 @@ def quotas(
     return compute_quotas(amounts, namespaces, pool, np.full_like(amounts, allowed), turn)[:, 0].tolist()
 
 
-def test_grants_are_rounded_down_and_then_up_while_there_is_room() -> None:
+def test_grants_are_rounded_up_to_whole_pods_only_while_capacity_remains() -> None:
     assert quotas(70, [35, 35], make_namespace(10, (10, 9)), make_namespace(20, (10, 9))) == [40, 30]
 
 
-def test_namespace_above_its_grant_cannot_replace_pods_and_blocks_others() -> None:
+def test_full_cluster_admits_no_new_pod_while_a_namespace_exceeds_its_grant() -> None:
     assert quotas(40, [20, 20], make_namespace(30, (10, 9)), make_namespace(10, (10, 9))) == [20, 10]
 
 
@@ -39,7 +39,7 @@ def test_quota_stays_at_the_grant_when_capacity_is_spare() -> None:
     assert quotas(90, [20], make_namespace(10, (10, 9))) == [20]
 
 
-def test_first_pod_needs_no_grant_but_respects_the_agent_limit() -> None:
+def test_first_pod_is_admitted_without_a_grant_if_within_the_agent_limit() -> None:
     assert quotas(40, [40, 0], make_namespace(30, (10, 9)), make_namespace(0, (20, 1), (10, 1))) == [30, 10]
     assert quotas(40, [0], make_namespace(0, (10, 1)), allowed=5) == [0]
 

@@ -39,12 +39,13 @@ def test_retired_settings_are_not_in_the_schema(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", sorted(REPLACED.keys() - {"environment.dynamics.sessions.stations"}))
-def test_other_values_are_rejected_with_the_replacement(path: str, tmp_path: Path) -> None:
+def test_non_default_value_of_a_retired_setting_is_rejected_with_advice(path: str, tmp_path: Path) -> None:
     file = tmp_path / "old.json"
     file.write_text(json.dumps(nested(path, 7.5)))
     for source, overrides in ((nested(path, 7.5), {}), (file, {}), (None, {path: 7.5})):
         pattern = (
-            f"{re.escape(path)}: is gone, and must be .* or left out, got 7.5: {re.escape(REPLACED[path][1])}"
+            f"{re.escape(path)}: is gone, so the value 7.5 is no longer supported; "
+            rf"{re.escape(REPLACED[path][1])}\. Remove this setting, or set it to "
         )
         with pytest.raises(ConfigurationError, match=pattern):
             build_config(source, overrides)
@@ -56,8 +57,12 @@ def test_rejected_settings_are_listed_with_other_errors(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"\(3 problems\)") as caught:
         build_config(file)
     text = str(caught.value)
-    assert "training.value_clip: is gone, and must be null or left out, got 0.2: training.norm" in text
-    assert "must be a whole number of at least 1 or left out, got 'many' (line 3)" in text
+    assert "training.value_clip: is gone, so the value 0.2 is no longer supported; use training.norm" in text
+    assert "Remove this setting, or set it to null" in text
+    assert (
+        "must be a whole number of at least 1, got 'many'. This setting is now ignored, so you can remove it "
+        "(line 3)"
+    ) in text
     assert "training.seed: must be a whole number from 0 to 4294967295, got -1 (line 4)" in text
 
 
@@ -88,7 +93,7 @@ def test_renamed_choices_map_to_their_new_names(path: str) -> None:
     assert build_config(None, {path: "auction"}).environment.mechanism == "priority"
 
 
-def test_stations_become_agent_names() -> None:
+def test_stations_setting_is_converted_to_agent_names() -> None:
     sessions = {"sessions": "builtin:ev_acn/sessions_2019.csv.gz", "stations": ["CA-148", "CA-212"]}
     dynamics = {"kind": "sessions", "sessions": sessions}
     section = {"num_resources": 1, "resource_limits": {"power": 40.0}, "max_episode_length": 288}
@@ -110,7 +115,7 @@ def test_redundant_weight_distributions_are_accepted() -> None:
     fixed = {**alike, "weights": [2.0] * 10}
     assert build_config({"environment": fixed}).environment.weights == [2.0] * 10
     with pytest.raises(
-        ConfigurationError, match=r"weight_values: is gone, .*, got \[1\.0\]: environment\.weights"
+        ConfigurationError, match=r"weight_values: is gone, so the value \[1\.0\] .*; environment\.weights"
     ):
         build_config({"environment": alike})
 

@@ -51,10 +51,10 @@ class MessageFaults(Section):
 
 
 class Channel:
-    """One party's endpoint on a topic to which all parties publish in every decision.
+    """A party's endpoint on the bus topic where every party publishes once per round.
 
-    A process counts as one party, however many agents it hosts. A silent party is waited for in one decision,
-    and then not again until it has been heard from.
+    A process counts as one party, however many agents it hosts. If a party stops responding, the others wait
+    for it in one decision, and then skip it until it publishes again.
 
     Attributes:
         names: the mailbox names of the P parties on the bus.
@@ -132,7 +132,7 @@ class Channel:
         self._bus.publish(self.names[self.party], self._topic, message, version=version)
 
     def hear(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
-        """Wait until time ``until`` for the given parties to publish at least ``version``.
+        """Wait for the given parties to publish ``version`` or later, giving up at time ``until``.
 
         Returns:
             The latest (version, message) by party, which may be older than ``version``. Parties with no
@@ -228,8 +228,8 @@ class Exchange:
     ) -> Play[tuple[FloatArray, CommunicationCost]]:
         """Exchange demand with the other parties for one decision.
 
-        This is a generator; run it with `play_together`. A silent party is waited for in only one decision,
-        for a fifth of the time remaining until ``deadline``.
+        This is a generator; run it with `play_together`. An unresponsive party delays only one decision, by
+        a fifth of the time remaining until ``deadline``.
 
         Args:
             step: the number of the decision.
@@ -303,7 +303,7 @@ class Exchange:
 
 
 class Negotiator:
-    """Negotiates the requests of one process's agents with the other processes.
+    """Negotiates resource requests with the other processes, on behalf of this process's agents.
 
     Attributes:
         level: (n or 1, R) the clearing price level of the last agreement; see `market.price_at`.

@@ -1,4 +1,4 @@
-"""Agreement protocols, which reduce requests to fit the capacity, and their communication patterns.
+"""Agreement protocols, which reduce the agents' requests to fit the capacity.
 
 Each agent states its demand at a few prices, and then requests its demand at the price that just fills the
 capacity; see `PriceAgreement`. All agents end up with the same demand table and therefore the same price. The
@@ -142,14 +142,14 @@ def check_connected(topology: Topology) -> None:
     """Raise `ConfigurationError` if the topology is not connected."""
     if not topology.is_connected():
         raise ConfigurationError(
-            "environment.topology: distributed_consensus needs a connected topology, got separate parts: "
-            "connect them, or use protocol 'gossip' or 'centralized'"
+            "environment.topology: distributed_consensus needs a connected topology, but this one is "
+            "disconnected. Connect its components, or use protocol 'gossip' or 'centralized'"
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Partners:
-    """The peers that each of P parties reads in each round.
+    """The communication schedule: for each of P parties (processes), the peers that it reads in each round.
 
     Attributes:
         protocol: with `gossip`, party i reads parties i + 1, i + 2, i + 4, ... in successive rounds,

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 MAX_UNREGISTERED = 1_000  # unregistered agents whose offsets are kept
 NO_OFFSETS: Offsets = normalize_offsets({})
-FENCED = "another process has registered it"
+FENCED = "another process has registered the same agent ID"
 CLEANUP_SECONDS = 5.0
 
 
@@ -101,7 +101,7 @@ class BusClient:
     # -- agents ----
 
     def open_inbox(self, agent_id: str, auto_ack: bool, offsets: Offsets, implicit: bool = False) -> Inbox:
-        """Create an agent's inbox, or return the one that an earlier receive call opened implicitly.
+        """Create an agent's inbox, or reuse the inbox that an earlier receive call created for the agent.
 
         Raises:
             DuplicateAgentError: the agent is already registered in this process.
@@ -114,9 +114,7 @@ class BusClient:
                 inbox.restore_offsets(self._unregistered.get(agent_id, NO_OFFSETS))
                 return inbox
         if offsets != NO_OFFSETS or not (implicit or inbox.implicit):
-            raise DuplicateAgentError(
-                f"agent_id: must be unique, got {agent_id!r}, which is already registered in this process"
-            )
+            raise DuplicateAgentError(f"agent_id: {agent_id!r} is already registered in this process")
         if not implicit:
             inbox.auto_ack = auto_ack
             inbox.implicit = False
@@ -152,7 +150,7 @@ class BusClient:
         inbox = self.inboxes.get(agent_id)
         if inbox is None and agent_id not in self.outbox.names:
             raise self._unknown_agent_error(agent_id)
-        offsets = NO_OFFSETS if inbox is None else self.drop_inbox(inbox, "it was unregistered")
+        offsets = NO_OFFSETS if inbox is None else self.drop_inbox(inbox, "the agent was unregistered")
         self.topics.forget_sender(agent_id)
         self.outbox.names.discard(agent_id)
         self._unregistered[agent_id] = offsets
@@ -163,7 +161,7 @@ class BusClient:
     def _unknown_agent_error(self, agent_id: str) -> UnknownAgentError:
         hint = did_you_mean(agent_id, self.inboxes)
         return UnknownAgentError(
-            f"agent_id: must be registered on this bus in this process, got {agent_id!r}.{hint}"
+            f"agent_id: must be an agent that this process has registered on the bus, got {agent_id!r}.{hint}"
         )
 
     # -- receiving ----
@@ -182,7 +180,7 @@ class BusClient:
                 try:
                     messages.append((delivery, pickle.loads(delivery.envelope[1])))
                 except Exception as error:  # noqa: BLE001  unpickling can raise anything
-                    self.reject(inbox, delivery, f"cannot be decoded: {error}")
+                    self.reject(inbox, delivery, f"the message cannot be decoded: {error}")
             if messages or not deliveries:
                 return messages
 
@@ -198,7 +196,7 @@ class BusClient:
         try:
             return pickle.loads(delivery.envelope[1])
         except Exception as error:  # noqa: BLE001  unpickling can raise anything
-            self.reject(inbox, delivery, f"cannot be decoded: {error}")
+            self.reject(inbox, delivery, f"the message cannot be decoded: {error}")
             return None
 
     @contextlib.contextmanager

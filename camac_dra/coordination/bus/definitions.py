@@ -1,9 +1,9 @@
-"""Classes and functions that a recipient cannot import: those of a script, a notebook or a function body.
+"""Pickling of classes and functions that a recipient cannot import, such as those defined in a notebook.
 
-They are pickled by value with Ray's copy of cloudpickle, under the identifier that it gives them. So a class
-that reaches an actor both through Ray and through the bus is one class there. A process that knows the
-identifier keeps its own definition: loading it again would replace the methods of the live class with copies
-that no longer see the script's globals.
+Definitions from a script, a notebook or a function body are pickled by value with Ray's copy of cloudpickle,
+under cloudpickle's own identifier. A class that reaches an actor both through Ray and through the bus is
+therefore the same class in that actor. A process that already knows the identifier keeps its definition,
+because reloading would replace the live class's methods with copies that no longer see the script's globals.
 
 Ray is imported on first use, because a local bus does not need it otherwise.
 """
@@ -18,7 +18,7 @@ _pickled_classes: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictio
 
 
 def has_usable_name(definition: Any, portable: bool) -> bool:
-    """Return whether a class or function can be pickled by name, for any process if ``portable``."""
+    """Return whether a class or function can be pickled by name (across processes, if ``portable``)."""
     if portable:
         from ray.cloudpickle import cloudpickle
 
@@ -31,7 +31,7 @@ def has_usable_name(definition: Any, portable: bool) -> bool:
 
 
 def reduce_definition(definition: Any) -> tuple[Any, ...]:
-    """Return the reduce value that carries a class or function by value. A class is pickled only once."""
+    """Return a ``__reduce__`` tuple that pickles a class or function by value. Classes are cached."""
     from ray.cloudpickle import cloudpickle
 
     if not isinstance(definition, type):
@@ -44,7 +44,7 @@ def reduce_definition(definition: Any) -> tuple[Any, ...]:
 
 
 def load_definition(identifier: str, pickled: bytes) -> Any:
-    """Return this process's class or function with that identifier, or else unpickle it."""
+    """Return the class or function with this identifier, unpickling it only if it is new to this process."""
     from ray.cloudpickle import cloudpickle
 
     existing = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)
@@ -58,6 +58,6 @@ def _by_value(definition: Any) -> bytes:
         return cloudpickle.dumps(definition, 5)
     except Exception as error:
         raise pickle.PicklingError(
-            f"{definition.__qualname__} cannot be imported by the recipient, and cannot be sent along with "
-            f"the attributes and globals that it uses ({error}); define it in a module and import it"
+            f"{definition.__qualname__} cannot be imported by the recipient, and pickling it by value "
+            f"failed ({error}). Define it in an importable module"
         ) from error

@@ -54,7 +54,7 @@ class _ArrivedRun:
 
     @property
     def envelopes(self) -> list[RawEnvelope]:
-        """The run's envelopes, unpickled on first access because a single block is cheaper to keep."""
+        """The batch's envelopes, unpickled on first access because a packed block is cheaper to keep."""
         if self.decoded is None:
             self.decoded = pickle.loads(self.run.block)
         return self.decoded
@@ -94,7 +94,7 @@ class Inbox:
             self._rejections[sender_session].setdefault(number, Rejection(number, reason))
 
     def accept(self, segment: Segment) -> bool:
-        """Store the new messages of a segment; return False if there is a gap before it."""
+        """Store a segment's new messages; return False if earlier messages of the stream are missing."""
         run = segment.run
         settled = segment.settled
         last = run.last
@@ -187,7 +187,7 @@ class Inbox:
         return {DELIVERED: delivered, REJECTED: returned}
 
     def take_acks(self) -> list[Ack]:
-        """Return the unsent acknowledgements, each with the rejections that the sender may have missed."""
+        """Return the unsent acknowledgements, including any rejections that the sender may have missed."""
         acks = []
         for sender_session in self.unreported:
             stream = self._streams[sender_session]
@@ -222,11 +222,15 @@ def normalize_offsets(offsets: Any) -> Offsets:
         return {DELIVERED: {}, REJECTED: []}
     try:
         offsets = convert_offsets(offsets)
-        delivered = {str(sender_session): int(offset) for sender_session, offset in offsets[DELIVERED].items()}
+        delivered = {
+            str(sender_session): int(offset) for sender_session, offset in offsets[DELIVERED].items()
+        }
         returned = [
             [str(sender_session), int(number), str(reason)]
             for sender_session, number, reason in offsets[REJECTED]
         ]
     except (AttributeError, KeyError, TypeError, ValueError):
-        raise BusArgumentError(f"marks: must be a result of bus.marks(agent_id), got {offsets!r}") from None
+        raise BusArgumentError(
+            f"marks: must be a value returned by bus.marks(agent_id), got {offsets!r}"
+        ) from None
     return {DELIVERED: delivered, REJECTED: returned}

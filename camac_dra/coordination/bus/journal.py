@@ -89,7 +89,7 @@ def _load_tensor_storage(stored: bytes) -> Any:
 
 
 class RecoveredStream(NamedTuple):
-    """The unsettled messages from a dead process to one recipient."""
+    """The unacknowledged messages from a dead process to one recipient."""
 
     recipient: str
     runs: list[EnvelopeRun]
@@ -110,7 +110,7 @@ class Journal:
             self._path = self.folder / f"{uuid.uuid4().hex}{SUFFIX}"
             self._database = _open(self._path)
         except (OSError, TypeError, sqlite3.Error) as error:
-            raise JournalError(f"journal: must be a writable folder, got {folder!r}: {error}") from error
+            raise JournalError(f"journal: cannot use {folder!r} as the journal folder: {error}") from error
         self._added: deque[tuple[str, str, int, Sequence[RawEnvelope]]] = deque()
         self._settled: deque[tuple[str, str, int]] = deque()
         self._order = itertools.count(1)  # tickets: a write covers all calls with an earlier ticket
@@ -165,9 +165,9 @@ class Journal:
             _DataOnlyUnpickler(BytesIO(payload)).load()
         except Exception as error:
             raise MessageError(
-                "message: must be plain data (numbers, text, containers, arrays, tensors) if the bus has "
-                f"a journal, got {sorted(map(str, message))}: {error}; send its values instead, for example "
-                "with dataclasses.asdict"
+                "message: a bus with a journal accepts only plain data (numbers, text, containers, arrays, "
+                f"tensors). The message with keys {sorted(map(str, message))} was rejected: {error}. Convert "
+                "the object to plain values first, for example with dataclasses.asdict"
             ) from error
 
     def add(self, recipient: str, sender_session: str, first: int, envelopes: Sequence[RawEnvelope]) -> None:
@@ -210,7 +210,7 @@ class Journal:
         if self._thread.is_alive():
             self._thread.join(SYNC_SECONDS)
         with self._write_lock:
-            self._failed = self._failed or OSError("it was closed")
+            self._failed = self._failed or OSError("the journal is closed")
             self._written = math.inf
             settled = self._database.execute("SELECT 1 FROM runs").fetchone() is None
             self._database.close()
@@ -253,7 +253,7 @@ class Journal:
                 queue.popleft()
 
     def _commit(self, added: int, settled: int) -> None:
-        """Commit the first ``added`` batches, as one run per stream, and the first ``settled`` offsets."""
+        """Commit the first ``added`` queued batches (merged per stream) and the first ``settled`` offsets."""
         runs: dict[tuple[str, str], tuple[int, list[RawEnvelope]]] = {}
         for recipient, sender_session, start, more in (self._added[index] for index in range(added)):
             first, envelopes = runs.get((recipient, sender_session), (start, []))
@@ -347,7 +347,7 @@ def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if tables <= {"marks", "streams"}:  # no runs table: unused, or already taken over
             return []
-        raise ValueError(f"its tables belong to another version: {', '.join(sorted(tables))}")
+        raise ValueError(f"the database has tables from another version: {', '.join(sorted(tables))}")
     except Exception as error:
         raise _invalid_file_error(f"{path}: {error}") from error
 
@@ -383,6 +383,6 @@ def _parse_streams(
 
 def _invalid_file_error(problem: str) -> JournalError:
     return JournalError(
-        f"journal: files must hold messages of plain data, got {problem}; have the version that wrote "
-        "the file deliver them, or move it away"
+        f"journal: expected valid journal files, got an unreadable one: {problem}; have the version that "
+        "wrote the file deliver its messages, or move the file out of the folder"
     )

@@ -31,7 +31,7 @@ class LocalTransport:
         self.client = client
 
     def wake(self, index: int) -> None:
-        """Move the data now if a thread is waiting; otherwise leave it for the next ``pump``."""
+        """Transfer pending data now if a thread is waiting; otherwise leave that to the next ``pump``."""
         if self.client.waiters:
             self.pump(index)
 
@@ -96,7 +96,7 @@ class LocalTransport:
     def kill(self, index: int) -> None:
         """Raise `BusArgumentError`, because a local bus has no actors."""
         raise BusArgumentError(
-            f"number: must be the index of a bus actor (a local bus has none), got {index!r}"
+            f"number: must be the index of a shard actor, got {index!r}. A local bus has no actors"
         )
 
     def handle(self) -> int:

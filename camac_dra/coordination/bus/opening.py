@@ -72,8 +72,8 @@ class BusSettings:
         """Return a transport to an existing bus, given the `handle` of another process's transport."""
         if self.backend == "local":
             raise BusClosedError(
-                f"a local bus works only in the process that created it ({handle}), and only until it is "
-                f"closed; this is process {os.getpid()}. To share a bus, create it with backend='ray'"
+                f"a local bus works only in the process that created it (PID {handle}), and only while open. "
+                f"This process has PID {os.getpid()}. To share a bus, create it with backend='ray'"
             )
         from camac_dra.coordination.bus.ray_transport import RayTransport
 
@@ -104,7 +104,7 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
         )
         if missing:
             raise BusPlacementError(
-                f"message bus: {count} actors must start within {seconds:g} s, but only {len(ready)} did"
+                f"message bus: only {len(ready)} of {count} actors started within {seconds:g} s"
             )
     except BaseException:
         transport.close()
@@ -162,10 +162,10 @@ class OpenBus:
             queue = max(pending.values(), key=lambda queue: queue.outstanding)
             if time.monotonic() > deadline:
                 raise MessageDeliveryTimeout(
-                    f"flush: all messages must be acknowledged within {seconds:g} s, got "
-                    f"{sum(queue.outstanding for queue in pending.values())} outstanding. The largest "
-                    f"backlog is for {queue.recipient!r} ({queue.outstanding}). Check that this agent is "
-                    "receiving, or increase the timeout"
+                    f"flush: timed out after {seconds:g} s with "
+                    f"{sum(queue.outstanding for queue in pending.values())} unacknowledged messages. The "
+                    f"largest backlog is for {queue.recipient!r} ({queue.outstanding}). Check that this "
+                    "agent is receiving, or increase the timeout"
                 )
             with queue.lock:
                 if queue.outstanding:
@@ -238,7 +238,7 @@ class OpenBus:
 
     def _disable_after_fork(self) -> None:
         """Disable the bus in a forked child, because its transport belongs to the parent."""
-        self._client.closed = "this process was forked from the one that opened it; open a new bus here"
+        self._client.closed = "it was opened by the parent of this forked process. Open a new bus here"
         if self._journal is not None:
             self._journal.abandon()
 

@@ -48,7 +48,7 @@ def encode(message: dict[str, Any], portable: bool = False) -> bytes:
         payload = dumps(message, portable)
     except Exception as error:
         culprit = _describe_unpicklable(message, portable)
-        raise MessageError(f"message: must be picklable, got {culprit}: {error}") from error
+        raise MessageError(f"message: cannot pickle {culprit}: {error}") from error
     if len(payload) > MAX_MESSAGE_BYTES:
         raise MessageError(f"message: must be at most {MAX_MESSAGE_BYTES:,} bytes, got {len(payload):,}")
     return payload
@@ -60,8 +60,8 @@ def _describe_unpicklable(message: dict[str, Any], portable: bool) -> str:
         try:
             dumps((key, value), portable)
         except Exception:  # noqa: BLE001  a user's __reduce__ can raise anything
-            return f"{key!r}: {type(value).__name__}"
-    return "a dict"
+            return f"the entry {key!r} (of type {type(value).__name__})"
+    return "the dict"
 
 
 def pack(envelopes: Sequence[RawEnvelope]) -> Block:
@@ -71,7 +71,7 @@ def pack(envelopes: Sequence[RawEnvelope]) -> Block:
 
 
 class DeadLetter(NamedTuple):
-    """A message that was admitted but never handled, with the reason."""
+    """A message that the bus accepted but its recipient never handled, and the reason why."""
 
     sender: str
     recipient: str
@@ -178,7 +178,7 @@ class SendQueue:
         return True
 
     def rejected(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
-        """Yield (sequence number, reason, envelope) for each rejection not known to be settled."""
+        """Yield (sequence number, reason, envelope) for each rejected message that may still be unsettled."""
         reasons = {}
         for number, reason, envelope in ack.rejections:
             if envelope is not None:
@@ -207,7 +207,7 @@ class SendQueue:
 
 
 class Outbox:
-    """All of a process's unsettled messages. Thread-safe and non-blocking.
+    """All messages that a process has sent and that are not yet acknowledged. Thread-safe and non-blocking.
 
     Attributes:
         queues: the send queue for each recipient.
@@ -259,7 +259,7 @@ class Outbox:
         return queue
 
     def send(self, sender: str, recipient: str, payloads: Sequence[bytes]) -> int:
-        """Admit messages until the queue is full; return the number admitted."""
+        """Enqueue messages until the recipient's queue is full; return the number enqueued."""
         if sender not in self.names:
             self.announce(sender)
         while True:
@@ -284,7 +284,7 @@ class Outbox:
             return count
 
     def _has_room(self) -> bool:
-        """Return whether the process is below its byte limit for admitting large messages."""
+        """Return whether the process is below the total byte limit, so that large messages are accepted."""
         return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 
     def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:

@@ -58,7 +58,7 @@ _idle: tuple[list[_MessagePickler], ...] = ([], [])  # indexed by ``portable``
 
 
 def dumps(value: Any, portable: bool) -> bytes:
-    """Pickle a value; if ``portable``, also for processes with a different ``__main__``. Thread-safe."""
+    """Pickle a value. If ``portable``, processes with another ``__main__`` can load it too. Thread-safe."""
     idle = _idle[portable]
     try:
         pickler = idle.pop()  # making a pickler takes longer than pickling a small message
@@ -92,7 +92,7 @@ def _reduce_tensor(tensor: torch.Tensor) -> Any:
 
 
 def _pickles_its_storage(tensor: torch.Tensor) -> bool:
-    """Return False for parameters, sparse tensors and other wrappers, which pickle their inner tensors."""
+    """Return whether a tensor pickles its storage directly, unlike parameters and sparse tensors."""
     import torch
 
     kind = type(tensor)
@@ -105,7 +105,7 @@ def _pickles_its_storage(tensor: torch.Tensor) -> bool:
 
 
 def _element_bytes(tensor: torch.Tensor) -> int:
-    """Return the size of a tensor's elements; an expanded dimension counts once."""
+    """Return the size in bytes of a tensor's elements, counting an expanded dimension only once."""
     size = tensor.element_size()
     for length, stride in zip(tensor.shape, tensor.stride(), strict=True):
         size *= length if stride else min(length, 1)
@@ -113,7 +113,7 @@ def _element_bytes(tensor: torch.Tensor) -> int:
 
 
 def _compact(tensor: torch.Tensor) -> torch.Tensor:
-    """Return a copy whose storage is only `_element_bytes` long. Expanded dimensions stay expanded."""
+    """Return a copy of a tensor without unused storage. Expanded dimensions stay expanded."""
     if 0 not in tensor.stride():
         return tensor.clone()
     distinct = tuple(slice(None) if stride else slice(1) for stride in tensor.stride())

@@ -1,11 +1,12 @@
-"""Keeps `ray.shutdown` from freeing Ray's core worker while a thread of the bus is inside it.
+"""Delays `ray.shutdown` until no bus thread is inside a Ray call.
 
-Ray does not wait for other threads. One that is blocked in `ray.get` or `ray.wait` wakes up in freed memory,
-where it may hang or crash; one that calls Ray a moment later ends the process or starts a new cluster.
-Checking for a cluster before each call cannot prevent either, so the shutdown has to wait for the bus.
+Ray frees its core worker without waiting for other threads. A thread that is blocked in `ray.get` or
+`ray.wait` then wakes up in freed memory, and may hang or crash. A thread that calls Ray a moment later ends
+the process or starts a new cluster. Checking for a cluster before each call cannot prevent either failure,
+so the shutdown has to wait for the bus.
 
-Ray has no public hook for that. The private ``disconnect``, which `ray.shutdown` calls before it frees the
-core worker, is wrapped when this module is imported.
+Ray has no public hook for this. Importing this module therefore wraps the private ``disconnect``, which
+`ray.shutdown` calls before it frees the core worker.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ _connections: weakref.WeakSet[RayConnection] = weakref.WeakSet()
 
 
 class RayConnection:
-    """One bus's use of Ray in this process.
+    """Tracks which threads of a bus are calling Ray, so that `ray.shutdown` can wait for them.
 
-    A thread calls Ray only inside `in_use`, and only if it finds ``ended`` false after entering.
+    A thread may call Ray only inside `in_use`, after checking there that ``ended`` is false.
     """
 
     def __init__(self, interrupt: Callable[[], None]) -> None:
-        """Watch for a shutdown, at which ``interrupt`` is called to make all threads leave `in_use`."""
+        """Register ``interrupt``, which is called at shutdown to make all threads leave `in_use`."""
         self.ended = False
         self._interrupt = interrupt
         self._threads: set[int] = set()
@@ -52,7 +53,7 @@ class RayConnection:
             self._threads.discard(thread)
 
     def end(self) -> None:
-        """Interrupt the threads that use Ray, and wait for them for up to `DRAIN_SECONDS`."""
+        """Interrupt the threads that are using Ray, and wait up to `DRAIN_SECONDS` for them to stop."""
         if self.ended:
             return
         self.ended = True
@@ -60,7 +61,9 @@ class RayConnection:
         deadline = time.monotonic() + DRAIN_SECONDS
         while self._threads - {threading.get_ident()}:  # a signal handler may have interrupted this thread
             if time.monotonic() > deadline:
-                _log.warning("The message bus still uses Ray %g s after ray.shutdown() began", DRAIN_SECONDS)
+                _log.warning(
+                    "The message bus is still using Ray %g s after the call to ray.shutdown()", DRAIN_SECONDS
+                )
                 return
             time.sleep(CHECK_SECONDS)
 

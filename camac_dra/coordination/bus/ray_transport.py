@@ -29,14 +29,14 @@ HELLO_REQUIRED = "hello"  # the reply to a client whose session the shard does n
 POLL_SECONDS = 1.0  # how long a shard holds a poll open when it has no data
 CALL_TIMEOUT_SECONDS = 2.5  # needed because a call to a dying actor may hang forever
 MAX_POLL_TIMEOUT_SECONDS = 20.0  # the poll timeout doubles after each miss, up to this limit
-TIMEOUT_SCALE_BYTES = 2**24  # each this many bytes add one call timeout to an upload's time limit
+TIMEOUT_SCALE_BYTES = 2**24  # an upload gets one extra call timeout per this many bytes
 RESTART_SECONDS = 10.0  # how long to wait for an actor to restart
 REPLY_SECONDS = 0.25  # added to a query's timeout for the reply to arrive
 RETRY_SECONDS = 0.05
 CHECK_SECONDS = 0.1
 BATCH_SECONDS = 0.005  # under load, the delay before each push to collect a larger batch
 BUSY_MESSAGES = 32  # a push with more messages than this indicates load
-SHUT_DOWN = "ray.shutdown() was called while it was open. Close the bus first"
+SHUT_DOWN = "ray.shutdown() was called while the bus was open. Close the bus first"
 _log = logging.getLogger(__name__)
 
 
@@ -163,7 +163,7 @@ class RayTransport:
     # -- the two threads of a shard ----
 
     def _run(self, work: Callable[[int], None], index: int) -> None:
-        """Run one of the two loops; after `ray.shutdown`, wake the callers that wait for the bus."""
+        """Run the push loop or the poll loop; after `ray.shutdown`, wake all callers blocked on the bus."""
         with self._connection.in_use():
             work(index)
         if self._connection.ended:
@@ -237,7 +237,7 @@ class RayTransport:
                 client.suspend(index)
                 if isinstance(error, ActorDiedError) and not self._wait_for_restart(actor):
                     self._close_client(
-                        f"its actor for shard {index} has stopped permanently (was the bus closed elsewhere?)"
+                        f"the actor for shard {index} has stopped permanently (was the bus closed elsewhere?)"
                     )
                     return
                 self._closing.wait(RETRY_SECONDS)
@@ -363,7 +363,7 @@ class RayTransport:
         """Kill an actor to simulate a crash."""
         if not isinstance(index, int) or not 0 <= index < self.num_shards:
             raise BusArgumentError(
-                f"number: must be the index of a bus actor (0 to {self.num_shards - 1}), got {index!r}"
+                f"number: must be the index of a shard actor (0 to {self.num_shards - 1}), got {index!r}"
             )
         with self._connection.in_use():
             if self._ray_is_shutting_down():

@@ -52,8 +52,8 @@ class _Session:
 class _Recipient:
     """The routing state of one agent.
 
-    ``senders`` maps each client that has sent to the agent to whether all of its segments reached the agent's
-    host. If not, the client is asked to resend once the agent has a host.
+    ``senders`` has a flag for each client that has sent to the agent: whether all of that client's segments
+    reached the agent's host. A client whose flag is false is asked to resend once the agent has a host.
     """
 
     host: str | None = None  # the client that holds the agent's inbox
@@ -140,7 +140,7 @@ class Shard:
                 del self._recipients[name]
 
     def forget(self, client: str) -> None:
-        """Drop a client that closed or died. Messages to its agents wait for a new host."""
+        """Drop a client that closed or died. Messages to its agents are held until they register again."""
         self._sessions.pop(client, None)
         self.woken.add(client)
         self.topics.forget_client(client)
@@ -274,7 +274,7 @@ class Shard:
             self._pending_download(client).resend.append(segment.recipient)
 
     def _reject_undelivered(self, segment: Segment) -> Ack:
-        """Return an acknowledgement that rejects the messages that an unregistered agent never received."""
+        """Return an acknowledgement that rejects an unregistered agent's undelivered messages."""
         recipient, run, settled, _ = segment
         offsets = self._unregistered[recipient][1]
         delivered = max(settled, offsets[DELIVERED].get(run.sender_session, 0))

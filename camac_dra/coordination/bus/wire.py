@@ -21,7 +21,9 @@ Block: TypeAlias = Any  # pickled envelopes; a large block is a byte array, whic
 Slot: TypeAlias = tuple[str, str]  # (sender, topic)
 Latest: TypeAlias = tuple[int, bytes] | None  # (version, pickled message), or None if never published
 Offsets: TypeAlias = dict[str, Any]  # a recipient's position in each stream; see `Inbox.offsets`
-DELIVERED, REJECTED = "handed", "returned"  # keys of `Offsets`, which users store
+# Keys of `Offsets`. Users store them, so the strings must not change.
+DELIVERED = "handed"
+REJECTED = "returned"
 MAX_TOPICS = 100_000  # per sender; the least recently updated is dropped first
 MAX_TRANSFER_BYTES = 4 * 2**20  # per upload or download; the last run may exceed it
 
@@ -41,7 +43,7 @@ class EnvelopeRun(NamedTuple):
 
 
 class Segment(NamedTuple):
-    """A run on its way to its recipient."""
+    """A batch of consecutive messages (an `EnvelopeRun`) in transit to its recipient."""
 
     recipient: str
     run: EnvelopeRun
@@ -50,7 +52,7 @@ class Segment(NamedTuple):
 
 
 class Rejection(NamedTuple):
-    """The reason that a message was not handled, with its envelope if the sender may have dropped it."""
+    """The reason why a message was not handled. Includes the envelope if the sender may have dropped it."""
 
     number: int
     reason: str
@@ -98,12 +100,12 @@ class TopicStore:
         return self._senders.get(slot[0], OrderedDict()).get(slot[1])
 
     def read(self, slots: Sequence[Slot]) -> list[Latest]:
-        """Return (version, pickled message) for each slot, or None if it has no value."""
+        """Return (version, pickled message) for each (sender, topic) pair, or None if it has no value."""
         values = map(self.get, slots)
         return [None if value is None else (value.version, value.payload) for value in values]
 
     def have_version(self, slots: Sequence[Slot], at_least: int | None) -> bool:
-        """Return whether every slot has reached version ``at_least``."""
+        """Return whether every given (sender, topic) pair has reached version ``at_least``."""
         if at_least is None:
             return True
         return all((value := self.get(slot)) is not None and value.version >= at_least for slot in slots)

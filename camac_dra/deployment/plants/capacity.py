@@ -1,4 +1,6 @@
-"""Raises limits without exceeding a capacity, even while other agents hold more than their grants.
+"""Raises the agents' resource limits without exceeding a shared capacity.
+
+This holds even while some agents still use more than their grants.
 
 Axes: N agents, R resources, K capacity groups.
 """

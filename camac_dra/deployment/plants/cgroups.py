@@ -105,9 +105,7 @@ class CgroupPlant(MeasuredPlant):
         """Raise `PlantError` if this user may not set a limit."""
         for path in (group / file for group in self._groups for file in self._files):
             if path.exists() and not os.access(path, os.W_OK):
-                raise PlantError(
-                    f"{path}: must be writable: run as root, or delegate the groups to this user"
-                )
+                raise PlantError(f"{path}: is not writable. Run as root, or delegate the groups to this user")
 
     def actuate(self, grants: np.ndarray) -> None:
         """Lower limits first, then raise the others as far as the free capacity allows."""
@@ -125,13 +123,14 @@ class CgroupPlant(MeasuredPlant):
     def close(self) -> None:
         """Restore the original limits, if any were changed."""
         with self._lock:
-            self._closed, guard, self._guard = True, self._guard, None
+            self._closed = True
+            guard, self._guard = self._guard, None
         super().close()
         if guard is not None:
             guard.finish()
 
     def _read_original_limits(self) -> None:
-        """Read the limits from before any `deploy`. A killed run leaves them in the extended attribute."""
+        """Read the limits that applied before any `deploy` run, including those saved by a killed run."""
         self._original = {
             str(group): {file: _read(group / file) or "max" for file in self._files}
             | _read_saved_limits(group)[1]
@@ -144,11 +143,12 @@ class CgroupPlant(MeasuredPlant):
             path = self._groups[row] / self._files[column]
             amount = self._upper_bounds[row, column]
             warn_once(
-                f"{path} already limits {self._resources[column]} to {amount:g}: grants are capped at that"
+                f"{path} already limits {self._resources[column]} to {amount:g}, so grants are capped at "
+                "this limit"
             )
 
     def _take_ownership(self) -> None:
-        """Start the guard, and save each group's original limits before they are changed."""
+        """Start the cleanup guard process, and save each group's original limits before changing them."""
         first = self._guard is None
         if first:
             self.check_writable()
@@ -196,7 +196,7 @@ class CgroupPlant(MeasuredPlant):
 
 
 def restore(before: Mapping[str, Mapping[str, str]], run: str = "") -> None:
-    """Restore limits, given by group and file. Skip groups that a run other than ``run`` has taken over.
+    """Restore the saved limits of each group, unless another run has taken that group over from ``run``.
 
     Raises:
         PlantError: a limit could not be written. The other groups have still been restored.
@@ -222,7 +222,7 @@ def clean(folder: str) -> list[str]:
     """Restore every group below ``folder`` that a `deploy` has changed, and return those groups."""
     _check_linux()
     if not folder or not Path(folder).is_dir():
-        raise PlantError(f"the control group folder must exist, got {folder!r}")
+        raise PlantError(f"the control group folder {folder!r} does not exist")
     before = {
         group: files for group, _, _ in os.walk(folder) if (files := _read_saved_limits(Path(group))[1])
     }
@@ -233,22 +233,25 @@ def clean(folder: str) -> list[str]:
 def _check_linux() -> None:
     if sys.platform != "linux":
         raise ConfigurationError(
-            f"--plant: control groups need Linux, got {sys.platform}: run this on the machine that has them"
+            f"--plant: control groups need Linux, but this platform is {sys.platform}. Run the command on "
+            "the machine that hosts the groups"
         )
 
 
 def _check_arguments(groups: list[Path], resources: list[str], interval: float) -> None:
     if unknown := [name for name in resources if name not in FILES]:
-        raise ConfigurationError(f"--plant: resources must be cpu and memory, got {unknown[0]!r}")
+        raise ConfigurationError(f"--plant: control groups can limit only cpu and memory, not {unknown[0]!r}")
     for group in groups:
         for name in resources:
             if not (group / FILES[name]).exists():
                 raise ConfigurationError(
-                    f"--plant: {group / FILES[name]} must exist: create the group, and enable {name} in "
-                    f"{group.parent / 'cgroup.subtree_control'}"
+                    f"--plant: {group / FILES[name]} does not exist. Create the group, and enable {name} "
+                    f"in {group.parent / 'cgroup.subtree_control'}"
                 )
     if interval <= 0.0:
-        raise ConfigurationError("--interval: must be above 0 for control groups, since usage is a rate")
+        raise ConfigurationError(
+            "--interval: must be greater than 0 for control groups, because usage is measured over time"
+        )
 
 
 def _read_saved_limits(group: Path) -> tuple[str, dict[str, str]]:
@@ -268,8 +271,8 @@ def _save_limits(group: Path, run: str, before: Mapping[str, str]) -> None:
         os.setxattr(group, XATTR, saved)  # type: ignore[attr-defined]  # Linux only
     except OSError as error:  # before Linux 5.7, or the folder belongs to another user
         warn_once(
-            f"{group}: cannot save the original limits on the folder ({error.strerror}). They are restored "
-            "when `deploy` exits, but `clean` cannot restore them"
+            f"{group}: cannot save the original limits in an extended attribute ({error.strerror}). "
+            "`deploy` will still restore the limits when it exits, but `clean` cannot restore them"
         )
 
 
@@ -309,7 +312,7 @@ def _read(path: Path) -> str:
     except OSError as error:
         if not path.exists():
             return ""
-        raise PlantError(f"{path}: must be readable, got: {error.strerror}") from None
+        raise PlantError(f"{path}: cannot be read: {error.strerror}") from None
 
 
 def _write(path: Path, text: str) -> None:

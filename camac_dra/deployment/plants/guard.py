@@ -30,7 +30,7 @@ class Guard:
     """
 
     def __init__(self, undo: Callable[..., object], *arguments: Any) -> None:
-        """Start the guard and wait until it ignores signals. Raise `PlantError` if it fails to start."""
+        """Start the guard process and wait until it is ready. Raise `PlantError` if it fails to start."""
         self._undo = undo
         self._arguments = arguments
         try:
@@ -58,7 +58,7 @@ class Guard:
             threading.Thread(target=self._process.communicate, daemon=True).start()  # closes the pipe
             raise PlantError(
                 f"{error}. Limits are still set: a background process keeps trying to remove them for "
-                f"{RETRY_SECONDS / 60:g} minutes; after that, run `clean` with the same --plant"
+                f"{RETRY_SECONDS / 60:g} minutes. After that, run `clean` with the same --plant"
             ) from None
         self._stop()
 

@@ -65,7 +65,7 @@ class HttpResponse:
             return json.loads(self.body or b"{}")
         except (ValueError, RecursionError):
             start = self.body[:60].decode(errors="replace")
-            raise PlantError(f"{self.url}: must respond with JSON, got {start!r}") from None
+            raise PlantError(f"{self.url}: expected a JSON response, got {start!r}") from None
 
 
 class HttpClient:
@@ -85,7 +85,7 @@ class HttpClient:
         self._target = _parse_url(self.url, "the address")
         if self._target.username is not None:
             raise PlantError(
-                f"{self._target.hostname}: the URL must not include a user name; set PLANT_TOKEN"
+                f"{self._target.hostname}: the URL must not include a user name. Set PLANT_TOKEN instead"
             )
         self._tls = (tls or ssl.create_default_context()) if self._target.scheme == "https" else None
         self._server_name = server_name or self._target.hostname
@@ -169,8 +169,8 @@ class HttpClient:
             cause = _root_cause(error)
             via = f" through the proxy {self._proxy.hostname}" if self._proxy else ""
             raise PlantError(
-                f"{self._display_url(request.path)}: must respond with JSON{via}, "
-                f"got {type(cause).__name__}: {cause}"
+                f"{self._display_url(request.path)}: the request{via} failed with "
+                f"{type(cause).__name__}: {cause}"
             ) from None
 
     def _exchange(self, request: _Request, attempt: _Attempt) -> HttpResponse:
@@ -183,7 +183,7 @@ class HttpClient:
                     request.on_line(line)
             body = response.read(MAX_RESPONSE_BYTES + 1)
             if len(body) > MAX_RESPONSE_BYTES:
-                raise PlantError(f"{url}: must respond with at most {MAX_RESPONSE_BYTES} bytes")
+                raise PlantError(f"{url}: the response exceeds the limit of {MAX_RESPONSE_BYTES} bytes")
             response.read(1)  # urllib3 detects a truncated body only on the read after the last byte
         retry_after = _parse_retry_after(response.headers.get("Retry-After", ""))
         return HttpResponse(url, response.status, response.reason or "", body, retry_after)
@@ -233,7 +233,7 @@ class HttpClient:
 
 
 class _Attempt:
-    """One try at a request. Shuts the socket down at the deadline, and then raises `TimeoutError`.
+    """One attempt at a request. At the deadline, it shuts down the socket and raises `TimeoutError`.
 
     urllib3's timeouts apply to each read, so they never expire while a server trickles bytes.
 
@@ -302,7 +302,7 @@ class _TlsConnection(_Connection, HTTPSConnection):
 
 
 class _ResponseStream(io.RawIOBase):
-    """A response body that returns bytes as they arrive; the response's own `readinto` fills the buffer."""
+    """A response body that returns bytes as soon as they arrive, without waiting to fill the buffer."""
 
     def __init__(self, response: BaseHTTPResponse) -> None:
         self._response = response

@@ -1,4 +1,4 @@
-"""Reads the ``deploy --price`` file: one number, or a table of times and prices. Changes are picked up.
+"""Reads the ``deploy --price`` file, which holds one number or a table, and reloads it when it changes.
 
 Axes: R resources.
 """
@@ -21,7 +21,7 @@ STALE_STEPS = 3  # training steps after which a number that has not been rewritt
 _DEFAULT_STEP = 3600.0  # seconds, if the step length in training is unknown
 _NUMBER_BYTES = 256  # a longer file is a table
 _MONDAY = 4 * 86_400.0  # the first Monday of 1970; weekly tariffs begin on a Monday
-_RENAME_HINT = "To avoid half-written files, write a new one and rename it"
+_RENAME_HINT = "To avoid half-written files, write to a temporary file and then rename it"
 
 
 class PriceFile:
@@ -55,8 +55,8 @@ class PriceFile:
         if (age := now - self._modified) > self._max_age:
             return self._no_price(
                 Fault.STALE,
-                f"must be rewritten at least every {self._max_age / 60:g} min, even with the same price, "
-                f"got a file that is {age / 60:.0f} min old. Check the job that writes it",
+                f"the file is {age / 60:.0f} min old. It must be rewritten at least every "
+                f"{self._max_age / 60:g} min, even if the price is unchanged. Check the job that writes it",
             )
         return np.full(self._problem.num_resources, content)
 
@@ -71,8 +71,8 @@ class PriceFile:
                 return self._no_price(
                     Fault.STALE,
                     f"has no price for the current time, {local:%Y-%m-%d %H:%M} in "
-                    f"{self._training.zone_name}. Add current rows, with a UTC offset if they are in another "
-                    "time zone",
+                    f"{self._training.zone_name}. Add rows for the current time, with a UTC offset if the "
+                    "file uses another time zone",
                 )
             prices |= dict.fromkeys(series.resources, price)
         return np.array(list(prices.values()))
@@ -89,11 +89,11 @@ class PriceFile:
         except OSError as error:
             self._version = None
             fault = Fault.MISSING if isinstance(error, FileNotFoundError) else Fault.UNREADABLE
-            rule = "must be a readable file with one number, or with a table of time and price"
-            self._content = self._no_price(fault, f"{rule}, got: {error.strerror or error}")
+            hint = "Expected a file with one number, or with a table of times and prices"
+            self._content = self._no_price(fault, f"cannot be read: {error.strerror or error}. {hint}")
 
     def _parse(self) -> float | PriceTable | NoPrice:
-        """Return the file's number or table."""
+        """Parse the file as a single price or as a price table."""
         with self._path.open("rb") as file:
             start = file.read(_NUMBER_BYTES + 1)
         text = start.decode("utf-8-sig", errors="replace").strip()
@@ -105,7 +105,7 @@ class PriceFile:
             number = math.nan
         if math.isfinite(number):
             return number
-        rule = f"must contain one number such as 0.21, or a table of time and price, got {text[:40]!r}"
+        rule = f"must contain one number such as 0.21, or a table of times and prices, got {text[:40]!r}"
         return self._no_price(Fault.UNREADABLE, f"{rule}. {_RENAME_HINT}")
 
     def _parse_table(self) -> PriceTable | NoPrice:
@@ -114,17 +114,17 @@ class PriceFile:
             table = read_prices(PriceOptions(str(self._path)), self._problem.resource_ids)
         except Exception as error:  # noqa: BLE001 - a half-written archive or workbook can raise anything
             reason = str(error).removeprefix(f"{self._path}: ").rstrip(".")
-            advice = "deploy has no such option, so keep only the time and the price in the file"
+            advice = "deploy does not support that option; keep only the time and price columns in the file"
             if "--price_" in reason:
                 return self._no_price(Fault.UNREADABLE, f"{reason} ({advice})")
             return self._no_price(Fault.UNREADABLE, f"{reason}. {_RENAME_HINT}")
         if not table.dated and table.cycle is None:
-            rule = f"must have dates or times of day, got plain numbers in {table.time_columns[0]!r}"
-            return self._no_price(Fault.UNREADABLE, rule)
+            problem = f"column {table.time_columns[0]!r} must contain dates or times of day, not numbers"
+            return self._no_price(Fault.UNREADABLE, problem)
         return table
 
-    def _no_price(self, fault: Fault, rule: str) -> NoPrice:
-        return NoPrice(fault, f"--price: {self._path}: {rule}")
+    def _no_price(self, fault: Fault, problem: str) -> NoPrice:
+        return NoPrice(fault, f"--price: {self._path}: {problem}")
 
 
 def _mean_price(series: PriceSeries, time: float, seconds: float, cycle: float | None) -> float | None:

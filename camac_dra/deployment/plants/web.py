@@ -45,7 +45,8 @@ class WebPlant(MeasuredPlant):
         state = self._request("GET", "/state")
         if not isinstance(state, Mapping) or not isinstance(state.get("demand"), Mapping):
             raise PlantError(
-                f"{self._url}/state: must have 'demand' by agent and resource, got {state!r:.80}"
+                f"{self._url}/state: expected an object with 'demand' by agent and resource, "
+                f"got {state!r:.80}"
             )
         used = state.get("used")
         capacity = state.get("capacity")
@@ -73,8 +74,10 @@ class WebPlant(MeasuredPlant):
         with closing(self._client):  # an open connection would block a single-threaded service
             response = self._client.request(method, path, body, plant_token())
         if not 200 <= response.status < 300:
-            hint = "; check PLANT_TOKEN" if response.status in (401, 403) else ""
-            raise PlantError(f"{response.url}: must succeed, got {response.status} {response.reason}{hint}")
+            hint = ". Check PLANT_TOKEN" if response.status in (401, 403) else ""
+            raise PlantError(
+                f"{response.url}: the request failed with {response.status} {response.reason}{hint}"
+            )
         # Any reply acknowledges grants, except HTML, which indicates a login page or the wrong service.
         return response.json() if method == "GET" or response.body.lstrip().startswith(b"<") else None
 
@@ -110,7 +113,7 @@ class WebPlant(MeasuredPlant):
                 f"{self._url}/state: {key} must contain only numbers, got {value!r:.80}"
             ) from None
         if not all(amount >= 0.0 for amount in row):
-            raise PlantError(f"{self._url}/state: {key} must be zero or more, got {value!r:.80}")
+            raise PlantError(f"{self._url}/state: {key} must be non-negative, got {value!r:.80}")
         return row
 
     def _check_names(self, key: str, kind: str, value: Any, valid_names: Sequence[str]) -> None:
@@ -119,6 +122,6 @@ class WebPlant(MeasuredPlant):
             raise PlantError(f"{self._url}/state: {key} must be an object keyed by {kind}, got {value!r:.80}")
         if unknown := [name for name in value if name not in valid_names]:
             raise PlantError(
-                f"{self._url}/state: {key} must name only known {kind} ({', '.join(valid_names[:5])}), got "
-                f"{unknown[0]!r}.{did_you_mean(str(unknown[0]), valid_names)}"
+                f"{self._url}/state: {key} contains {unknown[0]!r}, which is not one of the known {kind} "
+                f"({', '.join(valid_names[:5])}).{did_you_mean(str(unknown[0]), valid_names)}"
             )

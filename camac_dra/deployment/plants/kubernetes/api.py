@@ -81,7 +81,7 @@ class Api:
             return None
         result = response.json()
         if not isinstance(result, dict) or "metadata" not in result:
-            raise PlantError(f"{response.url}: must respond like a Kubernetes API, got {result!r:.80}")
+            raise PlantError(f"{response.url}: expected a Kubernetes API response, got {result!r:.80}")
         return result
 
     def objects(self, kind: str, fields: str = "", tolerate: tuple[int, ...] = ()) -> Iterator[Object]:
@@ -96,7 +96,7 @@ class Api:
             query["continue"] = page["metadata"].get("continue")
             if not query["continue"]:
                 return
-        raise PlantError(f"{self.url}{path_of(kind)}: listing must finish within {LIST_SECONDS:g} s")
+        raise PlantError(f"{self.url}{path_of(kind)}: the list request timed out after {LIST_SECONDS:g} s")
 
     def version(self, kind: str) -> str:
         """Return the current resource version of a kind's list, as a starting point for `watch`."""
@@ -131,7 +131,9 @@ class Api:
         try:
             yield
         except (LookupError, TypeError, AttributeError, ValueError) as error:
-            raise PlantError(f"{self.url}: must respond like a Kubernetes API, got {error!r:.120}") from error
+            raise PlantError(
+                f"{self.url}: the response is not valid for a Kubernetes API: {error!r:.120}"
+            ) from error
 
     def close(self) -> None:
         """Close idle connections."""
@@ -160,7 +162,7 @@ class Api:
             return None
         if not 200 <= response.status < 300:
             error = _ERRORS.get(response.status, PlantError)
-            raise error(f"{method} {response.url}: must succeed, got {self._format_failure(response)}")
+            raise error(f"{method} {response.url} failed with {self._format_failure(response)}")
         return response
 
     def _format_failure(self, response: HttpResponse) -> str:
@@ -176,7 +178,7 @@ class Api:
 
 
 def _manifest_for(denial: str) -> str:
-    """Return the manifest that grants the permission named in an RBAC ``denial`` message."""
+    """Return the path of the RBAC manifest that grants the permission named in a ``denial`` message."""
     if "pods/eviction" in denial:
         return "cluster/kubernetes-eviction.yaml"
     if " cannot list " in denial or " cannot watch " in denial:

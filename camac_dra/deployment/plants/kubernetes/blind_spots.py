@@ -1,4 +1,4 @@
-"""Detects pods that quotas do not limit, or that quotas treat differently than their owners expect."""
+"""Detects blind spots: pods that quotas do not limit, or that quotas treat in a surprising way."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ADD_REQUESTS = "Add the requests, or a LimitRange with a defaultRequest (docs/ku
 class BlindSpot(Enum):
     """A kind of pod that quotas handle poorly. The value completes a warning that begins with "Pods"."""
 
-    UNLIMITED = f"request no {{compute}}, so quotas do not limit their use of it. {ADD_REQUESTS}"
+    UNLIMITED = f"do not request {{compute}}, so quotas do not limit their usage. {ADD_REQUESTS}"
     INCOMPLETE = (
         f"have a container that does not request {{all_compute}}, so quotas refuse them. {ADD_REQUESTS}"
     )
@@ -34,20 +34,22 @@ class BlindSpot(Enum):
         "devices from environment.resource_limits"
     )
     GATED = "have scheduling gates. They are not running, but their requests still take up capacity"
-    UNSCHEDULABLE = "fit on no node. They are not running, but their requests still take up capacity"
+    UNSCHEDULABLE = "do not fit on any node. They are not running, but their requests still take up capacity"
     PRIORITY = (
         "have a priority class, which quotas ignore. A pod that does not fit in its quota is not created, "
-        "so it cannot preempt others: leave urgent services out of environment.agent_names"
+        "so it cannot preempt others. Leave urgent services out of environment.agent_names"
     )
 
     def warning(self, resources: Resources) -> str:
         """Return the warning text with the problem's resource names filled in."""
         compute = resources.compute
-        return self.value.format(compute=" or no ".join(compute), all_compute=" and ".join(compute))
+        return self.value.format(
+            compute=" or do not request ".join(compute), all_compute=" and ".join(compute)
+        )
 
 
 def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
-    """Yield the blind spots of a pod or pod template, except those that `missing_request_spots` reports."""
+    """Yield the quota blind spots of a pod or pod template, except those from `missing_request_spots`."""
     spec = pod["spec"]
     if resources.compute and is_out_of_scope(pod) and declares_compute(spec, {}):
         yield BlindSpot.MISCLASSIFIED
@@ -61,8 +63,10 @@ def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
         yield BlindSpot.PRIORITY
 
 
-def missing_request_spots(spec: Object, required: Collection[str], defaults: Mapping[str, str]) -> Iterator[BlindSpot]:
-    """Yield the blind spot, if any, that missing requests cause for a new pod with this ``spec``.
+def missing_request_spots(
+    spec: Object, required: Collection[str], defaults: Mapping[str, str]
+) -> Iterator[BlindSpot]:
+    """Yield the quota blind spot, if any, of a new pod whose ``spec`` lacks resource requests.
 
     Args:
         required: the resources that the managed quota requires every container to request.

@@ -61,8 +61,8 @@ class ClusterWarnings:
             incident = f"pods held more {name} than the capacity"
             if incident not in self.incidents:
                 _log.warning(
-                    "Pods hold %g of %s, but its capacity is %g. They keep running, and quotas reject new "
-                    "requests for this resource until enough pods have ended",
+                    "Pods have requested %g %s in total, but the capacity is %g. Existing pods keep running, "
+                    "and quotas reject new requests for this resource until enough pods have ended",
                     amount,
                     name,
                     capacity,
@@ -80,7 +80,7 @@ class ClusterWarnings:
             kind = self._resources.names[column]
             if capacity > total * ROUNDING:
                 shortages[name, "absent"] = (
-                    f"{offer} {total:g} of {kind}: check the name and the unit (cores, GiB)"
+                    f"{offer} {total:g} of {kind}. Check the resource name and the unit (cores, GiB)"
                 )
             elif capacity > schedulable * ROUNDING:
                 shortages[name, "unschedulable"] = (
@@ -97,7 +97,7 @@ def check_start(url: str, snapshot: Snapshot) -> None:
     """Raise `PlantError` for a missing namespace, and warn about limits set by other runs."""
     if missing := [namespace.name for namespace in snapshot.namespaces if namespace.phase == "missing"]:
         raise PlantError(
-            f"{url}: must have a namespace for each of environment.agent_names, got none named "
+            f"{url}: environment.agent_names lists a namespace that does not exist: "
             f"{missing[0]!r}.{did_you_mean(missing[0], snapshot.all_names)}"
         )
     if limited := [
@@ -156,26 +156,26 @@ def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stu
     """Warn if a namespace cannot use its grant. ``stuck`` means that its quota is not taking effect."""
     subject = f"The namespace {namespace.name!r} of {url}"
     if not namespace.active:
-        warn_once(f"{subject} is being deleted or no longer exists: its agent is treated as absent")
+        warn_once(f"{subject} is being deleted or no longer exists, so its agent is treated as absent")
     if namespace.has_kueue:
         warn_once(
-            f"{subject} uses Kueue, which admits work that quotas then refuse: "
-            "remove it from environment.agent_names"
+            f"{subject} uses Kueue, which admits workloads that the quotas then refuse. "
+            "Remove the namespace from environment.agent_names"
         )
     if stuck:
-        warn_once(f"{subject} has a quota that does not take effect: is kube-controller-manager running?")
+        warn_once(f"{subject} has a quota that does not take effect. Is kube-controller-manager running?")
     for column in np.flatnonzero(namespace.wanted > np.maximum(namespace.external_limit, namespace.held)):
         name = resources.names[column]
         warn_once(f"{subject} wants more {name} than its own quota {namespace.binding_quotas[name]!r} allows")
 
 
 def _limits_compute(namespace: Namespace, resources: Resources) -> bool:
-    """Return whether the managed quota already limits the problem's cpu and memory."""
+    """Return whether the managed quota already has limits on the configured cpu and memory resources."""
     return all(f"requests.{name}" in namespace.quota.hard("spec") for name in resources.compute)
 
 
 def _format_with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:
-    """Format the namespace names, each with an example object that has the blind spot."""
+    """Format a list of namespace names, each with one example of an affected pod or controller."""
     return _format_namespaces(
         [f"{namespace.name} (such as {namespace.blind_spots[spot]})" for namespace in namespaces]
     )

@@ -30,7 +30,7 @@ KUBECTL_PROXY = "http://127.0.0.1:8001"
 PLUGIN_SECONDS = 60.0  # the timeout for a credential plugin
 _RENEWAL_MARGIN = 30.0  # a token is renewed this many seconds before it expires
 _UNSUPPORTED = ("auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra")
-_PROXY_HINT = f"run `kubectl proxy` and use --plant kubernetes:{KUBECTL_PROXY}"
+_PROXY_HINT = f"Run `kubectl proxy` and use --plant kubernetes:{KUBECTL_PROXY}"
 
 Entry = dict[str, Any]  # a context, cluster or user of a kubeconfig, with the "folder" of its file
 
@@ -62,9 +62,7 @@ def login(target: str) -> Login:
         try:
             return _from_kubeconfig(kubeconfig, target)
         except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
-            raise PlantError(
-                f"{kubeconfig}: must be a usable kubeconfig, got {_format_error(error)}"
-            ) from None
+            raise PlantError(f"{kubeconfig}: cannot load the kubeconfig: {_format_error(error)}") from None
     if host := os.environ.get("KUBERNETES_SERVICE_HOST"):
         return _from_service_account(host, os.environ.get("KUBERNETES_SERVICE_PORT", "443"))
     return login(KUBECTL_PROXY)
@@ -75,7 +73,7 @@ def _from_service_account(host: str, port: str) -> Login:
         tls = _create_tls_context({"folder": ACCOUNT, "certificate-authority": "ca.crt"}, {})
     except OSError as error:
         raise PlantError(
-            f"{ACCOUNT}: must contain this pod's service account, got {_format_error(error)}"
+            f"{ACCOUNT}: cannot load this pod's service account: {_format_error(error)}"
         ) from None
     url = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
     return Login(
@@ -87,7 +85,7 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
     paths = [Path(file) for file in kubeconfig.split(os.pathsep) if os.path.isfile(file)]
     current, entries = _merge_kubeconfigs(paths)
     if not any(entries.values()):
-        raise PlantError(f"{kubeconfig}: must be a kubeconfig with a context, got none")
+        raise PlantError(f"{kubeconfig}: the kubeconfig defines no context")
 
     def entry(kind: str, wanted: str) -> Entry:
         if wanted not in (by_name := entries[kind]):
@@ -103,7 +101,7 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
     user = entry("user", context["user"]) if context.get("user") else {}
     if unsupported := [key for key in _UNSUPPORTED if user.get(key)]:
         raise PlantError(
-            f"{kubeconfig}: {source} uses {unsupported[0]!r}, which is not supported: {_PROXY_HINT}"
+            f"{kubeconfig}: {source} uses {unsupported[0]!r}, which is not supported. {_PROXY_HINT}"
         )
     tls = _create_tls_context(cluster, user)
     client = HttpClient(
@@ -124,7 +122,10 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
 
 
 def _merge_kubeconfigs(paths: list[Path]) -> tuple[str, dict[str, dict[str, Entry]]]:
-    """Return the current context, and entries by kind and name. As in kubectl, the first file wins."""
+    """Merge kubeconfig files, and return the current context and the entries by kind and name.
+
+    As in kubectl, the first file that defines an entry wins.
+    """
     current = ""
     entries: dict[str, dict[str, Entry]] = {"context": {}, "cluster": {}, "user": {}}
     for path in paths:
@@ -132,7 +133,7 @@ def _merge_kubeconfigs(paths: list[Path]) -> tuple[str, dict[str, dict[str, Entr
             config = yaml.safe_load(path.read_bytes()) or {}
         except yaml.YAMLError as error:  # its message quotes the line, which may contain a token
             line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1
-            raise PlantError(f"{path}, line {line}: must be valid YAML") from None
+            raise PlantError(f"{path}, line {line}: not valid YAML") from None
         current = current or config.get("current-context") or ""
         for kind, by_name in entries.items():
             for item in config.get(f"{kind}s") or ():
@@ -186,7 +187,7 @@ def _read_token(path: Path) -> str:
     try:
         return path.read_text(encoding="utf-8").strip()
     except (OSError, ValueError) as error:
-        raise PlantError(f"{path}: must contain a token, got {_format_error(error)}") from None
+        raise PlantError(f"{path}: cannot read the token: {_format_error(error)}") from None
 
 
 class _Plugin:
@@ -221,7 +222,7 @@ class _Plugin:
 
     def _run(self) -> tuple[str, float]:
         """Return a new token, and the time at which to renew it."""
-        rule = f"the credential plugin {self._command[0]} must print a token"
+        plugin = f"the credential plugin {self._command[0]}"
         try:
             process = subprocess.run(
                 self._command,
@@ -233,17 +234,17 @@ class _Plugin:
             )
             if process.returncode:
                 output = process.stderr.decode(errors="replace").strip()[-300:]
-                raise PlantError(f"{rule}, got exit code {process.returncode}: {output}")
+                raise PlantError(f"{plugin} failed with exit code {process.returncode}: {output}")
             status = json.loads(process.stdout)["status"]
             if "token" not in status:
-                raise PlantError(f"{rule}, got only {', '.join(status)}: {_PROXY_HINT}")
+                raise PlantError(f"{plugin} returned no token, only {', '.join(status)}. {_PROXY_HINT}")
             stamp = status.get("expirationTimestamp")
             expiry = datetime.fromisoformat(stamp).timestamp() if stamp else math.inf
             return status["token"], expiry - _RENEWAL_MARGIN
         except subprocess.TimeoutExpired:
-            raise PlantError(f"{rule}, got none within {PLUGIN_SECONDS:g} s") from None
+            raise PlantError(f"{plugin} timed out after {PLUGIN_SECONDS:g} s") from None
         except (OSError, ValueError, LookupError, TypeError) as error:
-            raise PlantError(f"{rule}, got {_format_error(error)}") from None
+            raise PlantError(f"{plugin} did not return a token: {_format_error(error)}") from None
 
 
 def _format_error(error: Exception) -> str:

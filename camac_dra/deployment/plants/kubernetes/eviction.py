@@ -18,10 +18,10 @@ MAX_EVICTIONS = 5  # per namespace and minute: more would suggest that the plant
 
 
 class Evictor:
-    """Evicts pods through the Eviction API. Age and rate limits bound the damage of a wrong count."""
+    """Evicts pods through the Eviction API, with limits on pod age and eviction rate as a safeguard."""
 
     def __init__(self, api: Api, enabled: bool) -> None:
-        """Create the evictor without sending a request. Unless ``enabled``, it keeps every pod."""
+        """Create the evictor without contacting the cluster. It evicts pods only if ``enabled`` is true."""
         self._api = api
         self._enabled = enabled
         self._eviction_times = defaultdict[str, deque[float]](partial(deque, maxlen=MAX_EVICTIONS))
@@ -32,8 +32,8 @@ class Evictor:
             return
         in_parallel(self._dry_run, [namespace for namespace in namespaces if not namespace.eviction_disabled])
         warn_once(
-            "A new pod that Kubernetes admits above its quota by mistake may be evicted, except in "
-            f"namespaces with the label {EVICT}=false"
+            "Eviction is enabled: if Kubernetes wrongly admits a new pod above its quota, the pod may be "
+            f"evicted. To opt out, give the namespace the label {EVICT}=false"
         )
 
     def reason_to_keep(self, namespace: Namespace, meta: Object) -> str:
@@ -63,7 +63,8 @@ class Evictor:
             self._request({"namespace": namespace.name, "name": "none", "uid": "none"}, "?dryRun=All")
         except ForbiddenError as error:
             raise PlantError(
-                f"{error}. To keep eviction off in {namespace.name!r}, give it the label {EVICT}=false"
+                f"{error}. To keep eviction off in {namespace.name!r}, give that namespace the label "
+                f"{EVICT}=false"
             ) from None
 
     def _request(self, meta: Object, query: str = "") -> Object | None:

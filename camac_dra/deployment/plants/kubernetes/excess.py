@@ -126,7 +126,7 @@ class ExcessMonitor:
                     failing = False
                 except PlantError as error:
                     if not failing and not self._closed.is_set():
-                        _log.warning("Cannot watch for pods above a quota, and will retry: %s", error)
+                        _log.warning("Cannot watch for pods above a quota (will retry): %s", error)
                     pause = min(2.0 * pause, PAUSE[1])
                     failing = True
 
@@ -140,7 +140,7 @@ class ExcessMonitor:
                 self._version = ""
 
     def _handle_event(self, change: str, pod: Object) -> None:
-        """Check a pod if it is new, then count it. After an error, the next watch repeats the change."""
+        """Check a new pod and update the usage totals. After an error, the next watch replays the event."""
         meta = pod["metadata"]
         if (row := self._rows.get(meta.get("namespace"))) is not None:  # skip bookmarks and non-agents
             if change == "ADDED" and row in self._limited and meta["uid"] not in self._sizes:
@@ -164,12 +164,12 @@ class ExcessMonitor:
         return sizes, held
 
     def _pod_size(self, pod: Object) -> np.ndarray:
-        """Return a pod's size (R,). An evicted pod counts as 0, so that it cannot cause another eviction."""
+        """Return a pod's requests (R,). An evicted pod counts as 0, so that it causes no further eviction."""
         counts = is_charged(pod) and pod["metadata"]["uid"] not in self._evicted
         return self._resources.pod_charge(pod) * counts
 
     def _check(self, row: int, pod: Object) -> None:
-        """Report or evict a new pod if it is an excess pod. A pod within its quota causes no request."""
+        """Report or evict a new pod that exceeds its quota. A pod within its quota needs no API call."""
         namespace = self._namespaces()[row]
         size = self._pod_size(pod)
         meta = pod["metadata"]
@@ -193,13 +193,15 @@ class ExcessMonitor:
             f"a pod above its quota {'stayed' if reason else 'was evicted'} in {namespace.name}"
         ] += 1
         _log.warning(
-            "%s", f"{event}; it stays, because {reason}" if reason else f"{event}, so it was evicted"
+            "%s",
+            f"{event}. The pod keeps running because {reason}" if reason else f"{event}, so it was evicted",
         )
 
     def _is_excess(self, row: int, uid: str, with_pod: np.ndarray) -> bool:
-        """Return whether a namespace exceeds its quota and uses capacity that others hold or may take.
+        """Return whether a namespace exceeds its quota and takes capacity from other namespaces.
 
-        The watch may lag, so this must be true both of the usage ``with_pod`` (R,) and of the current usage.
+        That includes capacity that the others' quotas still allow them to take. The watch may lag, so the
+        condition must hold both for the usage ``with_pod`` (R,) and for the current usage.
         """
         by_namespace = read_managed_quotas(self._api)
         hard = self._resources.hard

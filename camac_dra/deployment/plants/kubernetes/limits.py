@@ -69,8 +69,8 @@ class QuotaWriter:
         needed = len(limits.keys() - namespace.quota.objects.keys())
         if needed > max(namespace.quota_slots, 0):  # each dry run is checked in isolation
             raise PlantError(
-                f"{self._api.url}: the quotas in namespace {namespace.name!r} must allow {needed} more "
-                f"ResourceQuotas, got {namespace.quota_slots:g}: raise their limit on resourcequotas"
+                f"{self._api.url}: namespace {namespace.name!r} needs {needed} more ResourceQuotas, but its "
+                f"existing quotas allow only {namespace.quota_slots:g}. Raise the limit on resourcequotas"
             )
         if namespace.has_old_limit_range:
             _remove_limit_range(self._api, namespace.name, "?dryRun=All")
@@ -123,7 +123,7 @@ def wake(api: Api, controller: str, mark: bool) -> None:
         api.request("PATCH", f"{controller}/status", body, (404, 409))
     except ForbiddenError:
         kind = controller.split("/")[-2]
-        warn_once(f"{api.url}: patching {kind}/status is forbidden, so their pods may start minutes late")
+        warn_once(f"{api.url}: patching {kind}/status is forbidden, so waiting pods may start minutes late")
 
 
 def clean(target: str, names: Collection[str] | None = None, run: str = "") -> list[str]:
@@ -205,7 +205,7 @@ def _lacks_pods(kind: str, controller: Object) -> bool:
 
 
 def _wake_and_unmark(api: Api, kind_and_controller: tuple[str, Object]) -> None:
-    """Wake a controller, and leave no annotation on it."""
+    """Make a controller retry its pods now, and remove the wake-up annotation."""
     kind, controller = kind_and_controller
     path = path_of(kind, controller["metadata"]["namespace"], controller["metadata"]["name"])
     if not _is_marked(controller):

@@ -94,7 +94,7 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def measure(self) -> Measurement:
-        """Return usage and demand. Demand adds the controllers' missing pods and the expected bare pods."""
+        """Return usage and demand. Demand also includes pods that are wanted or expected but not created."""
         self._take_snapshot()
         namespaces = self._snapshot.namespaces
         scale = self._resources.scale
@@ -134,7 +134,7 @@ class KubernetesPlant(MeasuredPlant):
             self._wake_controllers(namespaces)
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Run one step, and also report the resulting quotas, which running pods may keep below grants."""
+        """Run one step and report the resulting quotas too. Running pods may keep a quota below its grant."""
         effect = super().apply(grants)
         quotas = np.array([self._hard(namespace, "spec") for namespace in self._snapshot.namespaces])
         return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
@@ -178,9 +178,10 @@ class KubernetesPlant(MeasuredPlant):
         self._expect_bare_pods(namespaces)
 
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
-        """Add one expected pod to each namespace with a recent bare pod, since refused pods leave no trace.
+        """Add one expected pod to the demand of each namespace that recently had a pod without a controller.
 
-        Namespaces whose last bare pod is older take turns, so together they reserve room for only one pod.
+        Such "bare" pods leave no trace when they are refused, so their demand cannot be measured. Namespaces
+        whose last bare pod is older take turns, so together they reserve room for only one pod.
         """
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
@@ -208,7 +209,7 @@ class KubernetesPlant(MeasuredPlant):
                 )
 
     def _lower_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Write the changes that cannot admit more pods: new, lowered and inherited quotas, and recounts."""
+        """Apply the quota changes that cannot admit more pods: creating, lowering, adopting, recounting."""
 
         def write(row: int) -> None:
             namespace = namespaces[row]
@@ -222,7 +223,7 @@ class KubernetesPlant(MeasuredPlant):
         self._write(write, [row for row, namespace in enumerate(namespaces) if namespace.active])
 
     def _set_or_skip(self, namespace: Namespace, amounts: np.ndarray, recount: bool) -> None:
-        """Set a quota, but skip a namespace that was recreated without the plant's permissions."""
+        """Set a namespace's quota, unless the namespace was recreated and the plant lost its permissions."""
         try:
             self._writer.set_quota(namespace, amounts, recount)
         except ForbiddenError as error:
@@ -297,7 +298,7 @@ class KubernetesPlant(MeasuredPlant):
         return fitting
 
     def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
-        """Write in parallel: never before the guard is ready, and never after `close`."""
+        """Run the writes in parallel. Start the cleanup guard first, and write nothing after `close`."""
 
         def unless_closed(item: Item) -> None:
             if not self._closed.is_set():

@@ -207,7 +207,9 @@ class Snapshot:
         namespace.waiting.append(WaitingPods(pod, count, path, meta["creationTimestamp"], marked))
 
     def _check_pod(self, namespace: Namespace, pod: Object) -> None:
-        gaps = missing_request_spots(pod["spec"], self._newly_required_requests(namespace), namespace.defaults)
+        gaps = missing_request_spots(
+            pod["spec"], self._newly_required_requests(namespace), namespace.defaults
+        )
         for spot in (*blind_spots_of(pod, self._resources), *gaps):
             namespace.blind_spots.setdefault(spot, f"pods/{pod['metadata']['name']}")
 
@@ -216,12 +218,14 @@ class Snapshot:
         template = controller["spec"]["template"]
         spots = list(blind_spots_of(template, self._resources))
         if meta["uid"] not in self._complete:
-            spots += missing_request_spots(template["spec"], self._newly_required_requests(namespace), namespace.defaults)
+            spots += missing_request_spots(
+                template["spec"], self._newly_required_requests(namespace), namespace.defaults
+            )
         for spot in spots:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
     def _newly_required_requests(self, namespace: Namespace) -> list[str]:
-        """Return the requests that the managed quota requires and the external quotas do not."""
+        """Return the resources that containers must request only because of the managed quota."""
         return [name for name in self._resources.compute if name not in namespace.binding_quotas]
 
 

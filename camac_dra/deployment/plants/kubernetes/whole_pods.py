@@ -16,7 +16,7 @@ from camac_dra.deployment.plants.kubernetes.snapshot import Namespace
 def compute_quotas(
     grants: np.ndarray, namespaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray, turn: int
 ) -> np.ndarray:
-    """Return quotas (N, R) under which no new pod takes a group above its capacity, whichever pods end.
+    """Return quotas (N, R) that keep every group within its capacity, no matter which pods start or end.
 
     Free capacity goes, in this order, to:
 
@@ -45,7 +45,7 @@ def compute_quotas(
 
 
 def rotate(rows: list[int], turn: int) -> list[int]:
-    """Return the rows rotated by ``turn``, so that each comes first once every ``len(rows)`` turns."""
+    """Return ``rows`` rotated left by ``turn`` positions, so that the rows take turns at coming first."""
     first = turn % max(len(rows), 1)
     return rows[first:] + rows[:first]
 
@@ -102,13 +102,18 @@ class _Ledger:
                 return
 
     def distribute_headroom(self, rows: list[int], turn: int) -> None:
-        """Give each namespace headroom for its largest pod, empty ones first, then extra headroom to one."""
+        """Give each namespace headroom for its largest pod, and then give one namespace extra headroom.
+
+        Empty namespaces are served first.
+        """
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
         largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)
         for row in [*empty, *rotate([row for row in rows if self._taken[row].any()], turn)]:
             own = self._namespaces[row].largest
             pod = own if own.any() else largest
-            self._admit(row, pod * (pod <= self._available_capacity(row)), 1)  # a pod without GPUs needs no free GPU
+            self._admit(
+                row, pod * (pod <= self._available_capacity(row)), 1
+            )  # a pod without GPUs needs no free GPU
         # Every other turn goes to the empty namespaces, which have no other way to reveal their demand.
         for row in rotate(empty if empty and turn % 2 else rows, turn // 2)[:1]:
             self.quotas[row] += self._extra_headroom(row, largest)

@@ -51,8 +51,8 @@ class Resources:
         for name in configured:
             if not _RESOURCE_NAME.fullmatch(name):
                 raise PlantError(
-                    "resources on Kubernetes must be cpu, memory, gpu, ephemeral-storage, hugepages-SIZE or "
-                    f"a device such as amd.com/gpu, got {name!r} in environment.resource_limits."
+                    "environment.resource_limits: a Kubernetes resource must be cpu, memory, gpu, "
+                    f"ephemeral-storage, hugepages-SIZE or a device such as amd.com/gpu, got {name!r}."
                     + did_you_mean(name, ("cpu", "memory", "gpu"))
                 )
         self.names = ["nvidia.com/gpu" if name == "gpu" else name for name in configured]
@@ -114,7 +114,9 @@ class Resources:
 
     def template_charge(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
         """Return the amount (R,) that a quota will charge for a pod. ``defaults`` come from LimitRanges."""
-        return self._combine_charges(spec, lambda container: self.amounts({**defaults, **declared_requests(container)}))
+        return self._combine_charges(
+            spec, lambda container: self.amounts({**defaults, **declared_requests(container)})
+        )
 
     def _combine_charges(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
         """Combine the charges of a pod's containers into the charge (R,) for the pod."""
@@ -143,7 +145,7 @@ def containers_of(spec: Object) -> list[Object]:
 
 
 def declares_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
-    """Return whether any container has a request or limit of cpu or memory above 0, with ``defaults``."""
+    """Return whether any container has a positive cpu or memory request or limit, including ``defaults``."""
     containers = containers_of(spec)
     specified = [{**defaults, **declared_requests(container)} for container in containers]
     specified += [container.get("resources", {}).get("limits", {}) for container in containers]
@@ -189,7 +191,7 @@ def controller_of(pod: Object) -> str | None:
 
 
 def wanted_pods(kind: str, controller: Object) -> int:
-    """Return how many unfinished pods a controller would have now if no quota held it back."""
+    """Return how many unfinished pods a controller would have now without any quota."""
     spec = controller["spec"]
     status = controller.get("status", {})
     if "deletionTimestamp" in controller["metadata"]:
