@@ -76,7 +76,7 @@ def test_learned_messages_are_sent_over_the_bus(tmp_path: Path, root: Path, caps
     assert run.main(["evaluate", *common, "evaluated.json", "--episodes", "1", "--heuristics", "none"]) == 0
     capsys.readouterr()
     assert run.main(["deploy", "--quiet", "--agents_per_actor", "2", *common, "deployed.json"]) == 0
-    assert "Learned:     6.0 messages, 0.1 KiB per decision; 0.00 not in time" in capsys.readouterr().out
+    assert "Learned:     6.0 messages, 0.1 KiB per decision; 0.00 arrived late" in capsys.readouterr().out
     expected = next(row for row in load_json(Path("evaluated.json"))["rows"] if row["name"] == "trained")
     metrics = load_json(Path("deployed.json"))
     assert metrics["episodes"][0]["efficiency"] == expected["measures"]["efficiency"]
@@ -87,7 +87,15 @@ def test_learned_messages_are_sent_over_the_bus(tmp_path: Path, root: Path, caps
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_shadow_mode_does_not_write_to_the_plant(trained: Path, tmp_path: Path, capsys) -> None:
-    shadow = ["deploy", "--quiet", "--checkpoint", str(trained), "--shadow", "--plant", f"{PLANTS}.works"]
+    shadow = [
+        "deploy",
+        "--quiet",
+        "--checkpoint",
+        str(trained),
+        "--shadow",
+        "--plant",
+        f"{PLANTS}.read_only_plant",
+    ]
     few = ["--agents_per_actor", "4", "--steps", "3", "--json", str(tmp_path / "shadow.json")]
     assert run.main([*shadow, *few, "--log", str(tmp_path / "log")]) == 0
     metrics = load_json(tmp_path / "shadow.json")
@@ -95,7 +103,7 @@ def test_shadow_mode_does_not_write_to_the_plant(trained: Path, tmp_path: Path, 
     assert set(metrics["granted"]) == set(metrics["applied"])
     assert all(amount > 0.0 for amount in metrics["applied"].values())
     shown = capsys.readouterr().out
-    assert "Granted:     per decision, had the agents been in charge: " in shown
+    assert "Granted:     proposed by the agents, per decision: " in shown
     assert f"would have earned {abs(metrics['shadow_gain']):.3g} " in shown
 
 
@@ -105,9 +113,9 @@ def test_heuristic_deploys_without_ray_and_matches_evaluation(
     trained: Path, tmp_path: Path, monkeypatch, name: str
 ) -> None:
     monkeypatch.setattr("ray.init", None)
-    rule = ["deploy", "--quiet", "--checkpoint", str(trained), "--policy", name, "--seed", "5"]
+    baseline = ["deploy", "--quiet", "--checkpoint", str(trained), "--policy", name, "--seed", "5"]
     files = ["--json", str(tmp_path / "rule.json"), "--log", str(tmp_path / "log")]
-    assert run.main([*rule, *files, "--training.evaluation_episodes", "1"]) == 0
+    assert run.main([*baseline, *files, "--training.evaluation_episodes", "1"]) == 0
     deployed = load_json(tmp_path / "rule.json")["episodes"][0]["efficiency"]
     evaluated = ["evaluate", "--checkpoint", str(trained), "--policy", name, "--heuristics", "none"]
     more = ["--seed", "5", "--episodes", "1", "--json", str(tmp_path / "evaluated.json")]
@@ -129,13 +137,13 @@ def test_deployment_prints_progress(
     assert "2 of 2 decisions: " in captured.out + captured.err
 
 
-def test_deploy_reports_the_least_served_agent_and_fails_if_cleanup_fails(tmp_path, capsys, monkeypatch):
-    def refuse(plant):
+def test_failed_plant_cleanup_exits_with_1_but_still_prints_the_summary(tmp_path, capsys, monkeypatch):
+    def fail_to_close(plant):
         raise PlantError("the server is gone")
 
-    monkeypatch.setattr(SimulatedPlant, "close", refuse)
-    rule = ["deploy", "--config", "test", "--policy", "random", "--steps", "5", "--log", str(tmp_path)]
-    assert run.main(rule) == 1
+    monkeypatch.setattr(SimulatedPlant, "close", fail_to_close)
+    baseline = ["deploy", "--config", "test", "--policy", "random", "--steps", "5", "--log", str(tmp_path)]
+    assert run.main(baseline) == 1
     captured = capsys.readouterr()
     assert re.search(r"Got least: +agent_\d: \d+% of the \w+ it wanted, mostly because", captured.out)
     assert "its limits may still be set" in captured.err
@@ -145,7 +153,7 @@ def test_deploy_reports_the_least_served_agent_and_fails_if_cleanup_fails(tmp_pa
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_deploy_starts_one_process_per_core_and_shows_progress(trained, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr("camac_dra.deployment.runtime.fleet._TELLING", 0.001)
+    monkeypatch.setattr("camac_dra.deployment.runtime.fleet._PROGRESS_SECONDS", 0.001)
     monkeypatch.setattr("camac_dra.deployment.runtime.deployment.usable_cores", lambda: 2)
     assert run.main(["deploy", "--checkpoint", str(trained), "--steps", "1", "--log", str(tmp_path)]) == 0
     captured = "".join(capsys.readouterr())
@@ -158,9 +166,9 @@ def test_deploy_starts_one_process_per_core_and_shows_progress(trained, tmp_path
 def test_results_are_printed_even_if_the_json_file_is_unwritable(
     trained: Path, tmp_path: Path, capsys, command: str, shown: str
 ) -> None:
-    rule = ["--checkpoint", str(trained), "--policy", "greedy", "--json", str(tmp_path)]
+    baseline = ["--checkpoint", str(trained), "--policy", "greedy", "--json", str(tmp_path)]
     log = ["--log", str(tmp_path / "log")] if command == "deploy" else ["--heuristics", "none"]
-    assert run.main([command, *rule, *log]) == 2
+    assert run.main([command, *baseline, *log]) == 2
     captured = capsys.readouterr()
     assert shown in captured.out
     assert f"{tmp_path}: cannot be written: Is a directory" in captured.err
@@ -174,11 +182,14 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
         (["--agents_per_actor", "0"], "error: --agents_per_actor must be at least 1, got 0"),
         (["--steps", "0"], "--steps: must be at least 1, got 0"),
         (["--protocol", "gosip"], "coordination.protocol"),
-        (["--interval", "inf"], "--interval must be a number of seconds, zero or more, got inf"),
+        (["--interval", "inf"], "--interval must be a finite number of seconds of at least 0, got inf"),
         (["--plant", "no.such.thing"], "--plant: must be the dotted path of a function"),
         (["--plant", f"{PLANTS}.no_such_plant"], "--plant: must be the dotted path of a function"),
-        (["--plant", f"{PLANTS}.nothing"], r"nothing\(environment, seed\) must return a Plant, .* got None"),
-        (["--plant", f"{PLANTS}.unreachable"], "it raised ConnectionRefusedError: nobody listens"),
+        (
+            ["--plant", f"{PLANTS}.returns_none"],
+            r"returns_none\(environment, seed\) must return a Plant, .* got None",
+        ),
+        (["--plant", f"{PLANTS}.unreachable"], r"seed\) raised ConnectionRefusedError: the plant is offline"),
         (["--plant", "ftp://there"], r"--plant: must be http:\.\.\., .* or a dotted path, got 'ftp://there'"),
         (
             ["--plant", "http://127.0.0.1:9"],

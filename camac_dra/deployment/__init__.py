@@ -1,1 +1,1 @@
-"""Agents at work: the decision loop on Ray actors, online learning, and the plants that agents control."""
+"""Deployment of agents: the decision loop on Ray actors, online learning, and the controlled plants."""

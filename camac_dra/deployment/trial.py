@@ -22,7 +22,7 @@ from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.persistence.run_directory import REPORT
 from camac_dra.utils.schema import Config
 
-_GRACE_SECONDS = 60.0  # beyond the evaluation's time limit, for the process to start and to answer
+_GRACE_SECONDS = 60.0  # added to the evaluation's time limit, for the process to start and reply
 
 
 class RecordedGrants:
@@ -33,11 +33,11 @@ class RecordedGrants:
     agreement: Agreement | None = None
 
     def __init__(self, grants: Sequence[np.ndarray]) -> None:
-        """Take the grants (N, R) of every step of one episode."""
+        """Store the grants (N, R) of every step of one episode."""
         self._grants = grants
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Do nothing: there is no state."""
+        """Do nothing, since this policy has no state to reset."""
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return this step's grants (1, N, R) as requests."""
@@ -50,7 +50,10 @@ def assumptions(config: Config) -> tuple[str, ...]:
 
 
 def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray], command: str) -> Comparison:
-    """Compare a trial with the frozen agents and the baselines; write the report to the log folder."""
+    """Compare the learning agents' grants with frozen agents and baselines, and write the report.
+
+    The report goes to the log folder.
+    """
     assert request.checkpoint is not None
     config = config.with_value("training.evaluation_episodes", 1)
     if request.seed is not None:
@@ -77,8 +80,8 @@ def rivals_in_background(
     """
     context = multiprocessing.get_context("spawn")  # a fork would copy torch's and Ray's threads
     receiver, sender = context.Pipe(duplex=False)
-    process = context.Process(target=_send_rivals, args=(config, names, sender), daemon=True)
-    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # inherited: Ctrl-C is for this process alone
+    process = context.Process(target=_send_baseline_results, args=(config, names, sender), daemon=True)
+    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # the child inherits this and ignores Ctrl-C
     try:
         process.start()
     finally:
@@ -87,8 +90,8 @@ def rivals_in_background(
 
     def result() -> BaselineResults | None:
         try:
-            answered = receiver.poll(config.training.evaluation_time_limit + _GRACE_SECONDS)
-            return receiver.recv() if answered else None
+            ready = receiver.poll(config.training.evaluation_time_limit + _GRACE_SECONDS)
+            return receiver.recv() if ready else None
         except (EOFError, BrokenPipeError):  # the latter on Windows
             return None
 
@@ -100,6 +103,6 @@ def rivals_in_background(
         receiver.close()
 
 
-def _send_rivals(config: Config, names: Sequence[str], sender: Connection) -> None:
+def _send_baseline_results(config: Config, names: Sequence[str], sender: Connection) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # on Windows it is not inherited
     sender.send(run_baselines(config, names))

@@ -39,7 +39,7 @@ CONNECTORS = ("_env_to_module_connector", "_module_to_env_connector", "_learner_
 NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
 # Fill values for the row after an episode's last step. V-trace does not mask that row's TD error and would
 # propagate it backwards, so a huge behaviour log-probability sets its importance weight to 0.
-_FILLERS = {MASK: True, Columns.ACTION_LOGP: 50.0}
+_FILL_VALUES = {MASK: True, Columns.ACTION_LOGP: 50.0}
 VALUE_BATCH_SIZE = 2048  # rows per value pass: keeps activations in the cache and bounds memory use
 
 
@@ -73,54 +73,54 @@ class _Arrays(AlgorithmConfig):
             ConfigurationError: a setting is incompatible with the array env runner.
         """
         super().validate()
-        for problem in (*self._without_effect(), *self._unfit_sizes()):
+        for problem in (*self._unsupported_settings(), *self._sharding_errors()):
             raise ConfigurationError(problem)
         if is_recurrent(self.rl_module_spec):  # checked here because RLlib hides remote env runner errors
             raise CapabilityError(RECURRENT_UNSUPPORTED)
 
-    def _without_effect(self) -> Iterator[str]:
+    def _unsupported_settings(self) -> Iterator[str]:
         name = type(self).__name__
-        instead = type(self).__bases__[-1].__name__
+        base_name = type(self).__bases__[-1].__name__
         if self.env is not None and not hasattr(self.env, "vectorized"):
             yield (
-                f"environment: {name} needs a class with vectorized(config, num_envs, seed), such as "
-                f"RLlibEnvironment, got {self.env!r}; {instead} takes any"
+                f"environment: {name} needs a class with a vectorized(config, num_envs, seed) method, such "
+                f"as RLlibEnvironment, got {self.env!r}. Use {base_name} for other environments"
             )
-        if unheard := _overridden(self.env):
+        if method := _find_ignored_override(self.env):
             yield (
-                f"environment: {self.env.__name__}.{unheard} is never called with {name}, which plays what "
-                f"vectorized(config, num_envs, seed) makes: override that too, or take {instead}"
+                f"environment: {self.env.__name__}.{method} is never called with {name}, which runs the "
+                "environment returned by vectorized(config, num_envs, seed). Override that method too, or "
+                f"use {base_name}"
             )
         for connector in CONNECTORS:
             if getattr(self, connector) is not None:
-                rule = f"must be left out with {name}, which calls no connectors; {instead} does"
-                yield f"{connector[1:]}: {rule}"
-        kinds = [_class_of(each) for each in force_list(self.callbacks_class)]
-        for unheard in NEVER_CALLED:
-            nothing = getattr(RLlibCallback, unheard)
-            if getattr(self, f"callbacks_{unheard}") or any(
-                getattr(k, unheard, nothing) is not nothing for k in kinds
+                yield f"{connector[1:]}: {name} does not call connectors. Remove it, or use {base_name}"
+        callback_classes = [_callback_class(callback) for callback in force_list(self.callbacks_class)]
+        for method in NEVER_CALLED:
+            default_hook = getattr(RLlibCallback, method)
+            if getattr(self, f"callbacks_{method}") or any(
+                getattr(k, method, default_hook) is not default_hook for k in callback_classes
             ):
                 yield (
-                    f"callbacks: {unheard} is never called with {name}, which has no episode objects; "
-                    f"on_episode_end is, and {instead} calls all"
+                    f"callbacks: {method} is never called with {name}, which has no episode objects. Use "
+                    f"on_episode_end, or switch to {base_name}, which calls all callbacks"
                 )
 
-    def _unfit_sizes(self) -> Iterator[str]:
+    def _sharding_errors(self) -> Iterator[str]:
         """Yield an error message if a learner would receive no data.
 
         PPO shards by environment; APPO and IMPALA shard by whole fragment.
         """
         learners = self.num_learners
-        copies = self.num_envs_per_env_runner * max(1, self.num_env_runners)
-        if learners > copies:
+        num_envs = self.num_envs_per_env_runner * max(1, self.num_env_runners)
+        if learners > num_envs:
             yield (
-                f"num_learners: must be at most the copies of the environment, {copies} (num_env_runners * "
+                f"num_learners: must be at most the number of environments, {num_envs} (num_env_runners * "
                 f"num_envs_per_env_runner), got {learners}"
             )
         elif learners > 1 and isinstance(self, PPOConfig):
             if self.minibatch_size is None:
-                yield f"minibatch_size: must be a number with {learners} learners, got None"
+                yield f"minibatch_size: cannot be None with {learners} learners. Set it to a number"
         elif learners > 1 and not self.num_aggregator_actors_per_learner:
             fragment = self.num_envs_per_env_runner * self.get_rollout_fragment_length()
             if self.total_train_batch_size <= (learners - 1) * fragment:
@@ -131,21 +131,21 @@ class _Arrays(AlgorithmConfig):
                 )
 
 
-def _overridden(env: Any) -> str | None:
+def _find_ignored_override(env: Any) -> str | None:
     """Return the name of a method that a subclass overrides without overriding ``vectorized``, or None."""
-    for kind in env.__mro__ if isinstance(env, type) else ():
-        if "vectorized" in vars(kind):
+    for cls in env.__mro__ if isinstance(env, type) else ():
+        if "vectorized" in vars(cls):
             return None
         for name in ("__init__", "reset", "step"):
-            if name in vars(kind):
+            if name in vars(cls):
                 return name
     return None
 
 
-def _class_of(callback: Any) -> Any:
+def _callback_class(callback: Any) -> Any:
     """Return the callback class, given a class, a partial or a factory function."""
-    kind = callback.func if isinstance(callback, partial) else callback
-    return kind if isinstance(kind, type) else type(callback())
+    target = callback.func if isinstance(callback, partial) else callback
+    return target if isinstance(target, type) else type(callback())
 
 
 class _StopsOnErrors(Algorithm):
@@ -223,7 +223,9 @@ class ArraysToBatch(ConnectorV2):
         A module without any active agent keeps all its rows, masked out.
         """
         for name, agents in agents_by_module(episodes[0].modules):
-            parts = [self._columns(rl_module[name].unwrapped(), each, agents) for each in episodes if len(each)]
+            parts = [
+                self._columns(rl_module[name].unwrapped(), each, agents) for each in episodes if len(each)
+            ]
             columns = {key: torch.cat([part[key] for part in parts]) for key in parts[0]}
             present = columns.pop(Columns.LOSS_MASK)  # (rows,)
             if not present.any():
@@ -235,8 +237,8 @@ class ArraysToBatch(ConnectorV2):
             advantages = columns[Postprocessing.ADVANTAGES]
             if not advantages.isfinite().all():
                 raise TrainingDivergedError(
-                    f"policy {name!r}: advantages must be finite, got NaN or infinity from rewards, "
-                    "observations or values"
+                    f"policy {name!r}: advantages must be finite, got NaN or infinity. Check the rewards, "
+                    "observations and value estimates"
                 )
             advantages -= advantages.mean()
             advantages /= advantages.std(correction=0).clamp(min=1e-4)
@@ -249,13 +251,13 @@ class ArraysToBatch(ConnectorV2):
         observations = as_tensor(arrays.pop(Columns.OBS), device)  # (T + 1, B, n, ...)
         finals = as_tensor(episodes.finals[:, agents], device)  # (D, n, ...)
 
-        def values(seen: torch.Tensor, axes: int) -> np.ndarray:
-            cells = seen.shape[:axes]
-            if not len(seen):
-                return np.zeros(cells, np.float32)
-            parts = seen.flatten(0, axes - 1).split(VALUE_BATCH_SIZE)
-            found = torch.cat([module.compute_values({Columns.OBS: part}) for part in parts])
-            return found.reshape(cells).cpu().numpy()
+        def values(inputs: torch.Tensor, axes: int) -> np.ndarray:
+            batch_shape = inputs.shape[:axes]
+            if not len(inputs):
+                return np.zeros(batch_shape, np.float32)
+            parts = inputs.flatten(0, axes - 1).split(VALUE_BATCH_SIZE)
+            estimates = torch.cat([module.compute_values({Columns.OBS: part}) for part in parts])
+            return estimates.reshape(batch_shape).cpu().numpy()
 
         estimated = values(observations, 3)
         rewards, terminated, active = (
@@ -288,8 +290,8 @@ class ArraysToSequences(ConnectorV2):
         return batch
 
     def _columns(self, episodes: ArrayEpisodes, agents: Any) -> dict[str, np.ndarray]:
-        after = episodes.columns[Columns.OBS][1:].copy()  # (T, B, N, ...)
-        after[episodes.done] = episodes.finals
+        next_observations = episodes.columns[Columns.OBS][1:].copy()  # (T, B, N, ...)
+        next_observations[episodes.done] = episodes.finals
         ends = episodes.done.copy()  # (T, B)
         ends[-1] = True
         columns = dict(episodes.columns)
@@ -298,13 +300,13 @@ class ArraysToSequences(ConnectorV2):
         kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, N, 2)
         rows = kept[:, :, agents].transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
 
-        def in_a_row(steps: np.ndarray, following: np.ndarray) -> np.ndarray:
-            both = np.stack([steps[:, :, agents], following[:, :, agents]], axis=3)  # (T, B, n, 2, ...)
-            return both.transpose(1, 2, 0, *range(3, both.ndim))[rows]
+        def interleave(steps: np.ndarray, following: np.ndarray) -> np.ndarray:
+            pairs = np.stack([steps[:, :, agents], following[:, :, agents]], axis=3)  # (T, B, n, 2, ...)
+            return pairs.transpose(1, 2, 0, *range(3, pairs.ndim))[rows]
 
         columns[Columns.LOSS_MASK] = np.ones_like(active)
         flat = {
-            name: in_a_row(column, np.full_like(column, _FILLERS.get(name, 0)))
+            name: interleave(column, np.full_like(column, _FILL_VALUES.get(name, 0)))
             for name, column in columns.items()
         }
-        return flat | {Columns.OBS: in_a_row(observations, after)}
+        return flat | {Columns.OBS: interleave(observations, next_observations)}

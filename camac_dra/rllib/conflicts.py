@@ -40,40 +40,42 @@ class ConflictResolution(RLlibCallback):
         self.strategy = strategy
 
     def on_environment_created(self, *, env: Any, env_runner: Any = None, **kwargs: Any) -> None:
-        """Install the resolver in every environment."""
+        """Install the conflict resolution strategy in every environment."""
         try:
-            for core in dict.fromkeys(getattr(copy.unwrapped, "core", copy.unwrapped) for copy in env.envs):
+            for core in dict.fromkeys(
+                getattr(sub_env.unwrapped, "core", sub_env.unwrapped) for sub_env in env.envs
+            ):
                 self._install(core)
         except ConfigurationError as error:
             if not getattr(env_runner, "worker_index", 0):
                 raise
             # Defer to `on_algorithm_init`: RLlib would drop this runner and then fail with an IndexError.
-            env_runner.refused_resolver = error
+            env_runner.resolver_error = error
 
     def _install(self, core: Any) -> None:
         if not isinstance(core, VectorEnvironment):
             raise ConfigurationError(
-                "callbacks: ConflictResolution needs the allocation problem, RLlibEnvironment, got "
-                f"{type(core).__name__}"
+                "callbacks: ConflictResolution requires the built-in allocation environment "
+                f"(RLlibEnvironment), got {type(core).__name__}"
             )
         if self.strategy is not None:
             core.set_mechanism(self.strategy)
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
-        """Raise the `ConfigurationError` of any remote env runner whose resolver failed validation."""
+        """Raise the `ConfigurationError` of any remote env runner that could not install the strategy."""
         for group in filter(None, (algorithm.env_runner_group, algorithm.eval_env_runner_group)):
-            for error in group.foreach_env_runner(lambda runner: getattr(runner, "refused_resolver", None)):
+            for error in group.foreach_env_runner(lambda runner: getattr(runner, "resolver_error", None)):
                 if error is not None:
                     algorithm.cleanup()
                     raise error
 
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
         """Log the episode's conflict metrics."""
-        played = env.envs[env_index].unwrapped
-        gave_way: np.ndarray = played.gave_way  # (N,)
+        finished_env = env.envs[env_index].unwrapped
+        gave_way: np.ndarray = finished_env.gave_way  # (N,)
         conflicts = {
-            "rate": played.episode_measures["conflict_rate"],
-            "fairness": played.episode_measures["jain"],
-            "gave_way": dict(zip(played.core.agent_ids, gave_way.tolist(), strict=True)),
+            "rate": finished_env.episode_measures["conflict_rate"],
+            "fairness": finished_env.episode_measures["jain"],
+            "gave_way": dict(zip(finished_env.core.agent_ids, gave_way.tolist(), strict=True)),
         }
         metrics_logger.log_dict(conflicts, key="conflicts", window=100)

@@ -24,7 +24,7 @@ from camac_dra.utils.errors import CapabilityError
 
 Weights = dict[str, torch.Tensor]
 
-USE_RLLIB = "keep this policy with RLlib's algorithm.save_to_path"
+USE_RLLIB = "save the policy with RLlib's algorithm.save_to_path"
 SCALER_CLIP = 10.0  # clip range of a checkpoint's observation scaler, in standard deviations
 
 _DEFAULT_ENV_TO_MODULE = (
@@ -49,7 +49,7 @@ _SAVED_PREPROCESSORS = (env_to_module.MeanStdFilter, FlattenObservations)
 
 @dataclass(frozen=True)
 class Connectors:
-    """The effect of an env runner's connectors.
+    """The transformations applied by an env runner's connectors, in the form that a checkpoint stores.
 
     Attributes:
         scalers: per agent, the weights of an observation scaler equivalent to its `MeanStdFilter`; empty if
@@ -62,62 +62,67 @@ class Connectors:
 
 
 def inspect_connectors(runner: Any) -> Connectors:
-    """Return the effect of the connectors that an env runner calls.
+    """Return the observation scaling and action normalisation that an env runner's connectors apply.
 
     Raises:
         CapabilityError: a connector cannot be represented in a checkpoint.
     """
-    if isinstance(runner, ArrayEnvRunner):  # it calls none
+    if isinstance(runner, ArrayEnvRunner):  # it calls no connectors
         return Connectors({}, runner.config.normalize_actions)
     for pipeline in ("env_to_module", "module_to_env"):
         setting = f"add_default_connectors_to_{pipeline}_pipeline"
         if not getattr(runner.config, setting):
-            raise CapabilityError(f"{setting}: must be True for a checkpoint, got False; {USE_RLLIB}")
-    inputs = _flattened(runner._env_to_module)
-    outputs = _flattened(runner._module_to_env)
-    _check_known("env_to_module_connector", inputs, _DEFAULT_ENV_TO_MODULE, _SAVED_PREPROCESSORS)
-    _check_known("module_to_env_connector", outputs, _DEFAULT_MODULE_TO_ENV, ())
-    filters = [each for each in inputs if isinstance(each, env_to_module.MeanStdFilter)]
-    (actions,) = (each for each in outputs if isinstance(each, module_to_env.NormalizeAndClipActions))
-    return Connectors(_scalers_of(filters[0]) if filters else {}, actions.normalize_actions)
+            raise CapabilityError(
+                f"{setting}: checkpoints need RLlib's default connectors. Set it to True, or {USE_RLLIB}"
+            )
+    inputs = _flatten_pipeline(runner._env_to_module)
+    outputs = _flatten_pipeline(runner._module_to_env)
+    _check_pipeline("env_to_module_connector", inputs, _DEFAULT_ENV_TO_MODULE, _SAVED_PREPROCESSORS)
+    _check_pipeline("module_to_env_connector", outputs, _DEFAULT_MODULE_TO_ENV, ())
+    filters = [connector for connector in inputs if isinstance(connector, env_to_module.MeanStdFilter)]
+    (actions,) = (
+        connector for connector in outputs if isinstance(connector, module_to_env.NormalizeAndClipActions)
+    )
+    return Connectors(_filter_to_scalers(filters[0]) if filters else {}, actions.normalize_actions)
 
 
-def _flattened(pipeline: Any) -> list[Any]:
+def _flatten_pipeline(pipeline: Any) -> list[Any]:
     """Return the connectors of a possibly nested pipeline as a flat list."""
     if type(pipeline) not in (env_to_module.EnvToModulePipeline, module_to_env.ModuleToEnvPipeline):
         return [pipeline]
-    return [connector for part in pipeline.connectors for connector in _flattened(part)]
+    return [connector for part in pipeline.connectors for connector in _flatten_pipeline(part)]
 
 
-def _check_known(
+def _check_pipeline(
     setting: str, connectors: list[Any], defaults: tuple[type, ...], optional: tuple[type, ...]
 ) -> None:
     """Check that a pipeline is RLlib's default, preceded by each optional connector at most once."""
-    kinds = [type(connector) for connector in connectors]
-    leading = kinds[: -len(defaults)]
-    for kind in optional:
-        if kind in leading:
-            kinds.remove(kind)
-    if tuple(kinds) == defaults:
+    classes = [type(connector) for connector in connectors]
+    leading = classes[: -len(defaults)]
+    for cls in optional:
+        if cls in leading:
+            classes.remove(cls)
+    if tuple(classes) == defaults:
         return
-    added = list(kinds)
-    for kind in defaults:
-        if kind in added:
-            added.remove(kind)
-    rule = " or ".join(["left out", *(kind.__name__ for kind in optional)])
-    names = ", ".join(kind.__name__ for kind in added or kinds)
+    added = list(classes)
+    for cls in defaults:
+        if cls in added:
+            added.remove(cls)
+    supported = " and ".join(cls.__name__ for cls in optional)
+    rule = f"support only {supported}" if optional else "support no additional connectors"
+    names = ", ".join(cls.__name__ for cls in added or classes)
     raise CapabilityError(
-        f"{setting}: must be {rule} for a checkpoint, got {names}; train without it, or {USE_RLLIB}"
+        f"{setting}: checkpoints {rule}, got {names}. Train with supported connectors, or {USE_RLLIB}"
     )
 
 
-def _scalers_of(connector: env_to_module.MeanStdFilter) -> dict[str, Weights]:
+def _filter_to_scalers(connector: env_to_module.MeanStdFilter) -> dict[str, Weights]:
     scalers = {}
     for agent, state in connector.get_state().items():
         if state["clip_by_value"] != SCALER_CLIP:
             raise CapabilityError(
-                f"MeanStdFilter: clip_by_value must be {SCALER_CLIP:g} for a checkpoint, got "
-                f"{state['clip_by_value']}; train with the default, or {USE_RLLIB}"
+                f"MeanStdFilter: clip_by_value must be {SCALER_CLIP:g} to save a checkpoint, got "
+                f"{state['clip_by_value']}. Train with the default, or {USE_RLLIB}"
             )
         moments = RunningStat.from_state(state["running_stats"][0])
         mean = moments.mean if state["de_mean_to_zero"] else np.zeros(moments.shape)
@@ -136,13 +141,13 @@ def check_filter_is_supported(actor: Actor, scales: bool) -> None:
     """
     if scales:
         raise CapabilityError(
-            "MeanStdFilter: must not be combined with ObservationScaling for a checkpoint, which scales "
-            f"once; train with one of them, or {USE_RLLIB}"
+            "MeanStdFilter: cannot be combined with ObservationScaling, because a checkpoint scales "
+            f"observations only once. Train with just one of them, or {USE_RLLIB}"
         )
     if len(actor.input_shape) > 1:
         raise CapabilityError(
-            "MeanStdFilter: must be left out for a checkpoint of a network that reads rows, since it also "
-            f"scales their mask; train with ObservationScaling instead, or {USE_RLLIB}"
+            "MeanStdFilter: cannot be saved for a network with one input row per entity, because the "
+            f"filter also scales the row mask. Train with ObservationScaling instead, or {USE_RLLIB}"
         )
 
 
@@ -156,8 +161,8 @@ def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weigh
         return weights
     if isinstance(actor.head, SquashedGaussianHead) or type(actor.output) is not nn.Linear:
         raise CapabilityError(
-            "normalize_actions: must be True for a checkpoint of SAC or of a network class of your own, got "
-            f"False; train with the default, or {USE_RLLIB}"
+            "normalize_actions: must be True to save a checkpoint of SAC or of a custom network class, got "
+            f"False. Train with the default, or {USE_RLLIB}"
         )
     center = torch.tensor((space.high + space.low) / 2.0)  # (D,)
     half_range = torch.tensor((space.high - space.low) / 2.0)  # (D,)

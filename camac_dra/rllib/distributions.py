@@ -52,8 +52,8 @@ class Categorical(Distribution):
         """Draw actions (*sample_shape, ...) by inverting the cumulative distribution."""
         cumulative = self._log_probabilities.exp().cumsum(0)
         total = cumulative[-1]  # nearly 1
-        drawn = total * torch.rand((*(sample_shape or ()), 1, *total.shape), device=total.device)
-        return (cumulative[:-1] <= drawn).sum(-cumulative.ndim)
+        thresholds = total * torch.rand((*(sample_shape or ()), 1, *total.shape), device=total.device)
+        return (cumulative[:-1] <= thresholds).sum(-cumulative.ndim)
 
     def rsample(self, **kwargs: Any) -> torch.Tensor:
         """Draw differentiable one-hot actions (..., A)."""

@@ -35,8 +35,8 @@ from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
 RECURRENT_UNSUPPORTED = (
-    "model.recurrent_size: must be null with arrays; RLlib's own configuration, such as PPOConfig, trains "
-    "recurrent networks"
+    "model.recurrent_size: PPOArrays, APPOArrays and IMPALAArrays do not support recurrent networks. Set "
+    "it to null, or use a standard RLlib configuration such as PPOConfig"
 )
 
 
@@ -59,15 +59,15 @@ class ArrayEnv:
         self.unwrapped = self
         self.close = core.close
         self.envs = [SimpleNamespace(core=core, episode_measures={}) for _ in range(core.num_envs)]
-        for copy in self.envs:
-            copy.unwrapped = copy
+        for sub_env in self.envs:
+            sub_env.unwrapped = sub_env
 
-    def keep(self, result: StepResult) -> None:
+    def record_episodes(self, result: StepResult) -> None:
         """Store the metrics of finished episodes."""
-        for place, copy in enumerate(np.flatnonzero(result.done)):
-            self.envs[copy].episode_measures = result.episodes[place]
+        for index, env_index in enumerate(np.flatnonzero(result.done)):
+            self.envs[env_index].episode_measures = result.episodes[index]
             if result.gave_way is not None:
-                self.envs[copy].gave_way = result.gave_way[place]
+                self.envs[env_index].gave_way = result.gave_way[index]
 
 
 class ArrayEnvRunner(ReportingEnvRunner):
@@ -88,30 +88,35 @@ class ArrayEnvRunner(ReportingEnvRunner):
         if self.env is not None:
             self.env.close()
         self.num_envs = self.config.num_envs_per_env_runner
-        given = self.config.env_config
+        settings = self.config.env_config
         runners = self.config.num_env_runners
         if not hasattr(self.config, "algorithm"):
             raise ConfigurationError(
-                "trainable: must be config.algo_class with arrays, as in Tuner(config.algo_class, "
-                f"param_space=config), got an algorithm that made a {type(self.config).__name__} of it"
+                "trainable: the algorithm converted this array configuration into a plain "
+                f"{type(self.config).__name__}. Pass config.algo_class as the trainable, as in "
+                "Tuner(config.algo_class, param_space=config)"
             )
         # RLlib gives each runner a different seed. If no seed is set, each runner draws a random one.
-        own = None if given.get("seed") is None else [given["seed"], self.worker_index or 0]
-        seed = np.random.SeedSequence(own if self._seed is None else self._seed).generate_state(1)[0]
-        core = self.config.env.vectorized(dict(given), self.num_envs, int(seed))
+        entropy = None if settings.get("seed") is None else [settings["seed"], self.worker_index or 0]
+        seed = np.random.SeedSequence(entropy if self._seed is None else self._seed).generate_state(1)[0]
+        core = self.config.env.vectorized(dict(settings), self.num_envs, int(seed))
         self.env = ArrayEnv(core)
         self._needs_initial_reset = True
         self._modules = get_agent_modules(self.config, core.agent_ids)  # (N,)
-        context = EnvContext(given, worker_index=self.worker_index, num_workers=runners)
-        self._call("on_environment_created", env_context=context)
+        context = EnvContext(settings, worker_index=self.worker_index, num_workers=runners)
+        self._run_callbacks("on_environment_created", env_context=context)
 
     def get_spaces(self) -> dict[str, Any]:
         """Return the spaces of the environment and of every module."""
         if self.env is None:
             return self.spaces
-        both = self.env.observation_space, self.env.action_space
-        own = self.env.core.single_observation_space, self.env.core.single_action_space
-        return {INPUT_ENV_SPACES: both, INPUT_ENV_SINGLE_SPACES: both, **dict.fromkeys(self._modules, own)}
+        env_spaces = self.env.observation_space, self.env.action_space
+        module_spaces = self.env.core.single_observation_space, self.env.core.single_action_space
+        return {
+            INPUT_ENV_SPACES: env_spaces,
+            INPUT_ENV_SINGLE_SPACES: env_spaces,
+            **dict.fromkeys(self._modules, module_spaces),
+        }
 
     def make_module(self) -> None:
         """Create the networks. Recurrent ones are rejected: their hidden state needs RLlib's episodes."""
@@ -131,48 +136,49 @@ class ArrayEnvRunner(ReportingEnvRunner):
         force_reset: bool = False,
     ) -> list[ArrayEpisodes]:
         assert not random_actions, (
-            "random actions are for algorithms that replay, which need RLlib's episodes"
+            "random_actions is not supported: only off-policy algorithms use it, and they need RLlib's env "
+            "runner"
         )
         core = self.env.core
-        whole = num_episodes is not None
-        if force_reset or whole or self._needs_initial_reset:
-            self._begin()
-        self._needs_initial_reset = whole
-        wanted = int(num_episodes or num_timesteps or 0)
+        by_episode = num_episodes is not None
+        if force_reset or by_episode or self._needs_initial_reset:
+            self._reset_all()
+        self._needs_initial_reset = by_episode
+        target = int(num_episodes or num_timesteps or 0)
         by_agent = self.config.count_steps_by == "agent_steps"
         columns: list[dict[str, np.ndarray]] = []
-        seen = [self._observations]
+        observation_steps = [self._observations]
         done = []
         finals = [self._observations[:0]]
         count = 0
-        while count < wanted:
+        while count < target:
             masks = getattr(core, "action_masks", None)  # (B, N, A)
-            decided = self._decide(seen[-1], masks, explore)
-            result = core.step(self._for_env(decided[Columns.ACTIONS]))
+            outputs = self._compute_actions(observation_steps[-1], masks, explore)
+            result = core.step(self._to_env_actions(outputs[Columns.ACTIONS]))
             rewards = result.rewards.astype(np.float32)
-            happened = {
+            outcomes = {
                 Columns.REWARDS: rewards,
                 Columns.TERMINATEDS: result.terminated,
                 ACTIVE: result.active,
             }
-            columns.append(decided | happened)
-            seen.append(result.observations.copy())
+            columns.append(outputs | outcomes)
+            observation_steps.append(result.observations.copy())
             done.append(result.done)
             if result.final_observations is not None:
                 finals.append(result.final_observations)
-            self._note(result)
+            self._track_episodes(result)
             steps = int(result.active.sum()) if by_agent else self.num_envs
-            count += int(result.done.sum()) if whole else steps
-        self._observations = seen[-1]
+            count += int(result.done.sum()) if by_episode else steps
+        self._observations = observation_steps[-1]
         if not done:
             return []
-        together = {name: np.stack([step[name] for step in columns]) for name in columns[0]}
-        together[Columns.OBS] = np.stack(seen)
-        episodes = ArrayEpisodes(together, np.stack(done), np.concatenate(finals), self._modules)
-        self._count(episodes)
+        stacked = {name: np.stack([step[name] for step in columns]) for name in columns[0]}
+        stacked[Columns.OBS] = np.stack(observation_steps)
+        episodes = ArrayEpisodes(stacked, np.stack(done), np.concatenate(finals), self._modules)
+        self._log_step_counts(episodes)
         return [episodes]
 
-    def _for_env(self, actions: np.ndarray) -> np.ndarray:
+    def _to_env_actions(self, actions: np.ndarray) -> np.ndarray:
         """Unsquash or clip actions (B, N, ...) for the environment, following RLlib's settings."""
         space = self.env.core.single_action_space
         if self.config.normalize_actions and isinstance(space, spaces.Box):
@@ -180,82 +186,90 @@ class ArrayEnvRunner(ReportingEnvRunner):
             return unsquash_action(actions.astype(np.float64), space).astype(actions.dtype)
         return clip_action(actions, space) if self.config.clip_actions else actions
 
-    def _begin(self) -> None:
+    def _reset_all(self) -> None:
         """Reset all environments and the episode statistics."""
         self._observations = self.env.core.reset().copy()  # (B, N, ...)
-        cells = self._observations.shape[:2]
-        self._earned, self._played = np.zeros(cells), np.zeros(cells, int)  # (B, N) in the running episodes
-        self._length, self._since = np.zeros(self.num_envs, int), np.full(self.num_envs, time.perf_counter())
+        batch_shape = self._observations.shape[:2]
+        self._episode_returns = np.zeros(batch_shape)  # (B, N) in the running episodes
+        self._active_steps = np.zeros(batch_shape, int)  # (B, N)
+        self._episode_lengths = np.zeros(self.num_envs, int)
+        self._episode_starts = np.full(self.num_envs, time.perf_counter())
 
     @torch.no_grad()
-    def _decide(
+    def _compute_actions(
         self, observations: np.ndarray, masks: np.ndarray | None, explore: bool
     ) -> dict[str, np.ndarray]:
         """Return the actions (B, N, ...) and the other policy outputs that the learners need."""
-        whole: dict[str, np.ndarray] = {} if masks is None else {MASK: masks}
+        columns: dict[str, np.ndarray] = {} if masks is None else {MASK: masks}
         for name, agents in agents_by_module(self._modules):
             batch = {Columns.OBS: torch.from_numpy(observations[:, agents]).flatten(0, 1).to(self._device)}
             if masks is not None:
                 batch[MASK] = torch.from_numpy(masks[:, agents]).flatten(0, 1).to(self._device)
             module = self.module[name]
-            decided = (module.forward_exploration if explore else module.forward_inference)(batch)
-            kind = (
+            outputs = (module.forward_exploration if explore else module.forward_inference)(batch)
+            distribution_class = (
                 module.get_exploration_action_dist_cls()
                 if explore
                 else module.get_inference_action_dist_cls()
             )
-            distribution = kind.from_logits(decided[Columns.ACTION_DIST_INPUTS])
+            distribution = distribution_class.from_logits(outputs[Columns.ACTION_DIST_INPUTS])
             actions = (distribution if explore else distribution.to_deterministic()).sample()
-            decided |= {Columns.ACTIONS: actions, Columns.ACTION_LOGP: distribution.logp(actions)}
-            for column, values in decided.items():
+            outputs |= {Columns.ACTIONS: actions, Columns.ACTION_LOGP: distribution.logp(actions)}
+            for column, values in outputs.items():
                 part = values.cpu().unflatten(0, (self.num_envs, -1)).numpy()
-                if column not in whole:
-                    whole[column] = np.empty((*observations.shape[:2], *part.shape[2:]), part.dtype)
-                whole[column][:, agents] = part
-        return whole
+                if column not in columns:
+                    columns[column] = np.empty((*observations.shape[:2], *part.shape[2:]), part.dtype)
+                columns[column][:, agents] = part
+        return columns
 
     # Metrics and callbacks
 
-    def _note(self, result: StepResult) -> None:
+    def _track_episodes(self, result: StepResult) -> None:
         """Accumulate per-agent returns and log finished episodes."""
-        self._earned += result.rewards
-        self._played += result.active
-        self._length += 1
+        self._episode_returns += result.rewards
+        self._active_steps += result.active
+        self._episode_lengths += 1
         ended = np.flatnonzero(result.done)
         if not len(ended):
             return
-        self.env.keep(result)
+        self.env.record_episodes(result)
         agents = self.env.core.agent_ids
         now = time.perf_counter()
-        for copy, measures in zip(ended.tolist(), result.episodes, strict=True):
-            earned = self._earned[copy].tolist()
+        for index, episode_metrics in zip(ended.tolist(), result.episodes, strict=True):
+            returns = self._episode_returns[index].tolist()
             by_module = dict.fromkeys(self._modules, 0.0)
-            for module, amount in zip(self._modules, earned, strict=True):
+            for module, amount in zip(self._modules, returns, strict=True):
                 by_module[module] += amount
-            by_agent = dict(zip(agents, earned, strict=True))
-            played = dict(zip(agents, self._played[copy].tolist(), strict=True))
-            seconds = now - self._since[copy]
-            length = int(self._length[copy])
-            self._log_episode_metrics(length, sum(earned), seconds, by_agent, by_module, played)
-            self._call("on_episode_end", episode=measures, env_index=copy, rl_module=self.module)
-        for sums in (self._earned, self._played, self._length):
+            by_agent = dict(zip(agents, returns, strict=True))
+            active_steps = dict(zip(agents, self._active_steps[index].tolist(), strict=True))
+            seconds = now - self._episode_starts[index]
+            length = int(self._episode_lengths[index])
+            self._log_episode_metrics(length, sum(returns), seconds, by_agent, by_module, active_steps)
+            self._run_callbacks(
+                "on_episode_end", episode=episode_metrics, env_index=index, rl_module=self.module
+            )
+        for sums in (self._episode_returns, self._active_steps, self._episode_lengths):
             sums[ended] = 0
-        self._since[ended] = now
+        self._episode_starts[ended] = now
         self.metrics.log_value(NUM_EPISODES, len(ended), reduce="sum")
         self.metrics.log_value(NUM_EPISODES_LIFETIME, len(ended), reduce="lifetime_sum")
 
-    def _count(self, episodes: ArrayEpisodes) -> None:
+    def _log_step_counts(self, episodes: ArrayEpisodes) -> None:
         counts: dict[tuple[str, str, tuple[str, ...]], int]
         counts = {(NUM_ENV_STEPS_SAMPLED, NUM_ENV_STEPS_SAMPLED_LIFETIME, ()): len(episodes)}
         for agent, rows in zip(self.env.core.agent_ids, episodes.agent_episodes.values(), strict=True):
             counts[NUM_AGENT_STEPS_SAMPLED, NUM_AGENT_STEPS_SAMPLED_LIFETIME, (agent,)] = len(rows)
             key = (NUM_MODULE_STEPS_SAMPLED, NUM_MODULE_STEPS_SAMPLED_LIFETIME, (rows.module_id,))
             counts[key] = counts.get(key, 0) + len(rows)
-        for (now, lifetime, agents), number in counts.items():
-            self.metrics.log_value((now, *agents), number, reduce="sum")
-            self.metrics.log_value((lifetime, *agents), number, reduce="lifetime_sum", with_throughput=not agents)
+        for (metric, lifetime, key_suffix), count in counts.items():
+            self.metrics.log_value((metric, *key_suffix), count, reduce="sum")
+            self.metrics.log_value(
+                (lifetime, *key_suffix), count, reduce="lifetime_sum", with_throughput=not key_suffix
+            )
 
-    def _call(self, name: str, **facts: Any) -> None:
+    def _run_callbacks(self, name: str, **arguments: Any) -> None:
         functions = getattr(self.config, f"callbacks_{name}")
-        facts |= {"env_runner": self, "metrics_logger": self.metrics, "env": self.env}
-        make_callback(name, callbacks_objects=self._callbacks, callbacks_functions=functions, kwargs=facts)
+        arguments |= {"env_runner": self, "metrics_logger": self.metrics, "env": self.env}
+        make_callback(
+            name, callbacks_objects=self._callbacks, callbacks_functions=functions, kwargs=arguments
+        )

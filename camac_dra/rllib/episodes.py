@@ -20,7 +20,7 @@ MASK = "action_mask"  # column, or entry of a Dict observation: which actions ar
 
 
 class ArrayEpisodes(MultiAgentEpisode):
-    """T steps of B environments, used in place of RLlib's episodes.
+    """A batch of T steps from B environments, stored as arrays in place of RLlib's episodes.
 
     RLlib counts the steps of episodes and shards them across learners by slicing. Slices of this class always
     contain whole environments.
@@ -64,18 +64,18 @@ class ArrayEpisodes(MultiAgentEpisode):
         share, so a nonzero bound always leaves at least one environment before it.
         """
         steps = len(self.done) or 1
-        first, last = (place and max(1, place // steps) for place in (slice_.start, slice_.stop))
-        some = slice(first, last)
-        theirs = np.isin(np.nonzero(self.done)[1], np.arange(self.done.shape[1])[some])  # (D,)
-        columns = {name: column[:, some] for name, column in self.columns.items()}
-        return ArrayEpisodes(columns, self.done[:, some], self.finals[theirs], self.modules)
+        first, last = (bound and max(1, bound // steps) for bound in (slice_.start, slice_.stop))
+        envs = slice(first, last)
+        selected = np.isin(np.nonzero(self.done)[1], np.arange(self.done.shape[1])[envs])  # (D,)
+        columns = {name: column[:, envs] for name, column in self.columns.items()}
+        return ArrayEpisodes(columns, self.done[:, envs], self.finals[selected], self.modules)
 
     def __getitem__(self, item: Any) -> ArrayEpisodes:
         """Delegate to `slice`."""
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:
-        """Keep an inactive agent, which RLlib 2.61 would remove. Its rows are masked out anyway."""
+        """Do nothing, so that RLlib 2.61 keeps inactive agents. Their rows are masked out anyway."""
 
 
 def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
@@ -84,8 +84,8 @@ def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
         return [config.policy_mapping_fn(agent, None) for agent in agents]
     except (AttributeError, TypeError) as error:
         raise ConfigurationError(
-            "policy_mapping_fn: must not use its episode, which is None with arrays and in save_policies: "
-            f"{error}"
+            "policy_mapping_fn: must not use its episode argument, which is None in the array env runner "
+            f"and in save_policies. The call failed with: {error}"
         ) from error
 
 
@@ -95,16 +95,18 @@ def agents_by_module(modules: Sequence[str]) -> list[tuple[str, Any]]:
     A module shared by all agents gets a slice, which indexes without copying.
     """
     names = dict.fromkeys(modules)
-    each = np.array(modules)
-    return [(name, slice(None) if len(names) == 1 else np.flatnonzero(each == name)) for name in names]
+    agent_modules = np.array(modules)
+    return [
+        (name, slice(None) if len(names) == 1 else np.flatnonzero(agent_modules == name)) for name in names
+    ]
 
 
-def without_mask(seen: Any) -> Any:
+def without_mask(observation: Any) -> Any:
     """Return an observation or observation space with the action mask removed, if it is a Dict."""
-    if not isinstance(seen, Mapping | spaces.Dict):
-        return seen
-    (shown,) = (part for name, part in seen.items() if name != MASK)
-    return shown
+    if not isinstance(observation, Mapping | spaces.Dict):
+        return observation
+    (features,) = (part for name, part in observation.items() if name != MASK)
+    return features
 
 
 @dataclass(frozen=True)
@@ -112,7 +114,7 @@ class _Rows:
     """Stand-in for a single-agent episode, with only the module id and length that RLlib reads."""
 
     module_id: str
-    number: int
+    length: int
 
     def __len__(self) -> int:
-        return self.number
+        return self.length

@@ -25,7 +25,7 @@ class ReportingEnvRunner(MultiAgentEnvRunner):
         return super().apply(partial(_result_or_error, func), *args, **kwargs)
 
     def sample_get_state_and_metrics(self) -> Any:
-        """Return the sampling result or its error. APPO and IMPALA sample through this method."""
+        """Return the sampling result, or the `CamacError` it raised. APPO and IMPALA sample through this."""
         return _result_or_error(super().sample_get_state_and_metrics)
 
 

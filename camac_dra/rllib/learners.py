@@ -18,7 +18,7 @@ from camac_dra.utils.machine import keep_freed_memory
 
 
 class MaskedLoss(TorchLearner):
-    """Learner with zero loss for a minibatch without valid rows, for which RLlib would divide 0 by 0."""
+    """Learner that returns zero loss for a minibatch without valid rows, where RLlib would divide 0 by 0."""
 
     def compute_loss_for_module(
         self, *, module_id: str, config: Any, batch: dict[str, Any], fwd_out: dict[str, Any]
@@ -74,15 +74,17 @@ class InStep(MaskedLoss):
             failure = error
         # Count the minibatches needed to cover each module's rows; 0 if it has no valid rows.
         rows = [_valid_rows(modules.get(name, {})) for name in names]
-        needed = [-(-num_epochs * number // size) if number else 0 for number in rows]
-        most = torch.tensor([failure is not None, *needed], dtype=torch.long, device=self._device)
+        needed = [(num_epochs * amount + size - 1) // size if amount else 0 for amount in rows]
+        maxima = torch.tensor([failure is not None, *needed], dtype=torch.long, device=self._device)
         if self.config.num_learners > 1:
-            torch.distributed.all_reduce(most, torch.distributed.ReduceOp.MAX)
-        stop, *needed = most.tolist()
+            torch.distributed.all_reduce(maxima, torch.distributed.ReduceOp.MAX)
+        stop, *needed = maxima.tolist()
         if stop:
-            raise failure or TrainingDivergedError("another learner failed to make its batch: see its error")
+            raise failure or TrainingDivergedError(
+                "another learner failed to build its train batch. See that learner's error for the cause"
+            )
         if any(needed):  # RLlib needs at least one module
-            modules = {name: modules[name] for name, number in zip(names, needed, strict=True) if number}
+            modules = {name: modules[name] for name, amount in zip(names, needed, strict=True) if amount}
         batch = MultiAgentBatch(modules, batch.env_steps())
         count = num_total_minibatches or max(1, *needed)
         independent = modules and all(Postprocessing.ADVANTAGES in rows for rows in modules.values())
@@ -102,15 +104,16 @@ def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) 
 
     RLlib's iterator does not shuffle the first epoch, and copies every row twice in the others.
     """
-    chosen = {}  # (count, size) for each module
+    row_indices = {}  # (count, size) for each module
     for name, rows in batch.policy_batches.items():
-        epochs = -(-count * size // len(rows))
+        epochs = (count * size + len(rows) - 1) // len(rows)
         device = rows[Columns.ACTIONS].device
         orders = [torch.randperm(len(rows), device=device) for _ in range(epochs if reshuffle else 1)]
-        chosen[name] = torch.cat(orders if reshuffle else orders * epochs)[: count * size].view(count, size)
-    for number in range(count):
+        order = torch.cat(orders if reshuffle else orders * epochs)
+        row_indices[name] = order[: count * size].view(count, size)
+    for index in range(count):
         parts = {
-            name: SampleBatch({key: rows[key].index_select(0, chosen[name][number]) for key in rows})
+            name: SampleBatch({key: rows[key].index_select(0, row_indices[name][index]) for key in rows})
             for name, rows in batch.policy_batches.items()
         }
         yield MultiAgentBatch(parts, batch.env_steps())

@@ -53,7 +53,7 @@ from camac_dra.utils.schema.model import ALGORITHMS, ENTITY_MODELS
 
 NETWORK = "network"  # model_config key that holds the settings of the ``model`` section
 MEMORY = "memory"  # key of a recurrent network's hidden state
-_PLAIN = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
+_FULLY_CONNECTED_TYPES = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
 
 
 def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
@@ -63,37 +63,37 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
         max_seq_len: length of the sequences that a recurrent network is trained on, as in RLlib.
         model: settings of the ``model`` section that describe a network: ``type`` (``attention``, ``gnn``,
             ``communication``, ``choice``, a `BaseModel` of a module, script or notebook, or its dotted path;
-            fully connected layers if omitted), ``hidden_sizes``, ``recurrent_size``, ... RLlib's settings
-            control learning.
+            fully connected layers if omitted), ``hidden_sizes``, ``recurrent_size`` and so on. Training
+            settings belong in RLlib's configuration.
 
     Raises:
         ConfigurationError: a setting is invalid, or configures learning rather than the network.
     """
     if "type" in model:
-        model["type"] = _portable(model["type"])
+        model["type"] = _to_portable_type(model["type"])
     config = network_config(model)
     defaults = Config().model
     kind = config.model.type
-    learned = ("learning_rate", "gamma", "double", "dueling")
-    if kind in ALGORITHMS and kind not in _PLAIN:
+    training_settings = ("learning_rate", "gamma", "double", "dueling")
+    if kind in ALGORITHMS and kind not in _FULLY_CONNECTED_TYPES:
         raise ConfigurationError(
-            f"model.type: must be a network where RLlib's algorithm learns, got {kind!r}, which is an "
-            "algorithm of this project; leave it out for fully connected layers"
+            f"model.type: {kind!r} is an algorithm, but network_spec expects a network type, since RLlib "
+            "provides the algorithm. Omit it to use fully connected layers"
         )
-    for name in (*learned, "target_update_freq", "target_update_rate"):
+    for name in (*training_settings, "target_update_freq", "target_update_rate"):
         if getattr(config.model, name) != getattr(defaults, name):
             raise ConfigurationError(
-                f"model.{name}: must be left out, got {getattr(config.model, name)!r}: set it in RLlib's "
-                "config.training(...)"
+                f"model.{name}: is a training setting, which network_spec does not accept (got "
+                f"{getattr(config.model, name)!r}). Set it in RLlib's config.training(...)"
             )
     try:
         as_portable_dict(config)
     except ConfigurationError as error:  # RLlib's own checkpoints can still store it
-        warn_once(f"save_policies will refuse this network: {error}")
+        warn_once(f"save_policies will not be able to save this network: {error}")
     return NetworkSpec(model_config={NETWORK: model, "max_seq_len": max_seq_len})
 
 
-def _portable(kind: Any) -> Any:
+def _to_portable_type(kind: Any) -> Any:
     """Return the network type in a form that remote env runners and learners can resolve to a class."""
     if isinstance(kind, str) and kind.startswith(SCRIPT):
         kind = import_callable(kind, "model.type")
@@ -128,9 +128,12 @@ class NetworkSpec(RLModuleSpec):
             CapabilityError: the algorithm is unsupported or cannot train this network.
         """
         if self.module_class not in (*MODULES, *MODULES.values()):
-            known = "PPO, APPO, IMPALA, DQN and SAC"
-            asked = getattr(self.module_class, "__name__", None)
-            raise CapabilityError(f"rl_module_spec: network_spec is for RLlib's {known}, got one for {asked}")
+            supported = "PPO, APPO, IMPALA, DQN and SAC"
+            class_name = getattr(self.module_class, "__name__", None)
+            raise CapabilityError(
+                f"rl_module_spec: network_spec supports only RLlib's {supported}, got the module class "
+                f"{class_name}"
+            )
         self.module_class = MODULES.get(self.module_class, self.module_class)
         self.catalog_class = _Catalog
         return super().build()
@@ -149,30 +152,30 @@ class _Catalog:
 # Helpers shared by all modules
 
 
-def _team_of(module: TorchRLModule) -> Team:
+def _make_team(module: TorchRLModule) -> Team:
     """Return a single-agent `Team`, since all agents of a module have the same spaces."""
-    shown = without_mask(module.observation_space)
+    space = without_mask(module.observation_space)
     rows = module.model_config.get("shows_rows", True)
-    return Team(("agent",), (SHARED,), (0,), tuple(shown.shape), module.action_space, rows=rows)
+    return Team(("agent",), (SHARED,), (0,), tuple(space.shape), module.action_space, rows=rows)
 
 
-def _actor_of(module: TorchRLModule, config: Config) -> Actor:
-    actor = make_actor(config, _team_of(module))
+def _make_actor(module: TorchRLModule, config: Config) -> Actor:
+    actor = make_actor(config, _make_team(module))
     kind = config.model.type
     if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
         warn_once(
-            f"model.type: {kind!r} sees others row by row, but the environment shows one row of numbers: "
-            "observation_type 'graph' in env_config shows a row for each neighbour"
+            f"model.type: {kind!r} expects one observation row per agent, but the environment returns a "
+            "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour"
         )
     actor.observation_scaler = make_scaler(actor.input_shape)
     return actor
 
 
-def _seen(batch: dict[str, Any]) -> tuple[torch.Tensor, torch.Tensor | None]:
+def _split_observations(batch: dict[str, Any]) -> tuple[torch.Tensor, torch.Tensor | None]:
     """Return the observations (rows, *shape) and the bool action mask (rows, A), or None for no mask."""
-    seen = batch[Columns.OBS]
-    masks = seen[MASK].bool() if isinstance(seen, dict) else batch.get(MASK)
-    return without_mask(seen).float(), masks
+    observations = batch[Columns.OBS]
+    masks = observations[MASK].bool() if isinstance(observations, dict) else batch.get(MASK)
+    return without_mask(observations).float(), masks
 
 
 class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, InferenceOnlyAPI):
@@ -184,8 +187,8 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
     def setup(self) -> None:
         """Build the actor and critic as the project's own trainer does."""
         config = network_config(self.model_config[NETWORK])
-        self.actor = _actor_of(self, config)
-        self.critic = make_critic(config, _team_of(self), 1)
+        self.actor = _make_actor(self, config)
+        self.critic = make_critic(config, _make_team(self), 1)
         head = self.actor.head
         if isinstance(self.action_space, spaces.Discrete):
             self.action_dist_cls = Categorical
@@ -198,30 +201,34 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         return {MEMORY: torch.zeros(self.actor.memory_size)} if self.actor.memory_size else {}
 
     def _forward(self, batch: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
-        found = self._forward_train(batch)
-        found.pop(Columns.EMBEDDINGS, None)
-        return found
+        outputs = self._forward_train(batch)
+        outputs.pop(Columns.EMBEDDINGS, None)
+        return outputs
 
     def _forward_train(self, batch: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
         embeddings = self._embeddings(self.actor, batch)
-        inputs = self._inputs(self.actor, batch, embeddings)
-        found = {Columns.ACTION_DIST_INPUTS: inputs, Columns.EMBEDDINGS: embeddings}
-        return found | {Columns.STATE_OUT: {MEMORY: embeddings[:, -1]}} if self.actor.memory_size else found
+        inputs = self._action_dist_inputs(self.actor, batch, embeddings)
+        outputs = {Columns.ACTION_DIST_INPUTS: inputs, Columns.EMBEDDINGS: embeddings}
+        if not self.actor.memory_size:
+            return outputs
+        return outputs | {Columns.STATE_OUT: {MEMORY: embeddings[:, -1]}}
 
     def _embeddings(self, actor: Actor, batch: dict[str, Any]) -> torch.Tensor:
         """Return the actor's and critic's input: scaled observations (rows, ...) or states (rows, T, M)."""
-        seen = _seen(batch)[0]
+        observations = _split_observations(batch)[0]
         if not actor.memory_size:
-            return actor.scaled(seen)
-        x = actor.scaled(seen).unflatten(0, seen.shape[:2]).transpose(0, 1)  # (T, rows, F)
+            return actor.scaled(observations)
+        x = actor.scaled(observations).unflatten(0, observations.shape[:2]).transpose(0, 1)  # (T, rows, F)
         starts = x.new_zeros(x.shape[:2], dtype=torch.bool)  # STATE_IN holds the episode's hidden state
         return actor.torso.sequence(x, batch[Columns.STATE_IN][MEMORY], starts).transpose(0, 1)
 
-    def _inputs(self, actor: Actor, batch: dict[str, Any], embeddings: torch.Tensor) -> torch.Tensor:
+    def _action_dist_inputs(
+        self, actor: Actor, batch: dict[str, Any], embeddings: torch.Tensor
+    ) -> torch.Tensor:
         """Return the inputs of RLlib's distribution (rows, O), or (rows, T, O)."""
         features = embeddings.flatten(0, 1) if actor.memory_size else actor.torso(embeddings)
         inputs = actor.from_features(features).t()
-        masks = _seen(batch)[1]
+        masks = _split_observations(batch)[1]
         if masks is not None:
             inputs = inputs.masked_fill(~masks.reshape(inputs.shape), IMPOSSIBLE)
         if isinstance(actor.head, CategoricalHead) and actor.head.padded:
@@ -249,7 +256,9 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
     def forward_target(self, batch: dict[str, Any]) -> dict[str, Any]:
         """Return the target network's action distribution inputs."""
         embeddings = self._embeddings(self.old_actor, batch)
-        return {TARGET_NETWORK_ACTION_DIST_INPUTS: self._inputs(self.old_actor, batch, embeddings)}
+        return {
+            TARGET_NETWORK_ACTION_DIST_INPUTS: self._action_dist_inputs(self.old_actor, batch, embeddings)
+        }
 
 
 class QNetworkModule(DefaultDQNTorchRLModule):
@@ -258,19 +267,23 @@ class QNetworkModule(DefaultDQNTorchRLModule):
     def setup(self) -> None:
         """Use the network as RLlib's encoder, adding only a state-value head for dueling."""
         config = network_config(self.model_config[NETWORK])
-        self.uses_double_q, self.uses_dueling = (self.model_config[name] for name in ("double_q", "dueling"))
+        self.uses_double_q = self.model_config["double_q"]
+        self.uses_dueling = self.model_config["dueling"]
         self.num_atoms = self.model_config["num_atoms"]
         if self.num_atoms > 1:
             raise CapabilityError(f"num_atoms: must be 1 with network_spec, got {self.num_atoms}")
         self.epsilon_schedule = Scheduler(self.model_config["epsilon"], framework=self.framework)
         self.action_dist_cls = TorchCategorical
-        self.encoder = self.actor = _actor_of(self, config)
+        self.encoder = self.actor = _make_actor(self, config)
         if not isinstance(self.encoder.head, CategoricalHead) or not self.encoder.head.scalar:
             raise CapabilityError(
                 f"environment.action_type: must be 'discrete' with RLlib's DQN, got {self.action_space}"
             )
         if self.encoder.memory_size:
-            raise CapabilityError("model.recurrent_size: must be null with RLlib's DQN, which replays steps")
+            raise CapabilityError(
+                "model.recurrent_size: must be null with RLlib's DQN, which replays single steps rather "
+                "than sequences"
+            )
         if self.uses_dueling:
             size = (
                 self.encoder.head.num_outputs
@@ -281,8 +294,8 @@ class QNetworkModule(DefaultDQNTorchRLModule):
         self.af = nn.Identity()
 
     def _qf_forward_helper(self, batch: dict[str, Any], encoder: Actor, head: Any) -> dict[str, Any]:
-        seen, masks = _seen(batch)
-        features = encoder.torso(encoder.scaled(seen))
+        observations, masks = _split_observations(batch)
+        features = encoder.torso(encoder.scaled(observations))
         values = encoder.from_features(features).t()  # (rows, A)
         if self.uses_dueling:
             values = head["vf"](features) + values - values.mean(1, keepdim=True)
@@ -296,21 +309,25 @@ class SoftActorCriticModule(DefaultSACTorchRLModule):
         """Build the policy and critics."""
         model = self.model_config[NETWORK]
         config = network_config(model)
-        if config.model.type not in _PLAIN:
+        if config.model.type not in _FULLY_CONNECTED_TYPES:
             raise CapabilityError(
-                "model.type: must be left out with RLlib's SAC, which takes fully connected layers, got "
-                f"{config.model.type!r}"
+                f"model.type: RLlib's SAC supports only fully connected layers, got {config.model.type!r}. "
+                "Omit this setting"
             )
         if config.model.recurrent_size is not None:
-            raise CapabilityError("model.recurrent_size: must be null with RLlib's SAC, which replays steps")
+            raise CapabilityError(
+                "model.recurrent_size: must be null with RLlib's SAC, which replays single steps rather "
+                "than sequences"
+            )
         if not isinstance(self.action_space, spaces.Box):
             raise CapabilityError(
                 f"environment.action_type: must be 'continuous' with RLlib's SAC, got {self.action_space}"
             )
         self.twin_q = self.model_config["twin_q"]
         self.action_dist_cls = TorchSquashedGaussian
-        self.actor = _actor_of(self, network_config({**model, "type": "sac"}))
-        self.pi_encoder, self.pi = _Policy(self.actor), nn.Identity()
+        self.actor = _make_actor(self, network_config({**model, "type": "sac"}))
+        self.pi_encoder = _Policy(self.actor)
+        self.pi = nn.Identity()
         if not self.inference_only:
             for name in ("qf", "qf_twin") if self.twin_q else ("qf",):
                 setattr(self, f"{name}_encoder", _Critic(self.actor, config))
@@ -318,14 +335,14 @@ class SoftActorCriticModule(DefaultSACTorchRLModule):
 
 
 class _Policy(nn.Module):
-    """An actor with the signature of RLlib's encoders."""
+    """Wrapper that gives an actor the call signature of RLlib's encoders."""
 
     def __init__(self, actor: Actor) -> None:
         super().__init__()
         self.actor = actor
 
     def forward(self, batch: dict[str, Any]) -> dict[str, torch.Tensor]:
-        return {ENCODER_OUT: self.actor(_seen(batch)[0]).t()}
+        return {ENCODER_OUT: self.actor(_split_observations(batch)[0]).t()}
 
 
 class _Critic(nn.Module):
@@ -339,7 +356,7 @@ class _Critic(nn.Module):
         self.value = ValueNetwork(size, hidden_sizes=layers.hidden_sizes, activation=layers.activation)
 
     def forward(self, batch: dict[str, Any]) -> dict[str, torch.Tensor]:
-        x = self.scaler(_seen(batch)[0].flatten(1))
+        x = self.scaler(_split_observations(batch)[0].flatten(1))
         return {ENCODER_OUT: self.value(torch.cat([x, batch[Columns.ACTIONS]], dim=1))}
 
 

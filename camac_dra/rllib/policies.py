@@ -52,8 +52,14 @@ def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any
     """
     check_one_of("sharing", sharing, SHARINGS, ConfigurationError)
     team = Team.of(VectorEnvironment(problem), sharing)
-    deciding = {agent: team.policies[own] for agent, own in zip(team.agent_ids, team.assignment, strict=True)}
-    return {"policies": set(team.policies), "policy_mapping_fn": lambda agent, *_, **__: deciding[agent]}
+    policy_by_agent = {
+        agent: team.policies[policy_index]
+        for agent, policy_index in zip(team.agent_ids, team.assignment, strict=True)
+    }
+    return {
+        "policies": set(team.policies),
+        "policy_mapping_fn": lambda agent, *_, **__: policy_by_agent[agent],
+    }
 
 
 def save_policies(algorithm: Algorithm, path: StrPath) -> None:
@@ -69,7 +75,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         ConfigurationError: an agent's policy changes between episodes, or a setting cannot be saved.
         OutputError: ``path`` is not writable, or the disk is full.
     """
-    problem, connectors = _ask_env_runner(algorithm)
+    problem, connectors = _inspect_env_runner(algorithm)
     mapping = _constant_mapping(algorithm.config, problem.agent_ids)
     modules = _trained_modules(algorithm, mapping)
     team = _with_policies(Team.of(VectorEnvironment(problem)), mapping)
@@ -79,7 +85,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         weights = {agent: weights[name] | connectors.scalers[agent] for agent, name in pairs}
         team = _with_policies(team, list(team.agent_ids))
     first = next(iter(modules.values()))
-    config = _config_of(
+    config = _make_checkpoint_config(
         problem, first, scales=bool(connectors.scalers) or first.actor.observation_scaler.scales
     )
     steps = algorithm.metrics.peek((ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LIFETIME), default=0)
@@ -95,17 +101,17 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     )
     write_checkpoint(path, checkpoint, replace=True)
     for setting in unimportable_functions(config):
-        advice = f"put it in a module, and give evaluate and deploy --{setting} MODULE.FUNCTION"
-        logger.warning("%s: its %s cannot be imported; %s", path, setting, advice)
+        remedy = f"Move it to a module, and pass --{setting} MODULE.FUNCTION to evaluate and deploy"
+        logger.warning("%s: the function set as %s cannot be imported. %s", path, setting, remedy)
 
 
-def _ask_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors]:
+def _inspect_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors]:
     """Return the environment settings and connectors of a sampling env runner."""
     group = algorithm.env_runner_group
     if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner):
         raise CapabilityError(
-            f"env_runner_cls: must be left out for a checkpoint, got {group.env_runner_cls.__name__}; "
-            f"{USE_RLLIB}"
+            "env_runner_cls: checkpoints do not support the custom env runner "
+            f"{group.env_runner_cls.__name__}. Instead, {USE_RLLIB}"
         )
 
     def inspect(runner: Any) -> tuple[EnvironmentConfig, Connectors] | CapabilityError:
@@ -129,8 +135,8 @@ def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
         for agent, name in zip(agents, mapping, strict=True):
             if (other := config.policy_mapping_fn(agent, episode)) != name:
                 raise ConfigurationError(
-                    f"policy_mapping_fn: must give an agent the same policy in every episode for a "
-                    f"checkpoint, got {name!r} and {other!r} for {agent!r}; restore the algorithm with a "
+                    "policy_mapping_fn: a checkpoint needs the same policy for an agent in every episode, "
+                    f"but {agent!r} was mapped to both {name!r} and {other!r}. Restore the algorithm with a "
                     f"fixed mapping, or {USE_RLLIB}"
                 )
     return mapping
@@ -142,15 +148,15 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
     for name, module in modules.items():
         if type(module) not in MODULES.values():
             raise CapabilityError(
-                f"rl_module_spec: must be one of network_spec for a checkpoint, got for {name!r} a "
-                f"{type(module).__name__}; {USE_RLLIB}"
+                f"rl_module_spec: checkpoints support only modules from network_spec, but policy {name!r} "
+                f"is a {type(module).__name__}. Instead, {USE_RLLIB}"
             )
         network = module.model_config[NETWORK]
         first = modules[mapping[0]].model_config[NETWORK]
         if network_config(network).model != network_config(first).model:
             raise CapabilityError(
-                f"rl_module_spec: must be the same network for all policies of a checkpoint, got {first} for "
-                f"{mapping[0]!r} and {network} for {name!r}; {USE_RLLIB}"
+                "rl_module_spec: all policies in a checkpoint must use the same network settings, but "
+                f"{mapping[0]!r} has {first} and {name!r} has {network}. Instead, {USE_RLLIB}"
             )
     # APPO and IMPALA send new weights to remote env runners only.
     for name, weights in algorithm.learner_group.get_weights(list(modules)).items():
@@ -170,24 +176,24 @@ def _acting_weights(module: Any, team: Team, connectors: Connectors) -> Weights:
     expected = input_shape(network_config(module.model_config[NETWORK]).model, team)
     if actor.input_shape != expected or module.action_space != team.action_space:
         raise CapabilityError(
-            f"rl_module_spec: a checkpoint's network must take observations of shape {expected} and decide "
-            f"on {team.action_space}, got {actor.input_shape} and {module.action_space}; train without "
-            f"FlattenObservations and spaces of your own, or {USE_RLLIB}"
+            f"rl_module_spec: to be saved as a checkpoint, the network must have input shape {expected} and "
+            f"action space {team.action_space}, got {actor.input_shape} and {module.action_space}. Train "
+            f"without FlattenObservations and custom spaces, or {USE_RLLIB}"
         )
     if connectors.scalers:
         check_filter_is_supported(actor, scales)
-    known = ("observation_scaler.mean", "observation_scaler.scale") if scales else ()
+    scaler_keys = ("observation_scaler.mean", "observation_scaler.scale") if scales else ()
     weights = {
         name: value
         for name, value in actor.acting_weights().items()
-        if name in known or not name.startswith("observation_scaler.")
+        if name in scaler_keys or not name.startswith("observation_scaler.")
     }
     if connectors.normalize_actions:
         return weights
     return with_normalized_actions(actor, weights, team.action_space)
 
 
-def _config_of(problem: EnvironmentConfig, module: Any, *, scales: bool) -> Config:
+def _make_checkpoint_config(problem: EnvironmentConfig, module: Any, *, scales: bool) -> Config:
     """Return a checkpoint configuration that describes this module's network."""
     network = dict(module.model_config[NETWORK])
     if isinstance(module, SoftActorCriticModule):

@@ -1,4 +1,4 @@
-"""The trainer for ``training.trainer: rllib``, which runs RLlib's algorithms in project runs."""
+"""The trainer for ``training.trainer: rllib``, which trains RLlib's algorithms in the usual run folder."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 
 # The project's metric names, mapped to RLlib's
-_FIGURES = {
+_METRIC_KEYS = {
     "loss": "total_loss",
     "policy_loss": "policy_loss",
     "value_loss": "vf_loss",
@@ -59,12 +59,19 @@ _FIGURES = {
     "td_error": "td_error_mean",
     "temperature": "alpha_value",
 }
-_LEARNED = ("learning_rate", "gamma", "double", "dueling", "target_update_freq", "target_update_rate")
-_POINTS = 20  # segments per schedule; RLlib interpolates each linearly
+_TRAINING_SETTINGS = (
+    "learning_rate",
+    "gamma",
+    "double",
+    "dueling",
+    "target_update_freq",
+    "target_update_rate",
+)
+_SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linearly
 
 
 class RunEnvironment(RLlibEnvironment):
-    """A run's environment, with the agreement protocol and rewards set by the run configuration."""
+    """`RLlibEnvironment` with the agreement protocol and rewards of a training run's configuration."""
 
     def __init__(self, config: EnvContext) -> None:
         """Create the environment from the `Config` in ``config["run"]``."""
@@ -143,31 +150,33 @@ class RLlibTraining:
             raise
         self._outage.reset()
         raise_learner_failure(self.rllib)
-        found = result["env_runners"]
-        self.episodes = found.get("measures", [])
-        earned = found.get("agent_episode_returns_mean", {})
-        if earned:
-            self.returns = np.array([[earned[agent] for agent in self.team.agent_ids]])
+        runner_results = result["env_runners"]
+        self.episodes = runner_results.get("measures", [])
+        agent_returns = runner_results.get("agent_episode_returns_mean", {})
+        if agent_returns:
+            self.returns = np.array([[agent_returns[agent] for agent in self.team.agent_ids]])
         self.counters.iterations += 1
-        self.counters.env_steps += int(found.get("num_env_steps_sampled", 0))
-        self.counters.agent_steps += int(sum(found.get("num_agent_steps_sampled", {}).values()))
+        self.counters.env_steps += int(runner_results.get("num_env_steps_sampled", 0))
+        self.counters.agent_steps += int(sum(runner_results.get("num_agent_steps_sampled", {}).values()))
         self.counters.episodes += len(self.episodes)
         learners = {
-            policy: {name: figures[theirs] for name, theirs in _FIGURES.items() if theirs in figures}
-            for policy, figures in result.get("learners", {}).items()
+            policy: {
+                name: learner_results[key] for name, key in _METRIC_KEYS.items() if key in learner_results
+            }
+            for policy, learner_results in result.get("learners", {}).items()
             if policy in self.team.policies
         }
         return {**result, "learners": learners}
 
     def joint_policy(self) -> JointPolicy:
         """Return a snapshot of the current policies for inference."""
-        return joint_policy(self._run, self.team, self._learned()["weights"])
+        return joint_policy(self._run, self.team, self._learner_state()["weights"])
 
     def get_training_state(self) -> dict[str, Any]:
         """Return weights, optimisers and counters."""
-        return {"learner": dict(self._learned()), "counters": asdict(self.counters)}
+        return {"learner": dict(self._learner_state()), "counters": asdict(self.counters)}
 
-    def _learned(self) -> dict[str, Any]:
+    def _learner_state(self) -> dict[str, Any]:
         """Return the weights and optimiser state after the last iteration.
 
         The result is cached because APPO and IMPALA keep learning between iterations.
@@ -177,8 +186,8 @@ class RLlibTraining:
         state = self.rllib.learner_group.get_state()["learner"]
         raise_learner_failure(self.rllib)
         weights = {  # copied, because arrays from other processes are read-only
-            policy: {name.removeprefix("actor."): torch.tensor(value) for name, value in own.items()}
-            for policy, own in state["rl_module"].items()
+            policy: {name.removeprefix("actor."): torch.tensor(value) for name, value in arrays.items()}
+            for policy, arrays in state["rl_module"].items()
         }
         self._latest = {"weights": plain(weights), "optimizers": plain(state["optimizer"])}
         return self._latest
@@ -194,9 +203,10 @@ class RLlibTraining:
         group = self.rllib.learner_group
         weights = {
             policy: {
-                f"actor.{name}" if name.startswith(Actor.ACTS) else name: value for name, value in own.items()
+                f"actor.{name}" if name.startswith(Actor.ACTS) else name: value
+                for name, value in arrays.items()
             }
-            for policy, own in arrays_of(learner["weights"]).items()
+            for policy, arrays in arrays_of(learner["weights"]).items()
         }
         group.set_state({"learner": {"rl_module": weights, "optimizer": learner["optimizers"]}})
         self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)
@@ -206,7 +216,7 @@ class RLlibTraining:
         if not self.counters.iterations:
             return None
         replays = self._run.training.algorithm in ("DQN", "SAC")
-        return "RLlib begins new episodes" + ", and remembers nothing to replay" * replays
+        return "RLlib resumes with new episodes" + " and an empty replay buffer" * replays
 
     def stop(self) -> None:
         """Stop all of the algorithm's processes."""
@@ -229,58 +239,68 @@ def _build(config: AlgorithmConfig) -> Algorithm:
 # From the project's settings to RLlib's
 
 
-def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
-    """Return the RLlib configuration for a run that has already completed ``done`` environment steps."""
+def algorithm_config(run: Config, team: Team, steps_done: int = 0) -> AlgorithmConfig:
+    """Return the RLlib configuration for a run that has completed ``steps_done`` environment steps."""
     model = run.model
     training = run.training
-    deciding = {agent: team.policies[own] for agent, own in zip(team.agent_ids, team.assignment, strict=True)}
-    network = model.model_dump(exclude_defaults=True, exclude=set(_LEARNED))
+    policy_by_agent = {
+        agent: team.policies[index] for agent, index in zip(team.agent_ids, team.assignment, strict=True)
+    }
+    network = model.model_dump(exclude_defaults=True, exclude=set(_TRAINING_SETTINGS))
     if model.type in ("dqn", "sac"):
         del network["type"]
     callbacks: list[type[RLlibCallback]] = [EpisodeMeasures]
     callbacks += [ConflictResolution] * (run.environment.factory is None)
     callbacks += [ObservationScaling] * training.normalize_observations
-    copies, steps = sampled(run)
-    together = copies * max(1, training.num_workers)
-    if training.num_learners > together:
+    num_envs, steps = sampled(run)
+    total_envs = num_envs * max(1, training.num_workers)
+    if training.num_learners > total_envs:
         raise ConfigurationError(
-            f"training.num_learners: must be at most the copies of the environment, {together} "
+            f"training.num_learners: must be at most the total number of environments, {total_envs} "
             f"(training.num_envs in each sampling process), got {training.num_learners}"
         )
 
-    config: AlgorithmConfig = (_WITH_MEMORY if model.recurrent_size else _KINDS)[training.algorithm]()
+    classes = _RECURRENT_CONFIG_CLASSES if model.recurrent_size else _CONFIG_CLASSES
+    config: AlgorithmConfig = classes[training.algorithm]()
     config.environment(RunEnvironment, env_config={"run": run}, disable_env_checking=True)
-    config.multi_agent(policies=set(team.policies), policy_mapping_fn=lambda agent, *_, **__: deciding[agent])
+    config.multi_agent(
+        policies=set(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[agent]
+    )
     settings = {NETWORK: network, "max_seq_len": 20, "shows_rows": team.rows}
     config.rl_module(rl_module_spec=NetworkSpec(model_config=settings))
     config.callbacks(callbacks)
     make_strict(config)
-    config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=copies)
+    config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=num_envs)
     config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)
-    config.debugging(seed=(training.seed + done) % 2**32)  # a resumed run must not repeat its first episodes
+    # A resumed run must not repeat its first episodes.
+    config.debugging(seed=(training.seed + steps_done) % 2**32)
     config.reporting(
         min_time_s_per_iteration=0,
-        min_sample_timesteps_per_iteration=together * steps,
-        metrics_num_episodes_for_smoothing=together,
+        min_sample_timesteps_per_iteration=total_envs * steps,
+        metrics_num_episodes_for_smoothing=total_envs,
     )
     config.training(gamma=model.gamma, grad_clip=training.grad_clip, grad_clip_by="global_norm")
 
     kind = training.learning_rate_schedule
     rate = model.learning_rate
-    rates = _schedule(run, done, kind, rate, FINAL_RATE_FRACTION * rate if kind == "exponential" else 0.0)
+    rates = _schedule(
+        run, steps_done, kind, rate, FINAL_RATE_FRACTION * rate if kind == "exponential" else 0.0
+    )
     if training.algorithm in ("DQN", "SAC"):
-        _replay(config, run, rates, done)
+        _configure_off_policy(config, run, rates, steps_done)
         return config
-    bonus = _schedule(run, done, "linear", training.entropy_coeff, training.entropy_coeff_end)
-    config.training(lr=rates, entropy_coeff=bonus, vf_loss_coeff=VALUE_WEIGHT)
+    entropy_schedule = _schedule(
+        run, steps_done, "linear", training.entropy_coeff, training.entropy_coeff_end
+    )
+    config.training(lr=rates, entropy_coeff=entropy_schedule, vf_loss_coeff=VALUE_WEIGHT)
     if training.algorithm != "IMPALA":
         config.training(clip_param=training.clip_param, use_kl_loss=False)
     if training.algorithm != "PPO":
         config.env_runners(rollout_fragment_length=steps)
-        config.training(train_batch_size_per_learner=copies * steps, num_epochs=training.num_epochs or 1)
+        config.training(train_batch_size_per_learner=num_envs * steps, num_epochs=training.num_epochs or 1)
         return config
     # Arrays count agent-steps.
-    rows = together * steps * (1 if model.recurrent_size else len(team.agent_ids))
+    rows = total_envs * steps * (1 if model.recurrent_size else len(team.agent_ids))
     rows //= max(1, training.num_learners)
     config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
     config.training(train_batch_size_per_learner=rows, minibatch_size=min(training.batch_size, rows))
@@ -288,7 +308,7 @@ def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
     return config
 
 
-def _replay(config: AlgorithmConfig, run: Config, rates: Any, done: int) -> None:
+def _configure_off_policy(config: AlgorithmConfig, run: Config, rates: Any, steps_done: int) -> None:
     """Apply the settings specific to DQN and SAC."""
     training = run.training
     model = run.model
@@ -305,32 +325,36 @@ def _replay(config: AlgorithmConfig, run: Config, rates: Any, done: int) -> None
     if training.algorithm == "SAC":
         config.training(actor_lr=rates, critic_lr=rates, alpha_lr=rates, lr=None)
         return
-    first = total_env_steps(run) // 5  # steps over which epsilon decays
-    now = LearningScheduler("linear", training.epsilon_start, training.epsilon_end, duration=first).value(
-        done
-    )
-    epsilon = [[0, now], [max(1, first - done), training.epsilon_end]]
+    decay_steps = total_env_steps(run) // 5  # steps over which epsilon decays
+    decay = LearningScheduler("linear", training.epsilon_start, training.epsilon_end, duration=decay_steps)
+    epsilon = [[0, decay.value(steps_done)], [max(1, decay_steps - steps_done), training.epsilon_end]]
     config.training(lr=rates, double_q=model.double, dueling=model.dueling, epsilon=epsilon)
 
 
-def _schedule(run: Config, done: int, kind: str, start: float, end: float) -> Any:
-    """Return an RLlib schedule for the rest of the run, starting after ``done`` environment steps."""
+def _schedule(run: Config, steps_done: int, kind: str, start: float, end: float) -> Any:
+    """Return an RLlib schedule for the rest of the run, after ``steps_done`` environment steps."""
     if kind == "constant" or start == end:
         return start
     total = total_env_steps(run)
     scheduler = LearningScheduler(kind, start, end, duration=total)
-    left = max(_POINTS, total - done)
-    return [[left * i // _POINTS, scheduler.value(done + left * i / _POINTS)] for i in range(_POINTS + 1)]
+    remaining = max(_SCHEDULE_SEGMENTS, total - steps_done)
+    return [
+        [
+            remaining * i // _SCHEDULE_SEGMENTS,
+            scheduler.value(steps_done + remaining * i / _SCHEDULE_SEGMENTS),
+        ]
+        for i in range(_SCHEDULE_SEGMENTS + 1)
+    ]
 
 
-_KINDS: dict[str, type[AlgorithmConfig]] = {
+_CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
     "PPO": PPOArrays,
     "APPO": APPOArrays,
     "IMPALA": IMPALAArrays,
     "DQN": DQNConfig,
     "SAC": SACConfig,
 }
-_WITH_MEMORY: dict[str, type[AlgorithmConfig]] = {
+_RECURRENT_CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
     "PPO": PPOConfig,
     "APPO": APPOConfig,
     "IMPALA": IMPALAConfig,

@@ -33,27 +33,27 @@ class _FromRaw(ObservationScaler):
 
     @property
     def scales(self) -> bool:
-        """Whether moments were set."""
+        """Whether the scaler is active, which is the case once its moments are set."""
         return bool(self.limit < _NO_LIMIT)
 
     def features(self, x: torch.Tensor) -> torch.Tensor:
-        """Map features (..., F) to scaled ones."""
+        """Return the features (..., F), standardised and clipped."""
         return (x - self.mean).mul_(self.scale).clamp_min_(-self.limit).clamp_max_(self.limit)
 
     def set_moments(self, moments: RunningMoments) -> None:
-        """Freeze these moments until the next call."""
+        """Use these moments for scaling until the next call."""
         super().set_moments(moments)
         self.limit.fill_(self.clip)
 
     def record(self, observations: torch.Tensor) -> None:
-        """Add observations (rows, *shape) to the moments that `take` returns."""
+        """Add observations (rows, *shape) to the moments that `pop_moments` returns."""
         if isinstance(self._sampled, RobustMoments):
             try:
                 self._sampled = self._sampled.add(self.rows(observations))
             except TrainingDivergedError as error:
                 self._sampled = error  # RLlib would restart a remote env runner that raises
 
-    def take(self) -> RobustMoments | TrainingDivergedError:
+    def pop_moments(self) -> RobustMoments | TrainingDivergedError:
         """Return the moments recorded since the last call, or the error that occurred while recording."""
         sampled = self._sampled
         self._sampled = RobustMoments.empty(len(self.mean))
@@ -86,17 +86,17 @@ class ObservationScaling(RLlibCallback):
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
         """Raise `CapabilityError` if no network supports observation scaling."""
-        _actors(algorithm.env_runner.module)
+        _get_actors(algorithm.env_runner.module)
 
     def on_sample_end(self, *, env_runner: Any, samples: list[Any], **kwargs: Any) -> None:
         """Record the moments of the sampled observations."""
-        seen = defaultdict(list)
-        for name, observations in _observations(samples):
-            seen[name].append(observations)
-        for name, actor in _actors(env_runner.module).items():
-            if name in seen:
-                joined = torch.from_numpy(np.concatenate(seen[name]))
-                actor.observation_scaler.record(joined.reshape(-1, *actor.input_shape))
+        by_module = defaultdict(list)
+        for name, observations in _iter_observations(samples):
+            by_module[name].append(observations)
+        for name, actor in _get_actors(env_runner.module).items():
+            if name in by_module:
+                stacked = torch.from_numpy(np.concatenate(by_module[name]))
+                actor.observation_scaler.record(stacked.reshape(-1, *actor.input_shape))
 
     def on_train_result(self, *, algorithm: Any, **kwargs: Any) -> None:
         """Merge the moments from all env runners and apply them to all networks.
@@ -104,28 +104,31 @@ class ObservationScaling(RLlibCallback):
         Raises:
             TrainingDivergedError: an observation was not finite; the scaling is left unchanged.
         """
-        for name, actor in _actors(algorithm.env_runner.module).items():
+        for name, actor in _get_actors(algorithm.env_runner.module).items():
             if name not in self._moments:  # continue from restored moments, if any
                 self._moments[name] = RobustMoments.continuing(actor.observation_scaler.moments())
-        for found in algorithm.env_runner_group.foreach_env_runner(_take):
-            for name, sampled in found.items():
+        for runner_moments in algorithm.env_runner_group.foreach_env_runner(_pop_moments):
+            for name, sampled in runner_moments.items():
                 if isinstance(sampled, TrainingDivergedError):
                     raise TrainingDivergedError(f"policy {name!r}: {sampled}")
                 self._moments[name] = self._moments[name].merge(sampled)
-        if any(each.count for each in self._moments.values()):
-            moments = {name: each.without_outliers() for name, each in self._moments.items()}
-            algorithm.learner_group.foreach_learner(lambda learner: _set(learner.module, moments))
-            algorithm.env_runner_group.foreach_env_runner(lambda runner: _set(runner.module, moments))
+        if any(statistics.count for statistics in self._moments.values()):
+            moments = {name: statistics.without_outliers() for name, statistics in self._moments.items()}
+            algorithm.learner_group.foreach_learner(lambda learner: _apply_moments(learner.module, moments))
+            algorithm.env_runner_group.foreach_env_runner(
+                lambda runner: _apply_moments(runner.module, moments)
+            )
 
 
-def _actors(module: MultiRLModule) -> dict[str, Any]:
+def _get_actors(module: MultiRLModule) -> dict[str, Any]:
     """Return the actors of `network_spec` networks by module id, skipping other networks."""
     networks = {name: network.unwrapped() for name, network in module.items()}
     actors = {name: network.actor for name, network in networks.items() if _has_scaler(network)}
     if not actors:
         first = next(iter(networks.values()))
         raise CapabilityError(
-            f"callbacks: ObservationScaling needs networks of network_spec, got a {type(first).__name__}"
+            "callbacks: ObservationScaling requires networks built with network_spec, got a "
+            f"{type(first).__name__}"
         )
     return actors
 
@@ -134,19 +137,21 @@ def _has_scaler(network: Any) -> bool:
     return isinstance(getattr(network, "actor", None), Actor)
 
 
-def _take(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedError]:
+def _pop_moments(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedError]:
     """Return an env runner's observation moments by module, and reset them."""
-    return {name: actor.observation_scaler.take() for name, actor in _actors(env_runner.module).items()}
+    return {
+        name: actor.observation_scaler.pop_moments() for name, actor in _get_actors(env_runner.module).items()
+    }
 
 
-def _set(module: MultiRLModule, moments: dict[str, RunningMoments]) -> None:
+def _apply_moments(module: MultiRLModule, moments: dict[str, RunningMoments]) -> None:
     for name, network in module.items():
         for part in network.unwrapped().modules():
             if isinstance(part, _FromRaw):
                 part.set_moments(moments[name])
 
 
-def _observations(samples: list[Any]) -> Iterator[tuple[str, np.ndarray]]:
+def _iter_observations(samples: list[Any]) -> Iterator[tuple[str, np.ndarray]]:
     """Yield each module id with the observations (rows, *shape) of its agents."""
     for episode in samples:
         if isinstance(episode, ArrayEpisodes):

@@ -62,8 +62,8 @@ class _StrictLearner(MaskedLoss):
 def _check_finite(name: str, tensors: list[torch.Tensor]) -> None:
     if tensors and not torch.cat([tensor.detach().flatten() for tensor in tensors]).isfinite().all():
         raise TrainingDivergedError(
-            f"{name} must be finite, got NaN or infinity: lower model.learning_rate, or check the size of "
-            "rewards and observations"
+            f"{name} must be finite, got NaN or infinity. Lower model.learning_rate, or check the scale of "
+            "the rewards and observations"
         )
 
 
@@ -86,22 +86,25 @@ class _StrictEnvRunner(ReportingEnvRunner):
 
 
 def make_strict(config: AlgorithmConfig) -> None:
-    """Configure env runners to raise in the driver, and learners to support `raise_learner_failure`."""
+    """Configure RLlib to raise env runner errors in the driver, and to record learner errors.
+
+    `raise_learner_failure` raises the recorded errors.
+    """
     runner = config.env_runner_cls or ReportingEnvRunner
-    config.env_runners(env_runner_cls=_mixed(_StrictEnvRunner, runner))
+    config.env_runners(env_runner_cls=_with_mixin(_StrictEnvRunner, runner))
     if runner is ReportingEnvRunner:  # the array algorithms install this hook themselves
         config.callbacks(on_algorithm_init=raise_reported_errors)
-    config.learners(learner_class=_mixed(_StrictLearner, config.learner_class))
+    config.learners(learner_class=_with_mixin(_StrictLearner, config.learner_class))
     config.framework(torch_skip_nan_gradients=True)  # turns off RLlib's own check, which is slower
 
 
 @cache
-def _mixed(mixin: type, base: type) -> type:
+def _with_mixin(mixin: type, base: type) -> type:
     return mixin if issubclass(mixin, base) else type(base.__name__, (mixin, base), {})
 
 
 class EnvRunnersDownError(Exception):
-    """All remote env runners are down; another call of ``train`` tries to restore them again."""
+    """All remote env runners are down. The next call to ``train`` tries to restart them."""
 
 
 def raise_without_env_runners(algorithm: Algorithm) -> None:
@@ -126,12 +129,12 @@ def raise_without_env_runners(algorithm: Algorithm) -> None:
 
 def raise_learner_failure(algorithm: Algorithm) -> None:
     """Raise the first learner error, if any. Non-finite values raise `TrainingDivergedError`."""
-    for result in algorithm.learner_group.foreach_learner(_failure_of):
+    for result in algorithm.learner_group.foreach_learner(_get_failure):
         if (failure := result.get()) is not None:
             raise failure
 
 
-def _failure_of(learner: _StrictLearner) -> Exception | None:
+def _get_failure(learner: _StrictLearner) -> Exception | None:
     """Return the first error of a learner, in a form that can be sent to the driver."""
     failure = learner.first_failure()
     if failure is None:

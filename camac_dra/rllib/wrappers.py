@@ -34,66 +34,68 @@ def get_environment_config(runner: Any) -> EnvironmentConfig:
     arrays = isinstance(runner, ArrayEnvRunner)
     env = runner.env.core if arrays else runner.env.unwrapped.envs[0]
     core = env if arrays else getattr(env.unwrapped, "core", None)
-    own = [kind.__name__ for kind in _own_classes(env, core)]
-    names = " around ".join(own)
+    custom = [cls.__name__ for cls in _custom_classes(env, core)]
+    names = " wrapping ".join(custom)
     if not isinstance(core, VectorEnvironment):
         raise CapabilityError(
-            f"environment: must be RLlibEnvironment or a subclass for a checkpoint, got {names}; {USE_RLLIB}"
+            f"environment: checkpoints support only RLlibEnvironment and its subclasses, got {names}. "
+            f"Instead, {USE_RLLIB}"
         )
-    if not own:
+    if not custom:
         return core.config
     try:
-        changed = next(_changes(copy.deepcopy(env), arrays), None)
+        changed = next(_find_modifications(copy.deepcopy(env), arrays), None)
     except Exception as error:  # a custom class can raise anything
         raise CapabilityError(
-            f"environment: a copy of {names} must play the problem's own observations and actions for a "
-            f"checkpoint, but raised {type(error).__name__}: {error}; {USE_RLLIB}"
+            f"environment: cannot verify that {names} leaves observations and actions unchanged, as a "
+            f"checkpoint requires, because a test run on a copy raised {type(error).__name__}: {error}. "
+            f"Instead, {USE_RLLIB}"
         ) from error
     if changed is not None:
         raise CapabilityError(
-            f"environment: must leave {changed} as they are for a checkpoint, which holds only the problem's "
-            f"settings, got {names}, which changes them; train without that change, or {USE_RLLIB}"
+            f"environment: {names} modifies the {changed}, which a checkpoint cannot reproduce because it "
+            f"stores only the environment's settings. Train without that modification, or {USE_RLLIB}"
         )
     return core.config
 
 
-def _own_classes(env: Any, core: Any) -> list[type]:
+def _custom_classes(env: Any, core: Any) -> list[type]:
     """Return the custom classes in an environment's wrapper stack, outermost first."""
-    kinds = []
+    classes = []
     while isinstance(env, Wrapper):
-        kinds.append(type(env))
+        classes.append(type(env))
         env = env.env
-    kinds += [type(env), type(core)]
-    plain = (OrderEnforcing, RLlibEnvironment, VectorEnvironment, type(None))
-    return [kind for kind in dict.fromkeys(kinds) if kind not in plain]
+    classes += [type(env), type(core)]
+    built_in = (OrderEnforcing, RLlibEnvironment, VectorEnvironment, type(None))
+    return [cls for cls in dict.fromkeys(classes) if cls not in built_in]
 
 
 class _Recording(VectorEnvironment):
     """Environment that records the base class's observations and requests, underneath any subclass."""
 
-    shown: np.ndarray  # (B, N, ...)
-    requested: np.ndarray  # (B, N, R)
+    recorded_observations: np.ndarray  # (B, N, ...)
+    recorded_requests: np.ndarray  # (B, N, R)
 
     def _observe(self) -> np.ndarray:
         observations = super()._observe()
-        self.shown = observations.copy()
+        self.recorded_observations = observations.copy()
         return observations
 
     def _advance(self, requests: np.ndarray) -> StepResult:
-        self.requested = requests.copy()
+        self.recorded_requests = requests.copy()
         return super()._advance(requests)
 
 
-def _changes(env: Any, arrays: bool) -> Iterator[str]:
+def _find_modifications(env: Any, arrays: bool) -> Iterator[str]:
     """Take random actions and yield "observations" or "actions" whenever a custom class modifies them."""
     core = env if arrays else env.unwrapped.core
-    kind = type(core)
-    core.__class__ = _Recording if kind is VectorEnvironment else type(kind.__name__, (kind, _Recording), {})
+    cls = type(core)
+    core.__class__ = _Recording if cls is VectorEnvironment else type(cls.__name__, (cls, _Recording), {})
     space = core.single_action_space
     space.seed(0)
     observations = env.reset(seed=0) if arrays else env.reset(seed=0)[0]
     for _ in range(min(MAX_TRIAL_STEPS, core.episode_length)):
-        if not _are_shown(observations, core):
+        if not _matches_recorded(observations, core):
             yield "observations"
         actions = np.array([[space.sample() for _ in core.agent_ids] for _ in range(core.num_envs)])
         expected = VectorEnvironment.requests_from_actions(core, actions)
@@ -104,17 +106,17 @@ def _changes(env: Any, arrays: bool) -> Iterator[str]:
             observations, _, terminated, truncated, _ = env.step(
                 {name: by_agent[name] for name in observations}
             )
-        if not np.array_equal(core.requested, expected):
+        if not np.array_equal(core.recorded_requests, expected):
             yield "actions"
         if not arrays and (terminated["__all__"] or truncated["__all__"]):
             break
-    if not _are_shown(observations, core):
+    if not _matches_recorded(observations, core):
         yield "observations"
 
 
-def _are_shown(observations: Any, core: _Recording) -> bool:
+def _matches_recorded(observations: Any, core: _Recording) -> bool:
     """Return whether observations, (B, N, ...) or a per-agent dict, match the base environment's latest."""
     if not isinstance(observations, dict):
-        return np.array_equal(observations, core.shown)
-    shown = dict(zip(core.agent_ids, core.shown[0], strict=True))
-    return all(np.array_equal(seen, shown[agent]) for agent, seen in observations.items())
+        return np.array_equal(observations, core.recorded_observations)
+    expected = dict(zip(core.agent_ids, core.recorded_observations[0], strict=True))
+    return all(np.array_equal(observation, expected[agent]) for agent, observation in observations.items())

@@ -29,15 +29,15 @@ PROBLEM = {
 }
 
 
-def config_of(protocol: str = "none", **coordination: Any) -> Config:
-    """Return a small problem with a protocol."""
+def make_config(protocol: str = "none", **coordination: Any) -> Config:
+    """Return the configuration of a small problem that uses the given agreement protocol."""
     plain = build_config(None, PROBLEM).model_dump()
     return validated(
         {**plain, "coordination": {"protocol": protocol, "message_timeout": 3.0, **coordination}}
     )
 
 
-def policy_for(config: Config, seed: int = 0) -> JointPolicy:
+def make_policy(config: Config, seed: int = 0) -> JointPolicy:
     """Return a policy with seeded random weights, whose actions depend on the state."""
     env = SimulatedPlant(config.environment, 0).env
     torch.manual_seed(seed)
@@ -52,11 +52,11 @@ def policy_for(config: Config, seed: int = 0) -> JointPolicy:
 
 
 @dataclass
-class Fixed:
+class ConstantPolicy:
     """A constant-action policy that can be made to raise, hang or run slowly."""
 
     action: int = 9
-    nan_from: int | None = None  # raise after this many decisions
+    fail_after: int | None = None  # raise after this many decisions
     hang: Path | None = None  # while this file exists, agent 0's process hangs
     seconds: float = 0.0  # duration of each decision
 
@@ -65,8 +65,8 @@ class Fixed:
     def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
         """Return the same action for every agent."""
         self.decisions += 1
-        if self.nan_from is not None and self.decisions > self.nan_from:
-            raise ValueError("weights are gone")
+        if self.fail_after is not None and self.decisions > self.fail_after:
+            raise ValueError("the weights are missing")
         time.sleep(self.seconds)
         while self.hang is not None and 0 in agents and self.hang.exists():
             time.sleep(0.01)
@@ -82,52 +82,52 @@ class PriceWatcher:
         urgency = 1.0 + np.arange(4)[slice(None) if agents is None else agents][:, None, None]
         return np.exp(-(1.0 + urgency * last_price) * PRICES[:, None])
 
-    def forget(self, copies: np.ndarray) -> None:
-        """Do nothing: the price is in the observation."""
+    def forget(self, done: np.ndarray) -> None:
+        """Do nothing, since this policy has no hidden state."""
 
 
-class Flaky(SimulatedPlant):
+class FlakyPlant(SimulatedPlant):
     """A plant whose connection breaks at every other call."""
 
     calls = 0
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Apply, or raise."""
+        """Apply the grants, or raise `ConnectionResetError` on every other call."""
         self.calls += 1
         if self.calls % 2:
             raise ConnectionResetError("reset by peer")
         return super().apply(grants)
 
 
-class Works(MeasuredPlant):
+class ReadOnlyPlant(MeasuredPlant):
     """A read-only measured plant in which every agent uses a tenth of its fair share."""
 
     def measure(self) -> Measurement:
-        """Return ample demand."""
+        """Return a demand of ten times each agent's fair share."""
         fair = self.env.constraints.fair_share
         return Measurement(10.0 * fair, used=0.1 * fair)
 
     def actuate(self, grants: np.ndarray) -> None:
         """Fail the test: this plant must not be written to."""
-        raise AssertionError("somebody wrote to the plant")
+        raise AssertionError("the read-only plant was written to")
 
 
-def works(config: EnvironmentConfig, seed: int) -> Works:
-    """Return the plant for ``--plant``."""
-    return Works(config, 0.0)
+def read_only_plant(config: EnvironmentConfig, seed: int) -> ReadOnlyPlant:
+    """Return a `ReadOnlyPlant`; a factory for ``--plant``."""
+    return ReadOnlyPlant(config, 0.0)
 
 
-def nothing(config: EnvironmentConfig, seed: int) -> None:
-    """Return no plant."""
+def returns_none(config: EnvironmentConfig, seed: int) -> None:
+    """Return None, as an invalid factory for ``--plant``."""
 
 
 def unreachable(config: EnvironmentConfig, seed: int) -> None:
     """Raise a connection error, like a plant that is offline."""
-    raise ConnectionRefusedError("nobody listens")
+    raise ConnectionRefusedError("the plant is offline")
 
 
 def communication_config(**environment: Any) -> Config:
-    """Return a small problem whose agents communicate."""
+    """Return the configuration of a small problem whose agents exchange learned messages."""
     changes = {f"environment.{name}": value for name, value in environment.items()}
     plain = build_config(None, {**PROBLEM, "environment.observation_type": "graph", **changes}).model_dump()
     model = {"type": "communication", "message_size": 5, "hidden_sizes": [16]}

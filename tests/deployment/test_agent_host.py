@@ -15,53 +15,57 @@ from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
 from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.environment.allocation.market import PRICES, clear_market
 from camac_dra.models import AttentionNetwork, as_policy
-from tests.deployment.small_deployments import Fixed, config_of
+from tests.deployment.small_deployments import ConstantPolicy, make_config
 
 MAILBOXES = {"agent_0": "agent_0", "agent_1": "agent_0", "agent_2": "agent_2", "agent_3": "agent_2"}
 
 
 def test_absent_agents_request_nothing() -> None:
-    config = config_of()
+    config = make_config()
     state = SimulatedPlant(config.environment, 1).observe()
     with MessageBus(backend="local") as bus:
-        host = AgentHost(HostSpec((0, 1), config.environment, config.coordination, Fixed(3), MAILBOXES), bus)
-        told = replace(state.of(host.agent_indices), present=np.array([True, False]))
-        requests = host.decide(DecisionInputs(told, 1.0)).requests
+        host = AgentHost(
+            HostSpec((0, 1), config.environment, config.coordination, ConstantPolicy(3), MAILBOXES), bus
+        )
+        host_state = replace(state.of(host.agent_indices), present=np.array([True, False]))
+        requests = host.decide(DecisionInputs(host_state, 1.0)).requests
     assert requests[0].any()
     assert not requests[1].any()
 
 
-def test_any_model_can_be_the_policy() -> None:
-    config = config_of()
+def test_pickled_model_wrapped_with_as_policy_runs_in_the_host() -> None:
+    config = make_config()
     policy = as_policy(AttentionNetwork(input_dim=64, num_heads=8, seed=1), 10, seed=1)
     plant = SimulatedPlant(config.environment, 3)
     state = plant.observe()
     expected = plant.env.requests_from_actions(policy.actions(state.observations[None]))[0]
-    travelled = pickle.loads(pickle.dumps(policy))
+    unpickled = pickle.loads(pickle.dumps(policy))
     with MessageBus(backend="local") as bus:
-        spec = HostSpec((0, 1, 2, 3), config.environment, config.coordination, travelled, MAILBOXES)
+        spec = HostSpec((0, 1, 2, 3), config.environment, config.coordination, unpickled, MAILBOXES)
         requests = AgentHost(spec, bus).decide(DecisionInputs(state, 1.0)).requests
     np.testing.assert_allclose(requests, expected)
     assert requests.any()
 
 
 def test_neighbour_states_are_shared_every_sync_interval() -> None:
-    config = config_of(sync_interval=3)
+    config = make_config(sync_interval=3)
     plant = SimulatedPlant(config.environment, 3)
-    policy = Fixed(3)
+    policy = ConstantPolicy(3)
     state = plant.observe()
     with MessageBus(backend="local") as bus:
 
         def host(*agents: int) -> AgentHost:
-            return AgentHost(HostSpec(agents, config.environment, config.coordination, policy, MAILBOXES), bus)
+            return AgentHost(
+                HostSpec(agents, config.environment, config.coordination, policy, MAILBOXES), bus
+            )
 
         first = host(0, 1)
         second = host(2, 3)
         assert first.get_status(0)["known_states"] == 0
         for step in range(5):
             now = replace(state, step=step, askable=np.full_like(state.askable, step))
-            for one in (first, second):
-                one.decide(DecisionInputs(now.of(one.agent_indices), 1.0))
+            for agent_host in (first, second):
+                agent_host.decide(DecisionInputs(now.of(agent_host.agent_indices), 1.0))
         shared, newest = (dict.fromkeys(plant.env.resource_ids, amount) for amount in (3.0, 4.0))
         status = {
             "agent_id": "agent_1",
@@ -75,8 +79,8 @@ def test_neighbour_states_are_shared_every_sync_interval() -> None:
             second.decide(DecisionInputs(now.of(second.agent_indices), 1.0, cut=cut))
             assert second.get_status(3)["known_states"] == known
         bus.unregister("agent_0")
-        again = host(0, 1)
-        assert again.get_status(1) == {
+        restarted = host(0, 1)
+        assert restarted.get_status(1) == {
             **status,
             "known_states": 1,
             "decisions": 0,
@@ -92,13 +96,13 @@ class Bidder:
 
     def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
         self.seen.append(observations[0])
-        patience = 1.0 + np.asarray(agents)[:, None, None]
-        bids = np.exp(-patience * PRICES[:, None])  # (n, P, 1)
+        sensitivity = 1.0 + np.asarray(agents)[:, None, None]
+        bids = np.exp(-sensitivity * PRICES[:, None])  # (n, P, 1)
         return np.repeat(bids, 5, axis=2)[None]
 
 
 def test_gossip_price_matches_central_market_clearing() -> None:
-    config = config_of("gossip")
+    config = make_config("gossip")
     config = config.with_value("environment.action_type", "bids")
     config = config.with_value("environment.dynamics.synthetic.load", 20.0)
     plant = SimulatedPlant(config.environment, 3)
@@ -111,7 +115,9 @@ def test_gossip_price_matches_central_market_clearing() -> None:
         ]
         for step in range(2):
             now = replace(state, step=step)
-            answers = threads.map(lambda host, now=now: host.decide(DecisionInputs(now.of(host.agent_indices), 2.0)), hosts)
+            answers = threads.map(
+                lambda host, now=now: host.decide(DecisionInputs(now.of(host.agent_indices), 2.0)), hosts
+            )
             requests = np.concatenate([answer.requests for answer in answers])
     env = plant.env
     bids = Bidder().actions(state.observations[None], np.arange(4))

@@ -10,11 +10,11 @@ from camac_dra.utils.errors import ConfigurationError
 AGENTS = [f"a{i}" for i in range(7)]
 
 
-def of(events: list, kind: str) -> list:
-    return [what for name, what in events if name == kind]
+def targets(events: list, kind: str) -> list:
+    return [target for name, target in events if name == kind]
 
 
-def test_a_spec_is_read_from_the_command_line() -> None:
+def test_spec_is_parsed_from_a_command_line_string() -> None:
     spec = ChaosSpec.parse(" kill_agents=0.1, drop=5e-2,partition_seconds=3,seed=4,")
     assert spec == ChaosSpec(kill_agents=0.1, drop=0.05, partition_seconds=3.0, seed=4)
     assert ChaosSpec.parse("") == ChaosSpec()
@@ -27,7 +27,7 @@ def test_a_spec_is_read_from_the_command_line() -> None:
         ("drop=1.5", "drop: must be a number from 0 to 1, got 1.5"),
         ("drop=.nan", "got nan"),
         ("kill_bus=-1", "kill_bus: must be a number of at least 0, got -1"),
-        ("kill_bus", "kill_bus: must be a number of at least 0, got null"),
+        ("kill_bus", "kill_bus: has no value. Pass a number of at least 0"),
         ("delay=much", "delay: must be a number of at least 0, got 'much'"),
     ],
 )
@@ -39,8 +39,8 @@ def test_invalid_specs_are_rejected(text: str, message: str) -> None:
 def test_kills_occur_at_the_configured_rates() -> None:
     chaos = Chaos(ChaosSpec(kill_agents=0.1, kill_bus=3.0, seed=1), AGENTS, processes=20, shards=2)
     events = [event for second in range(60 * 200) for event in chaos.due(second)]
-    agents = of(events, "kill_agents")
-    actors = of(events, "kill_bus")
+    agents = targets(events, "kill_agents")
+    actors = targets(events, "kill_bus")
     assert len(agents) == pytest.approx(400, abs=80)  # 10 % of 20, 200 minutes; four deviations
     assert len(actors) == pytest.approx(600, abs=100)
     assert (set(agents), set(actors)) == (set(range(20)), {0, 1})
@@ -51,7 +51,7 @@ def test_partitions_split_the_agents_in_half_and_heal() -> None:
     open_since = None
     cuts = 0
     for tenth in range(6000):
-        for side in of(chaos.due(tenth / 10), "cut"):
+        for side in targets(chaos.due(tenth / 10), "cut"):
             if side:
                 assert open_since is None
                 assert len(side) == 3

@@ -21,36 +21,38 @@ MEMBERS = [np.array([0, 1]), np.array([2]), np.array([3])]
 
 
 def state(askable: float = 5.0, capacity: float = 8.0, present: list[bool] | None = None) -> PlantState:
-    here = np.array(present or [True] * N)
+    is_present = np.array(present or [True] * N)
     return PlantState(
         step=7,
         observations=np.arange(N * 3, dtype=np.float32).reshape(N, 3),
-        present=here,
-        askable=np.full((N, R), askable) * here[:, None],
+        present=is_present,
+        askable=np.full((N, R), askable) * is_present[:, None],
         fair_share=np.full((N, R), capacity / N),
         capacity=np.full((1, R), capacity),
         weights=np.array([1.0, 2.0, 4.0, 1.0]),
     )
 
 
-def answer(rows: list[float], **more) -> AgentAnswer:
-    return AgentAnswer(7, np.repeat(np.array(rows, float)[:, None], R, axis=1), **more)
+def answer(rows: list[float], **fields) -> AgentAnswer:
+    return AgentAnswer(7, np.repeat(np.array(rows, float)[:, None], R, axis=1), **fields)
 
 
-def put(answers, quorum=0.5, dead=(), **changes):
-    return merge_answers(state(**changes), MEMBERS, answers, dead, Groups.from_membership(np.ones((1, N))), quorum)
+def merge(answers, quorum=0.5, dead=(), **changes):
+    return merge_answers(
+        state(**changes), MEMBERS, answers, dead, Groups.from_membership(np.ones((1, N))), quorum
+    )
 
 
 def test_each_process_receives_only_its_agents_state() -> None:
-    told = state().of(MEMBERS[1])
-    assert told.step == 7
-    assert told.observations.tolist() == [[6.0, 7.0, 8.0]]
-    assert told.weights.tolist() == [4.0]
-    assert told.capacity.tolist() == [[8.0, 8.0]]
+    host_state = state().of(MEMBERS[1])
+    assert host_state.step == 7
+    assert host_state.observations.tolist() == [[6.0, 7.0, 8.0]]
+    assert host_state.weights.tolist() == [4.0]
+    assert host_state.capacity.tolist() == [[8.0, 8.0]]
 
 
 def test_valid_answers_are_accepted() -> None:
-    decided = put(
+    decided = merge(
         {
             0: answer([3.0, 4.0], cost=CommunicationCost(5, 10, 99)),
             1: answer([1.0], cost=CommunicationCost(6, 5)),
@@ -63,7 +65,7 @@ def test_valid_answers_are_accepted() -> None:
 
 
 def test_dead_and_late_agents_fall_back_to_their_fair_share() -> None:
-    decided = put({0: answer([1.0, 1.0])}, dead=[1])
+    decided = merge({0: answer([1.0, 1.0])}, dead=[1])
     assert decided.requests[:, 0].tolist() == [1.0, 1.0, 2.0, 2.0]
     assert decided.fallbacks == {"dead": 1, "late": 1}
 
@@ -71,17 +73,17 @@ def test_dead_and_late_agents_fall_back_to_their_fair_share() -> None:
 def test_answers_may_be_at_most_one_step_old() -> None:
     before = AgentAnswer(6, np.full((1, R), 1.0))
     older = AgentAnswer(5, np.full((1, R), 1.0))
-    decided = put({0: answer([1.0, 1.0]), 1: before, 2: older})
+    decided = merge({0: answer([1.0, 1.0]), 1: before, 2: older})
     assert decided.requests[:, 0].tolist() == [1.0, 1.0, 1.0, 2.0]
     assert decided.fallbacks == {"outdated": 1, "late": 1}
 
 
 def test_only_the_agent_with_a_non_finite_observation_falls_back() -> None:
-    seen = state()
-    seen.observations[1, 2] = np.nan
-    assert np.isfinite(seen.of(MEMBERS[0]).observations).all()
+    plant_state = state()
+    plant_state.observations[1, 2] = np.nan
+    assert np.isfinite(plant_state.of(MEMBERS[0]).observations).all()
     answers = {0: answer([1.0, 1.0]), 1: answer([1.0]), 2: answer([1.0])}
-    decided = merge_answers(seen, MEMBERS, answers, (), Groups.from_membership(np.ones((1, N))), 0.5)
+    decided = merge_answers(plant_state, MEMBERS, answers, (), Groups.from_membership(np.ones((1, N))), 0.5)
     assert decided.requests[:, 0].tolist() == [1.0, 2.0, 1.0, 1.0]
     assert decided.fallbacks == {"not_finite": 1}
 
@@ -95,26 +97,26 @@ def test_nan_in_the_plant_state_is_rejected(name: str) -> None:
 
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf, -1.0])
-def test_invalid_requests_fall_back_per_agent(bad: float) -> None:
-    decided = put({0: answer([bad, 1.0]), 1: answer([1.0]), 2: answer([1.0])})
+def test_invalid_request_makes_only_that_agent_fall_back(bad: float) -> None:
+    decided = merge({0: answer([bad, 1.0]), 1: answer([1.0]), 2: answer([1.0])})
     assert decided.requests[:, 0].tolist() == [2.0, 1.0, 1.0, 1.0]
     assert decided.fallbacks == {"not_finite": 1}
 
 
-def test_answers_of_the_wrong_shape_fall_back() -> None:
-    decided = put({0: answer([1.0]), 1: answer([1.0]), 2: answer([1.0])}, quorum=0.25)
+def test_answer_with_the_wrong_shape_falls_back_to_the_fair_share() -> None:
+    decided = merge({0: answer([1.0]), 1: answer([1.0]), 2: answer([1.0])}, quorum=0.25)
     assert decided.requests[:, 0].tolist() == [2.0, 2.0, 1.0, 1.0]
     assert decided.fallbacks == {"not_finite": 2}
 
 
 def test_requests_are_scaled_to_capacity_after_a_fallback() -> None:
-    decided = put({0: answer([5.0, 5.0]), 2: answer([5.0])})
+    decided = merge({0: answer([5.0, 5.0]), 2: answer([5.0])})
     np.testing.assert_allclose(decided.requests.sum(axis=0), 8.0)
     np.testing.assert_allclose(decided.requests[:, 0], np.array([5, 5, 2, 5]) * 8 / 17)
 
 
 def test_requests_are_scaled_to_capacity_after_incomplete_agreement() -> None:
-    decided = put(
+    decided = merge(
         {0: answer([4.0, 4.0], cost=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])}
     )
     assert decided.cost.residual == 0.3
@@ -123,13 +125,13 @@ def test_requests_are_scaled_to_capacity_after_incomplete_agreement() -> None:
 
 
 def test_all_agents_get_their_fair_share_without_a_quorum() -> None:
-    decided = put({0: answer([0.0, 0.0])}, quorum=0.6, dead=[1, 2])
+    decided = merge({0: answer([0.0, 0.0])}, quorum=0.6, dead=[1, 2])
     assert decided.requests[:, 0].tolist() == [2.0] * N
     assert decided.fallbacks == {"dead": 2, "no_quorum": 4}
 
 
-def test_absent_agents_request_nothing_and_are_not_fallbacks() -> None:
-    decided = put({0: answer([1.0, np.nan]), 2: answer([1.0])}, present=[True, False, False, True])
+def test_absent_agents_request_nothing_and_do_not_count_as_fallbacks() -> None:
+    decided = merge({0: answer([1.0, np.nan]), 2: answer([1.0])}, present=[True, False, False, True])
     assert decided.requests[:, 0].tolist() == [1.0, 0.0, 0.0, 1.0]
     assert not decided.fallbacks
 
@@ -145,10 +147,10 @@ ANSWERS = st.lists(st.floats(allow_nan=True), min_size=1, max_size=3).map(answer
     st.lists(st.booleans(), min_size=4, max_size=4),
 )
 def test_requests_are_valid_for_arbitrary_answers(answers, dead, quorum, present) -> None:
-    given_state = state(present=present)
-    decided = put(answers, quorum, dead, present=present)
+    expected_state = state(present=present)
+    decided = merge(answers, quorum, dead, present=present)
     assert np.isfinite(decided.requests).all()
     assert (decided.requests >= 0.0).all()
-    assert (decided.requests <= given_state.askable).all()
+    assert (decided.requests <= expected_state.askable).all()
     if decided.fallbacks:
         assert (decided.requests.sum(axis=0) <= 8.0 * (1 + 1e-9)).all()

@@ -27,14 +27,14 @@ from camac_dra.utils.errors import AgentError, ConfigurationError, FleetError, O
 from camac_dra.utils.schema import Config
 from tests.deployment.small_deployments import (
     PROBLEM,
-    Fixed,
-    Flaky,
+    ConstantPolicy,
+    FlakyPlant,
     PriceWatcher,
-    Works,
-    config_of,
-    policy_for,
+    ReadOnlyPlant,
     communication_config,
     communication_policy,
+    make_config,
+    make_policy,
 )
 
 pytestmark = pytest.mark.usefixtures("ray_cluster")  # also checks that no actor is leaked
@@ -50,8 +50,8 @@ def deploy(config: Config, policy: Any, plant: Any = None, **options: Any) -> De
     ("protocol", "processes"), [("none", 1), ("centralized", 2), ("distributed_consensus", 2)]
 )
 def test_deployment_matches_evaluation_and_leaks_no_actors(protocol: str, processes: int) -> None:
-    config = config_of(protocol, objective="max_weight")
-    policy = policy_for(config)
+    config = make_config(protocol, objective="max_weight")
+    policy = make_policy(config)
     env = VectorEnvironment(config.environment, 1, agreement=make_agreement(config), autoreset=True)
     env.reset(3)
     with deploy(config, policy, agents_per_actor=4 // processes) as deployment:
@@ -61,8 +61,8 @@ def test_deployment_matches_evaluation_and_leaks_no_actors(protocol: str, proces
             np.testing.assert_allclose(grants, expected.info["grants"][0], rtol=1e-9)  # sums in another order
         summary = deployment.summary()
     assert (summary.decisions, summary.over_capacity, summary.fallbacks) == (30, 0, {})
-    took = {"none": (0, 0), "centralized": (2, 4), "distributed_consensus": (1, 2)}[protocol]
-    assert (summary.rounds, summary.messages) == took  # counted per process, not per agent
+    expected_cost = {"none": (0, 0), "centralized": (2, 4), "distributed_consensus": (1, 2)}[protocol]
+    assert (summary.rounds, summary.messages) == expected_cost  # counted per process, not per agent
     assert "Decisions:   30" in format_summary(summary)
 
 
@@ -100,7 +100,7 @@ def test_agent_state_is_reset_between_episodes(kind):
 
 
 @pytest.mark.slow
-def test_communicating_agents_match_evaluation() -> None:
+def test_deployment_with_learned_messages_matches_evaluation() -> None:
     config = communication_config(message_delay=1.0)
     policy = communication_policy(config)
     env = VectorEnvironment(config.environment, 1, autoreset=True)
@@ -116,10 +116,10 @@ def test_communicating_agents_match_evaluation() -> None:
 
 
 @pytest.mark.slow
-def test_hung_or_dead_processes_affect_only_their_agents_and_recover(tmp_path: Path) -> None:
+def test_hung_or_killed_process_recovers_without_affecting_other_agents(tmp_path: Path) -> None:
     hang = tmp_path / "hang"
-    config = config_of("distributed_consensus", sync_interval=4)
-    with deploy(config, Fixed(hang=hang), agents_per_actor=2) as deployment:
+    config = make_config("distributed_consensus", sync_interval=4)
+    with deploy(config, ConstantPolicy(hang=hang), agents_per_actor=2) as deployment:
 
         def recover() -> None:
             """Step until there are no fallbacks and the agreement is complete."""
@@ -148,10 +148,10 @@ def test_hung_or_dead_processes_affect_only_their_agents_and_recover(tmp_path: P
         assert (deployment.last_decided.requests[:2] > 0.0).any()
         deployment.bus.kill_shard(0)
         recover()
-        back = deployment.get_status("agent_0")
-        assert back is not None
-        assert back["decisions"] < before["decisions"]
-        assert set(back["neighbor_states"]) == {"agent_1", "agent_3"}
+        restarted = deployment.get_status("agent_0")
+        assert restarted is not None
+        assert restarted["decisions"] < before["decisions"]
+        assert set(restarted["neighbor_states"]) == {"agent_1", "agent_3"}
         summary = deployment.summary()
     assert (summary.deaths, summary.restarts, summary.over_capacity) == (1, 1, 0)
     assert summary.longest_step < 3.0 + 3.0  # the message timeout plus a margin for a busy machine
@@ -159,20 +159,20 @@ def test_hung_or_dead_processes_affect_only_their_agents_and_recover(tmp_path: P
 
 @pytest.mark.slow
 def test_agent_and_plant_errors_are_counted_and_not_fatal() -> None:
-    config = config_of()
-    plant = Flaky(config.environment, 3)
-    with deploy(config, Fixed(nan_from=3), plant, agents_per_actor=4) as deployment:
+    config = make_config()
+    plant = FlakyPlant(config.environment, 3)
+    with deploy(config, ConstantPolicy(fail_after=3), plant, agents_per_actor=4) as deployment:
         assert deployment.run(5).decisions == 5
         assert deployment.fleet.deaths == 0
-        assert deployment.problems == {"weights are gone": 2, "ConnectionResetError: reset by peer": 5}
+        assert deployment.problems == {"the weights are missing": 2, "ConnectionResetError: reset by peer": 5}
         assert deployment.telemetry.fallbacks == {"late": 8, "no_quorum": 8}
         assert deployment.run(5, stop=lambda: True).decisions == 5  # no further decisions
 
 
 @pytest.mark.slow
 def test_late_answers_are_used_if_all_processes_are_slow() -> None:
-    config = config_of(message_timeout=1.0)
-    with deploy(config, Fixed(seconds=1.1), agents_per_actor=4) as deployment:
+    config = make_config(message_timeout=1.0)
+    with deploy(config, ConstantPolicy(seconds=1.1), agents_per_actor=4) as deployment:
         deadline = time.monotonic() + 60.0
         while not deployment.telemetry.fallbacks["outdated"] and time.monotonic() < deadline:
             deployment.step()
@@ -182,9 +182,9 @@ def test_late_answers_are_used_if_all_processes_are_slow() -> None:
 
 
 @pytest.mark.slow
-def test_silence_shorter_than_the_startup_time_causes_no_replacement() -> None:
-    config = config_of(message_timeout=0.02)
-    with deploy(config, Fixed(seconds=0.3), agents_per_actor=4, interval=0.05) as deployment:
+def test_slow_process_is_not_replaced_before_the_minimum_hang_timeout() -> None:
+    config = make_config(message_timeout=0.02)
+    with deploy(config, ConstantPolicy(seconds=0.3), agents_per_actor=4, interval=0.05) as deployment:
         deployment.run(20)
         assert deployment.fleet.deaths == 0
 
@@ -199,19 +199,23 @@ def test_pause_waits_for_the_interval_unless_stopped() -> None:
 
 @pytest.mark.slow
 def test_shadow_mode_records_proposed_and_actual_grants_without_writing() -> None:
-    config = config_of()
-    figures = []
-    plant = Works(config.environment, 0.0)
+    config = make_config()
+    reported = []
+    plant = ReadOnlyPlant(config.environment, 0.0)
     options = Options(agents_per_actor=4, shadow=True)
     with Deployment(
-        plant, Fixed(9), config.coordination, options, report=lambda step, found: figures.append(found)
+        plant,
+        ConstantPolicy(9),
+        config.coordination,
+        options,
+        report=lambda step, metrics: reported.append(metrics),
     ) as deployment:
         summary = deployment.run(3)
     capacity = dict(zip(plant.env.resource_ids, plant.env.constraints.capacity[0].tolist(), strict=True))
     assert summary.granted == pytest.approx(capacity)  # requests exceed the capacity
     assert summary.applied == pytest.approx({name: 0.1 * amount for name, amount in capacity.items()})
     name = plant.env.resource_ids[0]
-    assert figures[-1][f"applied/{name}"] == pytest.approx(0.1 * figures[-1][f"granted/{name}"])
+    assert reported[-1][f"applied/{name}"] == pytest.approx(0.1 * reported[-1][f"granted/{name}"])
     assert not deployment.problems
 
 
@@ -220,9 +224,9 @@ def test_shadow_mode_records_proposed_and_actual_grants_without_writing() -> Non
 def test_shadow_mode_estimates_the_reward_gain(coupling: str) -> None:
     problem = Config().with_value("environment.contention", 0.0).with_value("environment.coupling", coupling)
 
-    def gain(rule: Heuristic) -> float:
+    def gain(baseline: Heuristic) -> float:
         plant = SimulatedPlant(problem.environment, 1)  # allocates fair shares by default
-        with Deployment(plant, rule, problem.coordination, Options(shadow=True)) as deployment:
+        with Deployment(plant, baseline, problem.coordination, Options(shadow=True)) as deployment:
             return deployment.run(60).shadow_gain
 
     assert gain(FairShare()) == pytest.approx(0.0, abs=1e-9)
@@ -231,35 +235,35 @@ def test_shadow_mode_estimates_the_reward_gain(coupling: str) -> None:
 
 @pytest.mark.slow
 def test_plant_that_returns_none_raises_a_plant_error() -> None:
-    class Forgetful(SimulatedPlant):
+    class ReturnsNone(SimulatedPlant):
         def apply(self, grants: np.ndarray) -> Any:
             super().apply(grants)
 
-    config = config_of()
-    rule = FairShare()
+    config = make_config()
+    baseline = FairShare()
     with (
-        Deployment(Forgetful(config.environment, 3), rule, config.coordination) as deployment,
-        pytest.raises(PlantError, match="what the plant returns must be an Effect, got None"),
+        Deployment(ReturnsNone(config.environment, 3), baseline, config.coordination) as deployment,
+        pytest.raises(PlantError, match="the plant's return value must be an Effect, got None"),
     ):
         deployment.run(3)
 
 
 @pytest.mark.slow
 def test_full_disk_does_not_stop_the_deployment() -> None:
-    def report(step: int, figures: dict[str, float]) -> None:
+    def report(step: int, reported: dict[str, float]) -> None:
         raise OutputError("events: No space left on device")
 
-    config = config_of()
-    rule = FairShare()
+    config = make_config()
+    baseline = FairShare()
     plant = SimulatedPlant(config.environment, 3)
-    with Deployment(plant, rule, config.coordination, report=report) as deployment:
+    with Deployment(plant, baseline, config.coordination, report=report) as deployment:
         assert deployment.run(3).decisions == 3
         assert deployment.problems == {"events: No space left on device": 3}
 
 
 @pytest.mark.slow
-def test_only_agents_with_a_process_have_a_status() -> None:
-    config = config_of()
+def test_get_status_returns_none_for_baselines_and_rejects_unknown_agents() -> None:
+    config = make_config()
     with deploy(config, FairShare()) as deployment:
         assert deployment.get_status("agent_0") is None
         with pytest.raises(AgentError, match=r"agent_id must be one of agent_0, .* got 'agent_9'"):
@@ -269,8 +273,8 @@ def test_only_agents_with_a_process_have_a_status() -> None:
 @pytest.mark.slow
 def test_capacity_is_never_exceeded_under_injected_faults() -> None:
     chaos = ChaosSpec.parse("kill_agents=20,kill_bus=20,drop=0.1,delay=0.001,partitions=20,seed=5")
-    config = config_of("distributed_consensus", message_timeout=1.0)
-    with deploy(config, Fixed(9), agents_per_actor=2, chaos=chaos) as deployment:
+    config = make_config("distributed_consensus", message_timeout=1.0)
+    with deploy(config, ConstantPolicy(9), agents_per_actor=2, chaos=chaos) as deployment:
         deadline = time.monotonic() + 60.0
         while deployment.fleet.deaths < 2 or deployment.telemetry.decisions < 20:
             assert time.monotonic() < deadline
@@ -284,9 +288,9 @@ def test_capacity_is_never_exceeded_under_injected_faults() -> None:
     [
         ({"agents_per_actor": 0}, "agents_per_actor must be at least 1, got 0"),
         ({"quorum": 1.5}, "quorum must be from 0 to 1, got 1.5"),
-        ({"patience": 0.5}, "patience must be a number, at least 1, got 0.5"),
-        ({"interval": math.inf}, "interval must be a number of seconds, zero or more, got inf"),
-        ({"interval": -1.0}, "interval must be a number of seconds, zero or more, got -1.0"),
+        ({"patience": 0.5}, "patience must be a finite number of at least 1, got 0.5"),
+        ({"interval": math.inf}, "interval must be a finite number of seconds of at least 0, got inf"),
+        ({"interval": -1.0}, "interval must be a finite number of seconds of at least 0, got -1.0"),
     ],
 )
 def test_invalid_options_are_rejected(option: dict, message: str) -> None:
@@ -298,6 +302,6 @@ def test_invalid_options_are_rejected(option: dict, message: str) -> None:
 def test_startup_timeout_reports_the_process_count_and_leaks_no_actors() -> None:
     with pytest.raises(
         FleetError,
-        match=r"2 processes of agents must start, the next within 0.001 s of the one before, got 0 that did",
+        match=r"only 0 of 2 agent processes started before the startup timeout \(0.001 s without progress\)",
     ):
-        deploy(config_of(), Fixed(), agents_per_actor=2, outage=0.001)
+        deploy(make_config(), ConstantPolicy(), agents_per_actor=2, outage=0.001)

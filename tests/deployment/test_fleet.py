@@ -11,11 +11,11 @@ from ray.exceptions import ActorDiedError
 
 from camac_dra.deployment.runtime import fleet as module
 
-PATIENCE = 3.0
-START = 60.0
+HANG_TIMEOUT = 3.0
+START_TIMEOUT = 60.0
 
 
-class World:
+class FakeRay:
     """A fake Ray in which starts finish at once (and fail if ``broken``), and all other calls hang."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
@@ -33,7 +33,9 @@ class World:
             module, "AgentActor", SimpleNamespace(options=lambda **_: SimpleNamespace(remote=self.start))
         )
         patch.setattr(
-            module, "Placement", lambda: Mock(unreachable_processes=lambda processes: [], place=lambda process: {})
+            module,
+            "Placement",
+            lambda: Mock(unreachable_processes=lambda processes: [], place=lambda process: {}),
         )
         patch.setattr(module, "usable_cores", lambda: 1)
         patch.setattr(module.time, "monotonic", lambda: self.now)
@@ -51,37 +53,37 @@ class World:
 
 
 @pytest.fixture
-def world(monkeypatch: pytest.MonkeyPatch) -> World:
-    return World(monkeypatch)
+def fake_ray(monkeypatch: pytest.MonkeyPatch) -> FakeRay:
+    return FakeRay(monkeypatch)
 
 
 def make_fleet() -> module.Fleet:
-    return module.Fleet([None], None, PATIENCE, START)  # type: ignore[list-item, arg-type]
+    return module.Fleet([None], None, HANG_TIMEOUT, START_TIMEOUT)  # type: ignore[list-item, arg-type]
 
 
 @pytest.mark.usefixtures("ray_cluster")  # the fleet checks that the head node answers
-def test_failed_restarts_are_rate_limited(world: World) -> None:
+def test_failed_restarts_are_rate_limited(fake_ray: FakeRay) -> None:
     with make_fleet() as fleet:
-        world.broken = True
+        fake_ray.broken = True
         fleet._replace(0)
         for tick in range(200):
-            world.now = tick / 10
+            fake_ray.now = tick / 10
             fleet.supervise()
             assert fleet.idle == []
             assert fleet.dead == [0]
-        assert 3 <= world.starts <= 6
+        assert 3 <= fake_ray.starts <= 6
 
 
 @pytest.mark.slow
-def test_a_process_that_hangs_for_too_long_is_replaced(world: World) -> None:
+def test_a_process_that_hangs_for_too_long_is_replaced(fake_ray: FakeRay) -> None:
     with make_fleet() as fleet:
         assert fleet.request_decisions({0: None}, 1.0) == {}  # type: ignore[dict-item]
-        for world.now in (0.0, PATIENCE):
+        for fake_ray.now in (0.0, HANG_TIMEOUT):
             fleet.supervise()
             assert (fleet.idle, fleet.deaths) == ([], 0)
-        world.now = PATIENCE + 0.1
+        fake_ray.now = HANG_TIMEOUT + 0.1
         fleet.supervise()
-        assert (fleet.deaths, fleet.dead, world.starts) == (1, [0], 2)
-        world.now += 5.0
+        assert (fleet.deaths, fleet.dead, fake_ray.starts) == (1, [0], 2)
+        fake_ray.now += 5.0
         fleet.supervise()
         assert (fleet.idle, fleet.dead, fleet.recoveries) == ([0], [], [5.0])

@@ -20,7 +20,7 @@ from tests.real_kubernetes import eventually
 
 @pytest.fixture
 def exported(monkeypatch):
-    """Return the values that were set, by gauge and agent. Ray's export clears them, and so can a test."""
+    """Return a dict of the values set so far, by gauge and agent. Clearing it simulates a Ray export."""
     values = {}
 
     def record(gauge, value, tags):
@@ -31,31 +31,31 @@ def exported(monkeypatch):
     return values
 
 
-def refreshing():
+def refresh_threads():
     return [thread for thread in threading.enumerate() if thread.name == "camac-dra-gauges"]
 
 
 def test_gauges_keep_their_values_between_decisions(exported):
-    shown = DecisionMetrics(AGENTS, ["cpu"])
-    shown.add(entry([1.0, 2.0, 3.0]))
+    decision_metrics = DecisionMetrics(AGENTS, ["cpu"])
+    decision_metrics.add(entry([1.0, 2.0, 3.0]))
     assert exported["granted", "b"] == 2.0
     assert ("used", "b") not in exported
-    shown.add(replace(entry([3.0, 1.0, 2.0]), limits=column(3, 5, 2), used=column(3, 6, 2)))
+    decision_metrics.add(replace(entry([3.0, 1.0, 2.0]), limits=column(3, 5, 2), used=column(3, 6, 2)))
     latest = {"wanted": 4.0, "asked": 1.0, "granted": 1.0, "limit": 5.0, "used": 6.0, "price": 0.5}
     for _ in range(3):
         exported.clear()
         eventually(lambda: {name: exported.get((name, "b")) for name in latest} == latest)
-    shown.close()
-    assert not refreshing()
+    decision_metrics.close()
+    assert not refresh_threads()
 
 
-def test_the_refresh_ends_with_the_deployment(exported, ray_cluster):
+def test_refresh_thread_stops_when_the_deployment_closes(exported, ray_cluster):
     config = Config()
     with Deployment(SimulatedPlant(config.environment, 0), FairShare(), config.coordination) as deployment:
         deployment.run(1)
         exported.clear()
         eventually(lambda: exported)
-    assert not refreshing()
+    assert not refresh_threads()
 
 
 @pytest.mark.parametrize(("milliseconds", "seconds"), [(10_000, 5.0), (2_000, 1.0), (100, 0.5)])

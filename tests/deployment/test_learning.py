@@ -27,9 +27,9 @@ from camac_dra.utils.errors import CheckpointError, OutputError
 from tests.deadlines import HELD_OUT_HOURS, trained_run
 
 SETTINGS = OnlineSettings(24, 0.01, 0)
-EVERYONE = np.arange(3)
+ALL_AGENTS = np.arange(3)
 RELEASED = Path(__file__).parents[1] / "released"
-SECONDS = 60.0
+TIMEOUT = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -42,11 +42,11 @@ def seen(trained: Path) -> np.ndarray:
     return SimulatedPlant(load_policy(trained).config.environment, 0).observe().observations
 
 
-def learner_of(trained: Path) -> OnlineLearner:
-    return OnlineLearner(agent_networks(load_policy(trained), EVERYONE), EVERYONE, SETTINGS)
+def make_learner(trained: Path) -> OnlineLearner:
+    return OnlineLearner(agent_networks(load_policy(trained), ALL_AGENTS), ALL_AGENTS, SETTINGS)
 
 
-def store_of(checkpoint: Path, folder: Path | None) -> LearningStore:
+def open_store(checkpoint: Path, folder: Path | None) -> LearningStore:
     policy = load_policy(checkpoint)
     return LearningStore(
         policy, policy.config, SETTINGS, find_checkpoint(checkpoint, prefer_best=True), folder
@@ -68,12 +68,12 @@ def contents(folder: Path) -> dict[Path, bytes]:
 
 @pytest.mark.slow
 def test_decisions_continue_while_an_update_hangs(trained: Path, seen: np.ndarray) -> None:
-    learner = learner_of(trained)
+    learner = make_learner(trained)
     release = threading.Event()
     calls = []
 
     def hang(pause: Any) -> Update:
-        calls.append(release.wait(SECONDS))
+        calls.append(release.wait(TIMEOUT))
         return Update(np.zeros(3), np.zeros(3, bool))
 
     learner.update = hang
@@ -81,48 +81,48 @@ def test_decisions_continue_while_an_update_hangs(trained: Path, seen: np.ndarra
     decide(background, range(60), seen)
     assert background.collect() is None
     release.set()
-    assert background.collect(SECONDS).update is not None
+    assert background.collect(TIMEOUT).update is not None
     assert calls == [True], "the updates that were due meanwhile are skipped"
 
 
 @pytest.mark.slow
 def test_an_update_pauses_during_a_decision(trained: Path, seen: np.ndarray) -> None:
-    learner = learner_of(trained)
+    learner = make_learner(trained)
     deciding = threading.Event()
     started = threading.Event()
     real = learner.update
 
     def update(pause: Any) -> Update:
         started.set()
-        deciding.wait(SECONDS)
+        deciding.wait(TIMEOUT)
         return real(pause)
 
     learner.update = update
     background = BackgroundLearner(learner)
     decide(background, range(24), seen)
-    assert started.wait(SECONDS)
+    assert started.wait(TIMEOUT)
     with background.deciding():
         deciding.set()
         background.act(24, seen)
         assert background.collect(0.3) is None
         assert learner.get_state()["optimizer_steps"].tolist() == [0, 0, 0]
-    assert background.collect(SECONDS).state["optimizer_steps"].min() > 0
+    assert background.collect(TIMEOUT).state["optimizer_steps"].min() > 0
 
 
 @pytest.mark.slow
 def test_failed_update_is_reported_and_decisions_continue(trained: Path, seen: np.ndarray) -> None:
-    learner = learner_of(trained)
+    learner = make_learner(trained)
     learner.update = lambda pause: 1 / 0
     background = BackgroundLearner(learner)
     decide(background, range(30), seen)
-    with store_of(trained, None) as store:
-        store.add(EVERYONE, background.collect(SECONDS))
+    with open_store(trained, None) as store:
+        store.add(ALL_AGENTS, background.collect(TIMEOUT))
     assert store.problems == {"an update failed: ZeroDivisionError: division by zero": 1}
 
 
 @pytest.mark.slow
 def test_missed_decisions_leave_a_gap_in_the_history(trained: Path, seen: np.ndarray) -> None:
-    background = BackgroundLearner(learner_of(trained))
+    background = BackgroundLearner(make_learner(trained))
     decide(background, range(2), seen)
     decide(background, range(7, 9), seen)
     tariffs = background.finish(0.0).state["history"][0, -5:, 0, Column.TARIFF]
@@ -132,7 +132,7 @@ def test_missed_decisions_leave_a_gap_in_the_history(trained: Path, seen: np.nda
 # In the driver
 
 
-def progress_of(store: LearningStore, agent: int, steps: int) -> LearningProgress:
+def make_progress(store: LearningStore, agent: int, steps: int) -> LearningProgress:
     state = store.get_agent_state(np.array([agent]))
     state["acting.output_bias"] += 1.0
     state["steps"][:] = steps
@@ -140,43 +140,47 @@ def progress_of(store: LearningStore, agent: int, steps: int) -> LearningProgres
 
 
 @pytest.mark.slow
-def test_the_saved_agents_load_and_resume(trained: Path, tmp_path: Path) -> None:
-    with store_of(trained, tmp_path) as store:
-        store.add(np.array([1]), progress_of(store, 1, 40))
+def test_saved_learning_state_can_be_loaded_and_resumed(trained: Path, tmp_path: Path) -> None:
+    with open_store(trained, tmp_path) as store:
+        store.add(np.array([1]), make_progress(store, 1, 40))
     biases = [actor.torso.output_bias.detach() for actor in load_policy(tmp_path).actors]
     assert (biases[1] - biases[0]).flatten().tolist() == pytest.approx([1.0] * 5)
     for checkpoint, folder in ((trained, tmp_path), (tmp_path, tmp_path), (tmp_path, None)):
-        with store_of(checkpoint, folder) as again:
-            assert again.get_agent_state(EVERYONE)["steps"].max() == 40
-            np.testing.assert_array_equal(again.get_agent_state(EVERYONE)["acting.output_bias"][1], biases[1][0])
+        with open_store(checkpoint, folder) as reopened:
+            assert reopened.get_agent_state(ALL_AGENTS)["steps"].max() == 40
+            np.testing.assert_array_equal(
+                reopened.get_agent_state(ALL_AGENTS)["acting.output_bias"][1], biases[1][0]
+            )
 
 
 @pytest.mark.slow
 def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> None:
     for steps in (10, 20, 30):
-        with store_of(trained, tmp_path) as store:
-            store.add(np.array([0]), progress_of(store, 0, steps))
+        with open_store(trained, tmp_path) as store:
+            store.add(np.array([0]), make_progress(store, 0, steps))
     assert len(checkpoints_in(tmp_path)) == 2
-    with store_of(trained, tmp_path) as store:
-        assert store.get_agent_state(EVERYONE)["steps"].max() == 30
+    with open_store(trained, tmp_path) as store:
+        assert store.get_agent_state(ALL_AGENTS)["steps"].max() == 30
 
 
 @pytest.mark.slow
-def test_a_folder_belongs_to_one_deployment_and_one_checkpoint(trained: Path, tmp_path: Path) -> None:
-    with store_of(trained, tmp_path), pytest.raises(CheckpointError, match="another process"):
-        store_of(trained, tmp_path)
-    with pytest.raises(CheckpointError, match="from another checkpoint"):
-        store_of(checkpoints_in(trained / "checkpoints")[0], tmp_path)
+def test_store_rejects_a_folder_that_is_locked_or_from_another_checkpoint(
+    trained: Path, tmp_path: Path
+) -> None:
+    with open_store(trained, tmp_path), pytest.raises(CheckpointError, match="another process"):
+        open_store(trained, tmp_path)
+    with pytest.raises(CheckpointError, match="did not start from the checkpoint"):
+        open_store(checkpoints_in(trained / "checkpoints")[0], tmp_path)
 
 
 @pytest.mark.slow
 def test_a_full_disk_is_reported_and_keeps_the_last_checkpoint(
     trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store_of(trained, tmp_path).close()
+    open_store(trained, tmp_path).close()
     before = contents(tmp_path)
-    store = store_of(trained, tmp_path)
-    store.add(np.array([0]), progress_of(store, 0, 10))
+    store = open_store(trained, tmp_path)
+    store.add(np.array([0]), make_progress(store, 0, 10))
 
     def full(*_: Any) -> None:
         raise OSError(28, "No space left on device")
@@ -185,19 +189,21 @@ def test_a_full_disk_is_reported_and_keeps_the_last_checkpoint(
     store.save_if_due()
     with pytest.raises(OutputError, match="disk is full"):
         store.close()
-    assert [problem.partition(":")[0] for problem in store.problems] == ["the agents' learning was not saved"]
+    assert [problem.partition(":")[0] for problem in store.problems] == [
+        "the online learning state could not be saved"
+    ]
     assert contents(tmp_path) == before
 
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--checkpoint", RELEASED / "stored-74f5e3e/runs/dqn"], "are of model.type 'dqn'"),
+        (["--checkpoint", RELEASED / "stored-74f5e3e/runs/dqn"], "use model.type 'dqn'"),
         (
             ["--checkpoint", RELEASED / "stored-3118b66/runs/market_patience"],
-            "bid by the length of their queue",
+            "bid based on queue length",
         ),
-        (["--policy", "greedy"], "the rule greedy, which has nothing to learn"),
+        (["--policy", "greedy"], "The baseline greedy has nothing to learn"),
     ],
 )
 def test_agents_that_cannot_learn_online_are_rejected(
@@ -212,19 +218,19 @@ def test_agents_that_cannot_learn_online_are_rejected(
 def test_resume_rejects_an_online_learning_checkpoint(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    store_of(trained, tmp_path).close()
+    open_store(trained, tmp_path).close()
     assert run.main(["resume", str(tmp_path), "--quiet"]) == 2
     assert "deploy --learn --checkpoint" in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_evaluation_warns_that_online_learners_may_have_seen_the_held_out_data(
+def test_evaluate_warns_about_data_leakage_after_online_learning(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with store_of(trained, tmp_path) as store:
+    with open_store(trained, tmp_path) as store:
         assert store.is_fresh
-        store.add(np.array([0]), progress_of(store, 0, 10))
-    with store_of(trained, tmp_path) as store:
+        store.add(np.array([0]), make_progress(store, 0, 10))
+    with open_store(trained, tmp_path) as store:
         assert not store.is_fresh
     monkeypatch.chdir(tmp_path)
     for checkpoint in (trained, tmp_path):
@@ -236,7 +242,7 @@ def test_evaluation_warns_that_online_learners_may_have_seen_the_held_out_data(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("rule", "granted"), [("fair_share", 10.0), ("cheap_hours", 25.0)])
-def test_missing_price_makes_only_price_aware_baselines_run_work_immediately(
+def test_price_aware_baselines_run_work_immediately_without_a_price(
     trained: Path, rule: str, granted: float
 ) -> None:
     class Unpriced(MeasuredPlant):
@@ -253,7 +259,7 @@ def test_missing_price_makes_only_price_aware_baselines_run_work_immediately(
 
 
 @pytest.mark.slow
-def test_due_work_runs_at_a_price_above_the_cost_of_lateness(trained: Path) -> None:
+def test_due_work_runs_even_if_the_price_exceeds_the_lateness_penalty(trained: Path) -> None:
     class Expensive(MeasuredPlant):
         def measure(self) -> Measurement:
             return Measurement(np.ones((3, 1)), price=np.array([50.0]))
@@ -283,16 +289,16 @@ def test_learning_on_ray_matches_local_learning_and_saves_a_checkpoint(
     assert "agents that keep learning" in capsys.readouterr().out
     assert contents(trained) == before
 
-    figures = json.loads((tmp_path / "figures.json").read_text())
-    shares = {row["name"]: row["share"] for row in figures["comparison"]["savings"]["rows"]}
+    results = json.loads((tmp_path / "figures.json").read_text())
+    shares = {row["name"]: row["share"] for row in results["comparison"]["savings"]["rows"]}
     policy = load_policy(trained)
     assert shares["learning"] == pytest.approx(
         evaluate_against_baselines(policy, policy.config, []).savings.subject.share, abs=0.01
     )
-    assert figures["learning"]["updates"] == 3 * (HELD_OUT_HOURS // 12 - 1)
+    assert results["learning"]["updates"] == 3 * (HELD_OUT_HOURS // 12 - 1)
 
     events = EventAccumulator(str(tmp_path)).Reload()
-    accepted = [events.Scalars(f"agent_accepted_updates/agent_{agent}")[-1].value for agent in EVERYONE]
+    accepted = [events.Scalars(f"agent_accepted_updates/agent_{agent}")[-1].value for agent in ALL_AGENTS]
     assert min(accepted) > 0
     assert len(events.Scalars("agent_loss/agent_2")) >= 10
 
@@ -308,23 +314,23 @@ def test_killed_actor_restarts_with_its_learned_state(trained: Path) -> None:
     policy = load_policy(trained)
     plant = SimulatedPlant(policy.config.environment.held_out(), 0)
     with (
-        store_of(trained, None) as store,
+        open_store(trained, None) as store,
         Deployment(plant, policy, policy.config.coordination, Options(3), learning=store) as deployment,
     ):
         deployment.run(125)
-        before = store.get_agent_state(EVERYONE)
+        before = store.get_agent_state(ALL_AGENTS)
         deployment.fleet.kill(0)
         summary = deployment.run(5)
-        after = store.get_agent_state(EVERYONE)
+        after = store.get_agent_state(ALL_AGENTS)
     assert before["accepted"].min() > 0
     assert (summary.restarts, summary.over_capacity) == (1, 0)
-    assert summary.fallbacks.get("dead", 0) <= 3, "fast motion waits for the new process"
+    assert summary.fallbacks.get("dead", 0) <= 3, "the simulation waits for the new process"
     assert after["steps"].min() > before["steps"].max()
     for name in ("acting.output_weight", "exp_avg.output_weight", "accepted"):
         np.testing.assert_array_equal(after[name], before[name])
 
 
-class DearPlant(MeasuredPlant):
+class ExpensivePlant(MeasuredPlant):
     """A plant with new work in every step, and a high price that disappears after three steps."""
 
     measured = 0
@@ -335,7 +341,7 @@ class DearPlant(MeasuredPlant):
         return Measurement(np.full((3, 1), float(self.measured)), price=price)
 
     def actuate(self, grants: np.ndarray) -> None:
-        raise AssertionError("the shadow writes nothing")
+        raise AssertionError("shadow mode must not write to the plant")
 
     def watch(self) -> Effect:
         self.interval = 0.0
@@ -343,17 +349,17 @@ class DearPlant(MeasuredPlant):
         return super().watch()
 
 
-def dear_plant(environment: Any, seed: int) -> DearPlant:
-    return DearPlant(environment, 0.0)
+def expensive_plant(environment: Any, seed: int) -> ExpensivePlant:
+    return ExpensivePlant(environment, 0.0)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_real_plant_resumes_learning_and_defers_no_work_without_a_price(
+def test_online_learning_on_a_real_plant_handles_a_missing_price_and_a_restart(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     copy = shutil.copytree(trained, tmp_path / "run")
-    plant = ["--plant", f"{__name__}.dear_plant", "--shadow", "--steps", "5", "--agents_per_actor", "3"]
+    plant = ["--plant", f"{__name__}.expensive_plant", "--shadow", "--steps", "5", "--agents_per_actor", "3"]
     command = ["deploy", "--checkpoint", str(copy), "--learn", *plant]
     assert run.main(command) == 0
     assert "Resuming" not in capsys.readouterr().err
@@ -362,5 +368,5 @@ def test_real_plant_resumes_learning_and_defers_no_work_without_a_price(
     assert rows["granted"] / rows["wanted"] == pytest.approx([0, 0, 0, 1, 1], abs=0.01)
     assert run.main(command) == 0
     assert "Resuming the agents' learning" in capsys.readouterr().err
-    with store_of(log / "learned", None) as store:
-        assert store.get_agent_state(EVERYONE)["steps"].tolist() == [10, 10, 10]
+    with open_store(log / "learned", None) as store:
+        assert store.get_agent_state(ALL_AGENTS)["steps"].tolist() == [10, 10, 10]

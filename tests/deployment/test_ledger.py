@@ -23,9 +23,11 @@ def entry(asked, dead=(), capacity=6.0, step=0):
     """Return a decision for three single-agent processes, each with demand 4 and fair share 1."""
     ones = np.ones((3, 1))
     state = PlantState(step, ones, np.ones(3, bool), 4 * ones, ones, np.array([[capacity]]), np.ones(3))
-    answers = {n: AgentAnswer(step, np.array([[x]]), prices=0.5) for n, x in enumerate(asked) if x is not None}
-    decided = merge_answers(state, np.arange(3)[:, None], answers, dead, POOL, 0.5)
-    return ledger.DecisionRecord(state, decided, decided.requests, 0.25)
+    answers = {
+        n: AgentAnswer(step, np.array([[x]]), prices=0.5) for n, x in enumerate(asked) if x is not None
+    }
+    merged = merge_answers(state, np.arange(3)[:, None], answers, dead, POOL, 0.5)
+    return ledger.DecisionRecord(state, merged, merged.requests, 0.25)
 
 
 def column(*amounts):
@@ -35,8 +37,13 @@ def column(*amounts):
 @pytest.mark.parametrize(
     ("decision", "agent", "share", "why"),
     [
-        (entry([4.0, 2.0, 0.0]), "c", 0.0, "the capacity was used up"),
-        (entry([4.0, 2.0, 0.0], capacity=7.0), "c", 0.0, "it asked for less, though there was room"),
+        (entry([4.0, 2.0, 0.0]), "c", 0.0, "the capacity was exhausted"),
+        (
+            entry([4.0, 2.0, 0.0], capacity=7.0),
+            "c",
+            0.0,
+            "it requested less, although capacity was available",
+        ),
         (entry([3.0, None, 2.0]), "b", 0.25, "since its answer was late"),
         (entry([3.0, None, 2.0], dead=[1]), "b", 0.25, "since its process was dead"),
         (entry([3.0, None, None]), "=cmd()", 0.25, "since too few agents answered"),
@@ -50,7 +57,7 @@ def column(*amounts):
             replace(entry([1.0, 2.0, 3.0]), limits=column(1, 2, 0), used=column(1, 2, 0)),
             "c",
             0.0,
-            "pods that do not fit",
+            "because pods did not fit",
         ),
     ],
 )
@@ -95,8 +102,8 @@ def test_log_has_one_row_per_agent_and_escapes_formulas(tmp_path):
     ]
 
 
-def test_only_the_newest_files_are_kept(tmp_path, monkeypatch):
-    monkeypatch.setattr(ledger, "MOST_BYTES", 1)
+def test_log_rotation_keeps_only_the_newest_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(ledger, "MAX_FILE_BYTES", 1)
     log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
     for step in range(20):
         log.add(entry([1.0] * 3, step=step))
@@ -130,14 +137,14 @@ def with_deadlines(decision, on_time, late):
     [
         (entry([4.0, 2.0, 0.0]), ledger.CAPACITY_EXHAUSTED),
         (entry([4.0, 1.0, 0.0]), ledger.REQUESTED_LESS),
-        (entry([3.0, None, 2.0], dead=[1]), "it was held to its fair share, since its process was dead"),
+        (entry([3.0, None, 2.0], dead=[1]), "it fell back to its fair share, since its process was dead"),
         (replace(entry([4.0, 2.0, 0.0]), used=column(4, 0, 0)), ledger.GRANT_UNUSABLE),
     ],
 )
-def test_only_late_work_is_a_shortfall_with_deadlines(decision, why):
+def test_only_late_work_counts_as_a_shortfall_if_work_has_deadlines(decision, why):
     shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
     shortfalls.add(with_deadlines(entry([0.0, 0.25, 0.0]), column(0, 0.25, 0), column(0, 0, 1e-15)))
-    assert shortfalls.worst() == []  # all of them waited on purpose
+    assert shortfalls.worst() == []  # deferring work within its deadline is not a shortfall
     shortfalls.add(with_deadlines(decision, column(4, 0.125, 0), column(0, 0.125, 0)))
     shortfalls.add(entry([0.0, 0.0, 0.0]))  # the plant failed
     assert shortfalls.worst() == [ledger.Shortfall("b", "gpu", 0.75, why)]

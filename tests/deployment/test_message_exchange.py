@@ -14,7 +14,7 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
 from camac_dra.deployment.runtime.decision import DecisionInputs
-from camac_dra.deployment.runtime.message_exchange import MESSAGES, ReceivedMessages, MessageExchange
+from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange, ReceivedMessages
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
@@ -24,7 +24,7 @@ F32 = np.dtype(np.float32)
 
 
 class TestAgainstEvaluation:
-    """Hosts see only their own observations, yet match evaluation, which also sees the neighbours'."""
+    """Tests that hosts act as in evaluation, although they get neighbours' information only by message."""
 
     @pytest.mark.slow
     @pytest.mark.parametrize("per_actor", [1, 2, 4])
@@ -58,7 +58,7 @@ class TestAgainstEvaluation:
         assert len(distinct) > 12
 
     def test_actions_depend_on_messages(self) -> None:
-        """Otherwise the parity test would prove nothing about messages."""
+        """Without this dependence, the comparison with evaluation would not test messages at all."""
         config = communication_config()
         policy = communication_policy(config)
         plant = SimulatedPlant(config.environment, 3)
@@ -87,7 +87,9 @@ def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, C
     """Run all hosts concurrently, since each waits for the others' messages."""
     state = plant.observe()
     with ThreadPoolExecutor(len(hosts)) as pool:
-        answers = list(pool.map(lambda host: host.decide(DecisionInputs(state.of(host.agent_indices), 20.0)), hosts))
+        answers = list(
+            pool.map(lambda host: host.decide(DecisionInputs(state.of(host.agent_indices), 20.0)), hosts)
+        )
     return np.concatenate([a.requests for a in answers]), sum((a.cost for a in answers), CommunicationCost())
 
 
@@ -109,26 +111,28 @@ class Ring:
         ]
         self.exchanges = [MessageExchange(channel, config, topology, 2) for channel in channels]
 
-    def decide(self, *, silent: Collection[int] = (), **options: Any) -> tuple[float, dict[int, ReceivedMessages]]:
+    def decide(
+        self, *, silent: Collection[int] = (), **options: Any
+    ) -> tuple[float, dict[int, ReceivedMessages]]:
         """Run one exchange without the ``silent`` agents; return its duration and the received messages.
 
         Each agent sends ``agent + 10 * step``.
         """
         begun = self.time.now
         step = self.step
-        here = [agent for agent in range(3) if agent not in silent]
+        senders = [agent for agent in range(3) if agent not in silent]
 
         def run(agent: int) -> ReceivedMessages:
-            said = np.full((1, 2), agent + 10.0 * step, F32)
-            return self.exchanges[agent].run(step, said, begun + 2.0, **options)
+            outgoing = np.full((1, 2), agent + 10.0 * step, F32)
+            return self.exchanges[agent].run(step, outgoing, begun + 2.0, **options)
 
-        heard = self.time.run([lambda agent=agent: run(agent) for agent in here])
+        received = self.time.run([lambda agent=agent: run(agent) for agent in senders])
         self.step += 1
-        return self.time.now - begun, dict(zip(here, heard, strict=True))
+        return self.time.now - begun, dict(zip(senders, received, strict=True))
 
 
-def values(heard: ReceivedMessages) -> list[float | None]:
-    return [float(m[0]) if ok else None for m, ok in zip(heard.messages[0], heard.mask[0], strict=True)]
+def values(received: ReceivedMessages) -> list[float | None]:
+    return [float(m[0]) if ok else None for m, ok in zip(received.messages[0], received.mask[0], strict=True)]
 
 
 def test_silent_sender_is_awaited_once_and_its_last_message_is_reused() -> None:
@@ -150,16 +154,16 @@ def test_silent_sender_is_awaited_once_and_its_last_message_is_reused() -> None:
 def test_dead_agents_are_not_awaited() -> None:
     ring = Ring()
     ring.decide()
-    seconds, heard = ring.decide(silent=[1], gone=frozenset(["agent_1"]))
+    seconds, received = ring.decide(silent=[1], gone=frozenset(["agent_1"]))
     assert seconds < 0.01
-    assert values(heard[0]) == [1.0, 12.0]
+    assert values(received[0]) == [1.0, 12.0]
 
 
 def test_messages_arrive_after_the_configured_delay() -> None:
     ring = Ring(message_delay=2.0)
-    heard = [ring.decide()[1][0] for _ in range(6)]
-    assert all(result.cost.missed_messages == 0 for result in heard)
-    assert [values(result) for result in heard] == [[None, None]] * 2 + [
+    received = [ring.decide()[1][0] for _ in range(6)]
+    assert all(result.cost.missed_messages == 0 for result in received)
+    assert [values(result) for result in received] == [[None, None]] * 2 + [
         [10.0 * step + 1, 10.0 * step + 2] for step in range(4)
     ]
 
@@ -168,8 +172,8 @@ def test_consistently_slow_sender_is_still_awaited() -> None:
     """With a configured delay, older messages suffice, so the sender does not count as silent."""
     ring = Ring(message_delay=1.0)
     ring.bus.late["agent_2"] = 0.02
-    heard = [ring.decide()[1][0] for _ in range(6)]
-    assert [result.cost.missed_messages for result in heard] == [0] * 6
+    received = [ring.decide()[1][0] for _ in range(6)]
+    assert [result.cost.missed_messages for result in received] == [0] * 6
 
 
 def test_malformed_messages_are_ignored() -> None:
@@ -181,13 +185,13 @@ def test_malformed_messages_are_ignored() -> None:
 
 
 def test_messages_do_not_cross_a_partition() -> None:
-    heard = Ring().decide(cut=frozenset(["agent_0", "agent_2"]))[1]
-    assert values(heard[0]) == [None, 2.0]
+    received = Ring().decide(cut=frozenset(["agent_0", "agent_2"]))[1]
+    assert values(received[0]) == [None, 2.0]
 
 
 def test_lost_and_late_messages_are_requested_again() -> None:
     ring = Ring(MessageFaults(drop=0.2, delay=0.001, seed=4))
     for step in range(50):
-        seconds, heard = ring.decide()
+        seconds, received = ring.decide()
         assert seconds < 0.2
-        assert values(heard[0]) == [10.0 * step + 1, 10.0 * step + 2]
+        assert values(received[0]) == [10.0 * step + 1, 10.0 * step + 2]

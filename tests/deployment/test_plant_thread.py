@@ -34,28 +34,32 @@ def test_transient_failures_are_retried_and_counted(thread: PlantThread) -> None
 
 
 def test_persistent_failure_raises_after_the_timeout(thread: PlantThread) -> None:
-    with pytest.raises(PlantError, match=r"the plant must work, it failed for 0.5 s: ZeroDivisionError: "):
+    with pytest.raises(
+        PlantError, match=r"the plant kept failing for 0.5 s\. Last error: ZeroDivisionError: "
+    ):
         thread.call_with_retries(lambda: 1 // 0, 0.5)
     assert thread.problems
 
 
 def test_hung_call_is_abandoned_on_timeout_or_stop(thread: PlantThread) -> None:
-    with pytest.raises(PlantError, match=r"it failed for 0.1 s: TimeoutError: no answer"):
+    with pytest.raises(
+        PlantError, match=r"failing for 0.1 s\. Last error: TimeoutError: the plant did not respond"
+    ):
         thread.call_with_retries(threading.Event().wait, 0.1)
     another = PlantThread()
     another.stop = lambda: True
-    with pytest.raises(PlantError, match="no answer"):
+    with pytest.raises(PlantError, match="the plant did not respond in time"):
         another.call_with_retries(threading.Event().wait, 1e6)  # hangs unless the stop is honoured
 
 
-def test_all_calls_come_from_one_thread(thread: PlantThread) -> None:
+def test_all_plant_calls_run_on_one_background_thread(thread: PlantThread) -> None:
     callers = {thread.call_with_retries(threading.get_ident, 60.0) for _ in range(5)}
     assert len(callers) == 1
     assert threading.get_ident() not in callers
 
 
 def test_number_of_distinct_problems_is_bounded(thread: PlantThread, monkeypatch) -> None:
-    monkeypatch.setattr("camac_dra.deployment.runtime.plant_thread._AGAIN", 0.0)
+    monkeypatch.setattr("camac_dra.deployment.runtime.plant_thread._RETRY_SECONDS", 0.0)
     failures = iter(range(1000))
 
     def measure() -> int:

@@ -12,7 +12,7 @@ from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime import telemetry as module
 from camac_dra.deployment.runtime.decision import Decision
-from camac_dra.deployment.runtime.ledger import SHADOW_ONLY, CAPACITY_EXHAUSTED, Shortfall
+from camac_dra.deployment.runtime.ledger import CAPACITY_EXHAUSTED, SHADOW_ONLY, Shortfall
 from camac_dra.deployment.runtime.telemetry import Telemetry, format_summary
 
 
@@ -30,12 +30,12 @@ def test_metrics_match_the_recorded_decisions() -> None:
     decided = Decision(np.zeros((2, 1)), Counter(late=1), cost=CommunicationCost(4, 10, 80, 0.5))
     decided.cost += CommunicationCost(learned_messages=8, learned_bytes=4096, missed_messages=1)
     grants = np.array([[1.0], [2.0]])
-    figures = telemetry.add(decided, grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
-    assert (figures["granted/cpu"], figures["applied/cpu"]) == (3.0, 6.0)
-    assert (figures["decision/latency"], figures["fallback/late"]) == (0.1, 1)
-    assert (figures["decision/learned_messages"], figures["decision/missed_messages"]) == (8, 1)
-    again = Decision(np.zeros((2, 1)))
-    telemetry.add(again, grants, outcome([4.0, 2.0], 1.5), 0.3, 0.1, over_capacity=True)
+    metrics = telemetry.add(decided, grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
+    assert (metrics["granted/cpu"], metrics["applied/cpu"]) == (3.0, 6.0)
+    assert (metrics["decision/latency"], metrics["fallback/late"]) == (0.1, 1)
+    assert (metrics["decision/learned_messages"], metrics["decision/missed_messages"]) == (8, 1)
+    second = Decision(np.zeros((2, 1)))
+    telemetry.add(second, grants, outcome([4.0, 2.0], 1.5), 0.3, 0.1, over_capacity=True)
     summary = summary_of(telemetry)
     assert (summary.decisions, summary.reward) == (2, 6.0)
     assert (summary.latency_p50, summary.longest_step) == (0.2, 0.2)
@@ -50,13 +50,13 @@ def test_metrics_match_the_recorded_decisions() -> None:
         {"cpu": {"a": 1.0, "b": 2.0}},
         {"cpu": {"a": 0.0, "b": 2.0}},
     )
-    assert "had the agents been in charge: cpu 3 (in fact 6)" in format_summary(summary)
-    assert "4.0 messages, 2.0 KiB per decision; 0.50 not in time" in format_summary(summary)
+    assert "proposed by the agents, per decision: cpu 3 (actual 6)" in format_summary(summary)
+    assert "4.0 messages, 2.0 KiB per decision; 0.50 arrived late" in format_summary(summary)
     assert "2 deaths, 1 restarts, back after 3.0 s" in format_summary(summary)
 
 
 def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_KEPT", 3)
+    monkeypatch.setattr(module, "_MAX_HISTORY", 3)
     telemetry = Telemetry(["cpu"], ["a", "b"])
     for number in range(5):
         decided = Decision(np.zeros((2, 1)))
@@ -69,20 +69,25 @@ def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_summary_without_decisions_has_default_values() -> None:
     summary = summary_of(Telemetry(["cpu"], ["a", "b"]))
     assert (summary.decisions, summary.latency_p50, summary.jain) == (0, 0.0, 1.0)
-    assert "not in time" not in format_summary(summary)
+    assert "arrived late" not in format_summary(summary)
 
 
 @pytest.mark.parametrize(
     ("shadow", "line", "why"),
-    [(False, "99.9% of the work", CAPACITY_EXHAUSTED), (True, "99.9% of the work, as the plant ran it", SHADOW_ONLY)],
+    [
+        (False, "99.9% of the work", CAPACITY_EXHAUSTED),
+        (True, "99.9% of the work, under the plant's own allocation", SHADOW_ONLY),
+    ],
 )
 def test_on_time_share_is_reported_with_deadlines(shadow: bool, line: str, why: str) -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=shadow)
-    nothing = np.zeros((2, 1))
+    no_grants = np.zeros((2, 1))
     shares = []
     for on_time, late in [(0.0, 0.0), (9_999.0, 0.0), (0.0, 1.0)]:
-        effect = replace(outcome([0.0, 0.0]), on_time=nothing + on_time, late=nothing + late)
-        shares.append(telemetry.add(Decision(nothing), nothing, effect, 0.1, 0.1, False)["allocation/on_time"])
+        effect = replace(outcome([0.0, 0.0]), on_time=no_grants + on_time, late=no_grants + late)
+        shares.append(
+            telemetry.add(Decision(no_grants), no_grants, effect, 0.1, 0.1, False)["allocation/on_time"]
+        )
     assert shares == [1.0, 1.0, 0.9999]
     summary = telemetry.summary(1.0, 0, [], {}, [Shortfall("b", "cpu", 0.75, CAPACITY_EXHAUSTED)])
     assert summary.on_time == 0.9999
@@ -93,9 +98,9 @@ def test_on_time_share_is_reported_with_deadlines(shadow: bool, line: str, why: 
 
 def test_on_time_share_is_omitted_without_deadlines() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"])
-    nothing = np.zeros((2, 1))
+    no_grants = np.zeros((2, 1))
     assert "allocation/on_time" not in telemetry.add(
-        Decision(nothing), nothing, outcome([1.0, 1.0]), 0, 0, False
+        Decision(no_grants), no_grants, outcome([1.0, 1.0]), 0, 0, False
     )
     assert summary_of(telemetry).on_time is None
     assert "On time" not in format_summary(summary_of(telemetry))

@@ -38,7 +38,7 @@ KINDS: dict[str, type[AlgorithmConfig]] = {
     "IMPALAArrays": IMPALAArrays,
 }
 PROBLEM = {"num_agents": 4, "max_episode_length": 5, "constraints": {"num_groups": 2}, "observation_size": 8}
-BY_ROW = ("attention", "gnn", "communication")
+ENTITY_NETWORKS = ("attention", "gnn", "communication")
 
 
 def smallest_first(requests: np.ndarray, capacity: np.ndarray, groups: Any) -> np.ndarray:
@@ -58,7 +58,7 @@ class Wide(BaseModel):
 def problem_for(name: str, **model: Any) -> dict[str, Any]:
     """Return environment settings that are compatible with the algorithm and network."""
     problem: dict[str, Any] = dict(PROBLEM)
-    if model.get("type") in BY_ROW:
+    if model.get("type") in ENTITY_NETWORKS:
         problem["observation_type"] = "graph"
     if name == "SAC":
         problem["action_type"] = "continuous"

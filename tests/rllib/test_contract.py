@@ -60,8 +60,8 @@ def test_env_runner_has_the_hooks_used_by_the_array_runner() -> None:
     assert set(parameters(MultiAgentEnvRunner._sample)) == {
         *("self", "num_timesteps", "num_episodes", "explore", "random_actions", "force_reset")
     }
-    noted = parameters(MultiAgentEnvRunner._log_episode_metrics)
-    assert noted == ["self", "length", "ret", "sec", "agents", "modules", "agent_steps"]
+    log_parameters = parameters(MultiAgentEnvRunner._log_episode_metrics)
+    assert log_parameters == ["self", "length", "ret", "sec", "agents", "modules", "agent_steps"]
     source = inspect.getsource(MultiAgentEnvRunner)
     for name in ("_callbacks", "_device", "_seed", "_needs_initial_reset"):
         assert f"self.{name}" in source
@@ -95,26 +95,28 @@ def test_iterator_yields_the_requested_number_of_minibatches() -> None:
 @pytest.mark.parametrize("fragments", [1, 2, 3])
 def test_environments_are_sharded_evenly_across_learners(fragments: int) -> None:
     """Each environment goes to exactly one learner, together with its final observations."""
-    for copies, learners in itertools.product(range(1, 17), range(2, 7)):
-        if learners <= copies * fragments:
-            shards = list(ShardEpisodesIterator([episodes(copies) for _ in range(fragments)], learners))
-            seen = [
+    for num_envs, learners in itertools.product(range(1, 17), range(2, 7)):
+        if learners <= num_envs * fragments:
+            shards = list(ShardEpisodesIterator([episodes(num_envs) for _ in range(fragments)], learners))
+            shard_envs = [
                 [c for e in shard for c in e.columns[Columns.OBS][0, :, 0, 0].tolist()] for shard in shards
             ]
-            assert sorted(itertools.chain(*seen)) == sorted(fragments * [100.0 * c for c in range(copies)])
-            assert max(map(len, seen)) - min(map(len, seen)) <= 1, (copies, learners)
+            assert sorted(itertools.chain(*shard_envs)) == sorted(
+                fragments * [100.0 * c for c in range(num_envs)]
+            )
+            assert max(map(len, shard_envs)) - min(map(len, shard_envs)) <= 1, (num_envs, learners)
             assert all(e.done.sum() == len(e.finals) for shard in shards for e in shard)
 
 
 def test_impala_shards_by_whole_fragment() -> None:
-    """An IMPALA batch must therefore hold at least one fragment per learner."""
+    """This is why an IMPALA batch needs at least one fragment per learner."""
     shards = TrainingData(episodes_refs=["first", "second"]).shard(num_shards=3)
     # Before 2.61, each shard comes in a pair with options. Only RLlib itself unpacks them.
     shards = [shard[0] if isinstance(shard, tuple) else shard for shard in shards]
     assert [shard.episodes_refs for shard in shards] == [["first"], ["second"], []]
 
 
-def test_v_trace_targets_match_a_perfect_critic() -> None:
+def test_v_trace_targets_equal_the_true_value_across_episode_boundaries() -> None:
     """A constant reward of 1 has value 100; the masked rows between episodes must not lower the targets."""
     rows = ArraysToSequences()(batch={}, episodes=[episodes(2)])["a"]
     valid = rows[Columns.LOSS_MASK][:, None]
@@ -131,25 +133,25 @@ def test_v_trace_targets_match_a_perfect_critic() -> None:
 
 def test_actions_are_unsquashed_for_all_agents_at_once() -> None:
     space = spaces.Box(np.zeros(2, np.float32), np.array([1.0, 4.0], np.float32))
-    given = np.array([[[-1.0, -1.0], [0.0, 0.0]], [[1.0, 1.0], [9.0, 9.0]]], np.float32)  # (B, N, D)
-    assert unsquash_action(given, space).tolist() == [[[0, 0], [0.5, 2]], [[1, 4], [1, 4]]]
+    actions = np.array([[[-1.0, -1.0], [0.0, 0.0]], [[1.0, 1.0], [9.0, 9.0]]], np.float32)  # (B, N, D)
+    assert unsquash_action(actions, space).tolist() == [[[0, 0], [0.5, 2]], [[1, 4], [1, 4]]]
 
 
-def test_results_can_hold_a_dict_for_each_episode() -> None:
+def test_metrics_logger_keeps_one_dict_per_episode() -> None:
     logger = MetricsLogger(root=False)
     for reward in (1.0, 2.0):
         logger.log_value("measures", {"reward": reward}, reduce="item_series")
     root = MetricsLogger(root=True)
     root.aggregate([logger.reduce()], key="env_runners")
-    found: Any = root.compile()
-    assert found["env_runners"]["measures"] == [{"reward": 1.0}, {"reward": 2.0}]
+    results: Any = root.compile()
+    assert results["env_runners"]["measures"] == [{"reward": 1.0}, {"reward": 2.0}]
 
 
 def test_tune_can_rebuild_the_config_from_a_dict() -> None:
     config = small("PPOArrays")
-    again = config.algo_class.get_default_config().update_from_dict(config.to_dict())
-    assert type(again) is type(config)
-    assert again.env_runner_cls is config.env_runner_cls
+    rebuilt = config.algo_class.get_default_config().update_from_dict(config.to_dict())
+    assert type(rebuilt) is type(config)
+    assert rebuilt.env_runner_cls is config.env_runner_cls
 
 
 def test_private_metrics_export_interval_is_readable():

@@ -17,27 +17,27 @@ def test_values_and_gradients_match_rllib(shape):
     logits[..., -1] = other[..., -1] = IMPOSSIBLE
     logits.requires_grad_()
 
-    def figures(kind):
-        made = kind.from_logits(logits)
-        found = made.logp(actions), made.entropy(), kind.from_logits(other).kl(made)
-        gradients = torch.autograd.grad(sum(found).sum(), logits)
-        shapes = made.sample().shape, made.sample(sample_shape=(2,)).shape
-        return found, gradients, shapes, made.to_deterministic().sample()
+    def evaluate(distribution_class):
+        policy = distribution_class.from_logits(logits)
+        outputs = policy.logp(actions), policy.entropy(), distribution_class.from_logits(other).kl(policy)
+        gradients = torch.autograd.grad(sum(outputs).sum(), logits)
+        shapes = policy.sample().shape, policy.sample(sample_shape=(2,)).shape
+        return outputs, gradients, shapes, policy.to_deterministic().sample()
 
-    torch.testing.assert_close(figures(Categorical), figures(TorchCategorical))
+    torch.testing.assert_close(evaluate(Categorical), evaluate(TorchCategorical))
 
 
 def test_samples_follow_the_probabilities_and_exclude_masked_actions():
     torch.manual_seed(0)
-    wanted = torch.tensor([0.0, 0.7, 0.0, 0.2, 0.1, 0.0])
-    drawn = Categorical(wanted.log().clamp(min=IMPOSSIBLE).expand(100_000, -1)).sample()
-    shares = drawn.bincount(minlength=6) / len(drawn)
-    torch.testing.assert_close(shares, wanted, atol=0.005, rtol=0)
-    assert not shares[wanted == 0].any()
+    probabilities = torch.tensor([0.0, 0.7, 0.0, 0.2, 0.1, 0.0])
+    samples = Categorical(probabilities.log().clamp(min=IMPOSSIBLE).expand(100_000, -1)).sample()
+    shares = samples.bincount(minlength=6) / len(samples)
+    torch.testing.assert_close(shares, probabilities, atol=0.005, rtol=0)
+    assert not shares[probabilities == 0].any()
 
 
 def test_gradients_flow_through_one_hot_samples():
     logits = torch.zeros(5, 3, requires_grad=True)
-    drawn = Categorical(logits).rsample()
-    assert drawn.round().sum(-1).tolist() == [1.0] * 5
-    assert torch.autograd.grad(drawn[:, 0].sum(), logits)[0].all()
+    samples = Categorical(logits).rsample()
+    assert samples.round().sum(-1).tolist() == [1.0] * 5
+    assert torch.autograd.grad(samples[:, 0].sum(), logits)[0].all()

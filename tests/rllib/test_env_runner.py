@@ -28,9 +28,9 @@ from tests.training.foreign_environments import Forbidding
 pytestmark = pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env")
 
 
-def mean(found: Any) -> float:
+def mean(metric: Any) -> float:
     """Return the value of an RLlib metric."""
-    return float(found.peek())
+    return float(metric.peek())
 
 
 @pytest.mark.slow
@@ -57,19 +57,19 @@ def test_both_env_runners_report_the_same_metrics(name: str, kind: type[MultiAge
 
 @pytest.mark.slow
 def test_callbacks_see_requests_and_grants_per_agent() -> None:
-    found = []
+    recorded = []
 
     class Watching(RLlibCallback):
         def on_episode_step(self, *, episode: Any, **kwargs: Any) -> None:
-            found.append(episode.get_infos(-1))
+            recorded.append(episode.get_infos(-1))
 
     runner = MultiAgentEnvRunner(config=small("PPO").callbacks(Watching))
     try:
         runner.sample(num_episodes=1)
     finally:
         runner.stop()
-    assert set(found[0]) == {f"agent_{number}" for number in range(4)}
-    for infos in found:
+    assert set(recorded[0]) == {f"agent_{number}" for number in range(4)}
+    for infos in recorded:
         for info in infos.values():
             assert (info["granted"] <= info["requested"] + 1e-9).all()
             assert info["demand"].shape == (5,)
@@ -103,11 +103,11 @@ def test_array_runner_records_and_respects_action_masks() -> None:
 @pytest.mark.parametrize("normalised", [True, False])
 def test_action_scaling_follows_normalize_actions(normalised: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The environment takes actions in [0, 1]; network outputs are mapped from [-1, 1] only if normalised."""
-    played = []
+    env_actions = []
     step = VectorEnvironment.step
 
     def watched(env: VectorEnvironment, actions: np.ndarray) -> StepResult:
-        played.append(actions)
+        env_actions.append(actions)
         return step(env, actions)
 
     monkeypatch.setattr(VectorEnvironment, "step", watched)
@@ -116,83 +116,89 @@ def test_action_scaling_follows_normalize_actions(normalised: bool, monkeypatch:
     runner = ArrayEnvRunner(config=config)
     (episodes,) = runner.sample(num_timesteps=4)
     runner.stop()
-    decided = episodes.columns[Columns.ACTIONS]
-    expected = np.clip((decided + 1.0) / 2.0 if normalised else decided, 0.0, 1.0)
-    np.testing.assert_allclose(np.stack(played), expected, atol=1e-6)
+    policy_actions = episodes.columns[Columns.ACTIONS]
+    expected = np.clip((policy_actions + 1.0) / 2.0 if normalised else policy_actions, 0.0, 1.0)
+    np.testing.assert_allclose(np.stack(env_actions), expected, atol=1e-6)
 
 
 @pytest.mark.slow
 def test_step_info_is_freed_during_sampling(monkeypatch: pytest.MonkeyPatch) -> None:
     """A step's info arrays take many times the memory of the data sent to the learner."""
-    kept = []
-    most = []
+    references = []
+    live_counts = []
     step = VectorEnvironment.step
 
     def watched(env: VectorEnvironment, actions: np.ndarray) -> StepResult:
         result = step(env, actions)
-        kept.append(weakref.ref(result.info["load"]))
-        most.append(sum(each() is not None for each in kept))
+        references.append(weakref.ref(result.info["load"]))
+        live_counts.append(sum(each() is not None for each in references))
         return result
 
     monkeypatch.setattr(VectorEnvironment, "step", watched)
     runner = ArrayEnvRunner(config=small("PPOArrays"))
     runner.sample(num_timesteps=10 * 4 * 4)
     runner.stop()
-    assert len(most) == 10
-    assert max(most) <= 3
+    assert len(live_counts) == 10
+    assert max(live_counts) <= 3
 
 
 @pytest.mark.slow
 def test_on_environment_created_receives_the_env_context() -> None:
-    found = []
+    recorded = []
     config = small("PPOArrays").callbacks(
-        on_environment_created=lambda *, env_context, **_: found.append(env_context)
+        on_environment_created=lambda *, env_context, **_: recorded.append(env_context)
     )
     ArrayEnvRunner(config=config, worker_index=2).stop()
-    assert (found[0].worker_index, found[0]["num_agents"]) == (2, 4)
+    assert (recorded[0].worker_index, recorded[0]["num_agents"]) == (2, 4)
 
 
-class Bonus(RLlibEnvironment):
+class CustomStep(RLlibEnvironment):
     """An environment that overrides ``step`` but not ``vectorized``."""
 
     def step(self, action_dict: Any) -> Any:
-        """Never called with arrays."""
+        """Do nothing; the array env runner never calls this method."""
 
 
-class Listening(RLlibCallback):
+class StepCallback(RLlibCallback):
     """A callback with a per-step hook."""
 
     def on_episode_step(self, **kwargs: Any) -> None:
-        """Never called with arrays."""
+        """Do nothing; the array env runner never calls this method."""
 
 
 @pytest.mark.parametrize(
     ("change", "message"),
     [
         (
-            lambda c: c.callbacks(partial(Listening)),
+            lambda c: c.callbacks(partial(StepCallback)),
             r"callbacks: on_episode_step is never called with PPOArrays",
         ),
         (lambda c: c.callbacks(on_episode_start=print), r"callbacks: on_episode_start is never called"),
         (
             lambda c: c.env_runners(env_to_module_connector=lambda *_: None),
-            r"env_to_module_connector: must be left out with PPOArrays, .*; PPOConfig does",
+            r"env_to_module_connector: PPOArrays does not call connectors\. .* use PPOConfig",
         ),
-        (lambda c: c.environment("CartPole-v1"), r"environment: PPOArrays needs a class with vectorized"),
-        (lambda c: c.environment(Bonus), r"environment: Bonus\.step is never called with PPOArrays"),
-        (lambda c: c.learners(num_learners=5), r"num_learners: must be at most the copies .* 4 .* got 5"),
-        (lambda c: c.callbacks(lambda: Listening()), r"callbacks: on_episode_step is never"),  # noqa: PLW0108
+        (lambda c: c.environment("CartPole-v1"), r"environment: PPOArrays needs a class with a vectorized"),
+        (
+            lambda c: c.environment(CustomStep),
+            r"environment: CustomStep\.step is never called with PPOArrays",
+        ),
+        (
+            lambda c: c.learners(num_learners=5),
+            r"num_learners: must be at most the number of environments, 4 .* got 5",
+        ),
+        (lambda c: c.callbacks(lambda: StepCallback()), r"callbacks: on_episode_step is never"),  # noqa: PLW0108
         (
             lambda c: c.learners(num_learners=2).training(minibatch_size=None),
-            r"minibatch_size: must be a number with 2 learners",
+            r"minibatch_size: cannot be None with 2 learners",
         ),
         (
             lambda c: c.rl_module(rl_module_spec=network_spec(recurrent_size=4)),
-            r"model\.recurrent_size: must be null with arrays",
+            r"model\.recurrent_size: PPOArrays, .* do not support recurrent networks",
         ),
     ],
 )
-def test_settings_unsupported_with_arrays_are_rejected(change: Any, message: str) -> None:
+def test_array_config_rejects_unsupported_settings(change: Any, message: str) -> None:
     config = small("PPOArrays")
     change(config)
     with pytest.raises(ConfigurationError, match=message):
@@ -215,7 +221,7 @@ def test_episode_dependent_policy_mapping_is_rejected() -> None:
 
 def test_tune_trainable_given_by_name_is_rejected() -> None:
     config = KINDS["PPO"]().update_from_dict(small("PPOArrays").to_dict())
-    with pytest.raises(ConfigurationError, match=r"trainable: must be config\.algo_class"):
+    with pytest.raises(ConfigurationError, match=r"trainable: .* Pass config\.algo_class as the trainable"):
         ArrayEnvRunner(config=config)
 
 
@@ -228,7 +234,7 @@ def test_env_config_seed_determines_the_episodes() -> None:
     assert first(1) == first(1) != first(2)
 
 
-def test_callback_factories_are_accepted_with_arrays() -> None:
+def test_array_config_accepts_callback_factories() -> None:
     small("PPOArrays").callbacks(lambda: ConflictResolution("max_min")).validate()
 
 
@@ -243,25 +249,31 @@ def test_conflict_resolution_rejects_other_environments() -> None:
 
     config = small("PPO").environment(Other)
     config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
-    with pytest.raises(ConfigurationError, match=r"needs the allocation problem, .* Other"):
+    with pytest.raises(
+        ConfigurationError, match=r"requires the built-in allocation environment .* got Other"
+    ):
         MultiAgentEnvRunner(config=config)
 
 
 @pytest.mark.slow
-def test_recurrent_networks_are_rejected_with_arrays() -> None:
-    with pytest.raises(CapabilityError, match=r"model\.recurrent_size: must be null with arrays"):
+def test_array_runner_rejects_recurrent_networks() -> None:
+    with pytest.raises(
+        CapabilityError, match=r"model\.recurrent_size: PPOArrays, .* do not support recurrent networks"
+    ):
         ArrayEnvRunner(config=small("PPOArrays", recurrent_size=4))
 
 
 @pytest.mark.slow
 def test_observation_scaling_requires_network_spec() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays").rl_module(rl_module_spec=RLModuleSpec()))
-    with pytest.raises(CapabilityError, match="ObservationScaling needs networks of network_spec, got a Def"):
+    with pytest.raises(
+        CapabilityError, match="ObservationScaling requires networks built with network_spec, got a Def"
+    ):
         ObservationScaling().on_algorithm_init(algorithm=SimpleNamespace(env_runner=runner))
 
 
 @pytest.mark.parametrize("name", ["PPO", "PPOArrays"])
-def test_resolver_that_exceeds_capacity_is_rejected(name: str) -> None:
+def test_conflict_strategy_that_exceeds_capacity_is_rejected(name: str) -> None:
     kind = ArrayEnvRunner if name == "PPOArrays" else MultiAgentEnvRunner
     with pytest.raises(
         ConfigurationError, match=r"environment\.mechanism: .* must grant at most the capacity"
@@ -270,7 +282,7 @@ def test_resolver_that_exceeds_capacity_is_rejected(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_runners_differ_unless_given_the_same_seed() -> None:
+def test_runners_sample_different_episodes_unless_given_the_same_seed() -> None:
     """Two unseeded runners sample different episodes; runners with the same seed sample identical ones."""
     starts = []
     for seed in (None, None, 7, 7):

@@ -15,19 +15,21 @@ from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
 from camac_dra.utils.errors import TrainingDivergedError
 
 
-def episodes(copies: int, steps: int = 3, agents: int = 2) -> ArrayEpisodes:
+def episodes(num_envs: int, steps: int = 3, agents: int = 2) -> ArrayEpisodes:
     """Return episodes whose observations are 100 * environment + 10 * agent + step.
 
     Environment 0 ends an episode at step 1, with final observation 999.
     """
-    copy = np.arange(copies)[:, None]
+    env = np.arange(num_envs)[:, None]
     agent = np.arange(agents)
-    seen = (100 * copy + 10 * agent + np.arange(steps + 1)[:, None, None])[..., None].astype(np.float32)
-    done = np.zeros((steps, copies), bool)
+    observations = (100 * env + 10 * agent + np.arange(steps + 1)[:, None, None])[..., None].astype(
+        np.float32
+    )
+    done = np.zeros((steps, num_envs), bool)
     done[1, 0] = True
-    rows = np.ones((steps, copies, agents), bool)
+    rows = np.ones((steps, num_envs, agents), bool)
     columns = {
-        Columns.OBS: seen,
+        Columns.OBS: observations,
         Columns.REWARDS: rows.astype(np.float32),
         Columns.TERMINATEDS: ~rows,
         Columns.ACTION_LOGP: np.full(rows.shape, np.log(0.5), np.float32),
@@ -45,17 +47,17 @@ def test_sequences_end_with_the_final_observation() -> None:
 
 def test_rows_of_inactive_agents_are_masked() -> None:
     """Every learner must get rows for every module; see `InStep`."""
-    alone = episodes(2)
-    alone.columns[ACTIVE][..., 1] = False
-    modules = {"a": Worth(), "b": Worth()}
-    assert not ArraysToSequences()(batch={}, episodes=[alone])["b"][Columns.LOSS_MASK].any()
-    batch = ArraysToBatch(0.9, 0.9)(rl_module=modules, batch={}, episodes=[alone])
+    one_active = episodes(2)
+    one_active.columns[ACTIVE][..., 1] = False
+    modules = {"a": LinearCritic(), "b": LinearCritic()}
+    assert not ArraysToSequences()(batch={}, episodes=[one_active])["b"][Columns.LOSS_MASK].any()
+    batch = ArraysToBatch(0.9, 0.9)(rl_module=modules, batch={}, episodes=[one_active])
     assert Columns.LOSS_MASK not in batch["a"]
     assert batch["b"][Columns.LOSS_MASK].tolist() == [False] * 6
     assert len(batch["b"][Columns.OBS]) == 6
 
 
-class Worth(torch.nn.Module):
+class LinearCritic(torch.nn.Module):
     """A critic whose value is the observation divided by 100."""
 
     def __init__(self) -> None:
@@ -70,10 +72,10 @@ class Worth(torch.nn.Module):
 
 
 def test_value_targets_bootstrap_from_the_end_of_an_episode() -> None:
-    modules = {"a": Worth(), "b": Worth()}
+    modules = {"a": LinearCritic(), "b": LinearCritic()}
     batch = ArraysToBatch(gamma=0.5, lambda_=0.0)(rl_module=modules, batch={}, episodes=[episodes(2)])
-    seen = batch["a"][Columns.OBS][:, 0].tolist()
-    targets = dict(zip(seen, batch["a"][Postprocessing.VALUE_TARGETS].tolist(), strict=True))
+    observations = batch["a"][Columns.OBS][:, 0].tolist()
+    targets = dict(zip(observations, batch["a"][Postprocessing.VALUE_TARGETS].tolist(), strict=True))
     after = {0: 1, 1: 999, 2: 3, 100: 101, 101: 102, 102: 103}
     assert targets == pytest.approx({now: 1.0 + 0.5 * 0.01 * then for now, then in after.items()})
     advantages = batch["a"][Postprocessing.ADVANTAGES]
@@ -84,6 +86,6 @@ def test_value_targets_bootstrap_from_the_end_of_an_episode() -> None:
 def test_nan_rewards_stop_training() -> None:
     broken = episodes(1)
     broken.columns[Columns.REWARDS][0] = np.nan
-    modules = {"a": Worth(), "b": Worth()}
+    modules = {"a": LinearCritic(), "b": LinearCritic()}
     with pytest.raises(TrainingDivergedError, match="policy 'a': advantages must be finite"):
         ArraysToBatch(0.9, 0.9)(rl_module=modules, batch={}, episodes=[broken])

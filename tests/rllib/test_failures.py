@@ -16,10 +16,10 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
 FOREIGN = {"factory": "tests.training.foreign_environments.Strict", "factory_options": {"spoiled": 2}}
-OWN = {"num_agents": 2, "dynamics": {"kind": "tests.environment.spoiled.Spoiled"}}
+BUILT_IN = {"num_agents": 2, "dynamics": {"kind": "tests.environment.spoiled.Spoiled"}}
 
 
-@pytest.mark.parametrize(("algorithm", "environment"), [("APPO", FOREIGN), ("DQN", OWN)])
+@pytest.mark.parametrize(("algorithm", "environment"), [("APPO", FOREIGN), ("DQN", BUILT_IN)])
 def test_non_finite_environment_value_stops_training(
     algorithm: str, environment: dict[str, Any], ray_cluster: Any
 ) -> None:

@@ -13,12 +13,14 @@ from camac_dra.rllib.learners import minibatches
 def test_each_epoch_has_every_row_once_in_random_order(reshuffle):
     torch.manual_seed(0)
     rows = {"many": torch.arange(30), "few": torch.arange(5)}
-    parts = {name: SampleBatch({Columns.ACTIONS: own, Columns.OBS: -own}) for name, own in rows.items()}
-    made = list(minibatches(MultiAgentBatch(parts, env_steps=30), 12, 5, reshuffle))
-    for name, own in rows.items():
-        assert [len(each[name]) for each in made] == [12] * 5
-        assert all(torch.equal(each[name][Columns.OBS], -each[name][Columns.ACTIONS]) for each in made)
-        epochs = torch.cat([each[name][Columns.ACTIONS] for each in made]).view(-1, len(own))
-        assert (epochs.sort().values == own).all()
-        assert not torch.equal(epochs[0], own)
+    parts = {
+        name: SampleBatch({Columns.ACTIONS: row_ids, Columns.OBS: -row_ids}) for name, row_ids in rows.items()
+    }
+    batches = list(minibatches(MultiAgentBatch(parts, env_steps=30), 12, 5, reshuffle))
+    for name, row_ids in rows.items():
+        assert [len(batch[name]) for batch in batches] == [12] * 5
+        assert all(torch.equal(batch[name][Columns.OBS], -batch[name][Columns.ACTIONS]) for batch in batches)
+        epochs = torch.cat([batch[name][Columns.ACTIONS] for batch in batches]).view(-1, len(row_ids))
+        assert (epochs.sort().values == row_ids).all()
+        assert not torch.equal(epochs[0], row_ids)
         assert bool((epochs == epochs[0]).all()) is not reshuffle

@@ -15,14 +15,18 @@ from camac_dra.rllib import network_spec
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from tests.rllib.small import KINDS
 
-SEEN = spaces.Box(-np.inf, np.inf, (3,), np.float32)
+OBSERVATION_SPACE = spaces.Box(-np.inf, np.inf, (3,), np.float32)
 
 
-def built(name: str, seen: Any = SEEN, actions: Any = None, **model: Any) -> TorchRLModule:
+def build_module(
+    name: str, observations: Any = OBSERVATION_SPACE, actions: Any = None, **model: Any
+) -> TorchRLModule:
     """Return the module that an algorithm builds from a spec."""
-    config = KINDS[name]().environment(observation_space=seen, action_space=actions or spaces.Discrete(4))
+    config = KINDS[name]().environment(
+        observation_space=observations, action_space=actions or spaces.Discrete(4)
+    )
     config.rl_module(rl_module_spec=network_spec(hidden_sizes=[8], **model))
-    spaces_ = {"default_policy": (seen, actions or spaces.Discrete(4))}
+    spaces_ = {"default_policy": (observations, actions or spaces.Discrete(4))}
     return config.get_multi_rl_module_spec(spaces=spaces_).build()["default_policy"]
 
 
@@ -35,10 +39,10 @@ def built(name: str, seen: Any = SEEN, actions: Any = None, **model: Any) -> Tor
     ],
 )
 def test_masked_actions_are_never_taken(
-    name: str, space: Any, size: int, possible_ones: set[tuple[int, ...]]
+    name: str, space: Any, size: int, valid_actions: set[tuple[int, ...]]
 ) -> None:
-    shown = spaces.Dict({"observations": SEEN, "action_mask": spaces.MultiBinary(size)})
-    module = built(name, shown, space)
+    masked_space = spaces.Dict({"observations": OBSERVATION_SPACE, "action_mask": spaces.MultiBinary(size)})
+    module = build_module(name, masked_space, space)
     possible = torch.zeros(500, size, dtype=torch.int8)
     possible[:, [1, size - 1]] = 1  # with two components, the last choice of each
     batch = {Columns.OBS: {"observations": torch.randn(500, 3), "action_mask": possible}}
@@ -53,11 +57,11 @@ def test_masked_actions_are_never_taken(
         inputs = module.forward_exploration(batch)[Columns.ACTION_DIST_INPUTS]
         actions = module.get_exploration_action_dist_cls().from_logits(inputs).sample()
     taken = {tuple(action.reshape(-1).tolist()) for action in actions}
-    assert taken == possible_ones
+    assert taken == valid_actions
 
 
 def test_multi_discrete_components_may_differ_in_size() -> None:
-    module = built("PPO", actions=spaces.MultiDiscrete([2, 5, 3]))
+    module = build_module("PPO", actions=spaces.MultiDiscrete([2, 5, 3]))
     inputs = module.forward_exploration({Columns.OBS: torch.randn(300, 3)})[Columns.ACTION_DIST_INPUTS]
     distribution = module.get_exploration_action_dist_cls().from_logits(inputs)
     actions = distribution.sample()
@@ -68,19 +72,21 @@ def test_multi_discrete_components_may_differ_in_size() -> None:
 
 
 def test_recurrent_outputs_match_between_steps_and_sequences() -> None:
-    module = built("PPO", recurrent_size=4)
-    seen = torch.randn(2, 6, 3)  # (rows, T, F)
+    module = build_module("PPO", recurrent_size=4)
+    observations = torch.randn(2, 6, 3)  # (rows, T, F)
     state = {key: value.expand(2, -1) for key, value in module.get_initial_state().items()}
-    whole = module.forward_train({Columns.OBS: seen, Columns.STATE_IN: state})
-    values = module.compute_values({Columns.OBS: seen, Columns.STATE_IN: state})
+    whole = module.forward_train({Columns.OBS: observations, Columns.STATE_IN: state})
+    values = module.compute_values({Columns.OBS: observations, Columns.STATE_IN: state})
     assert values.shape == (2, 6)
     torch.testing.assert_close(module.compute_values({}, embeddings=whole[Columns.EMBEDDINGS]), values)
     for step in range(6):
-        one = module.forward_exploration({Columns.OBS: seen[:, step : step + 1], Columns.STATE_IN: state})
-        torch.testing.assert_close(
-            one[Columns.ACTION_DIST_INPUTS][:, 0], whole[Columns.ACTION_DIST_INPUTS][:, step]
+        single = module.forward_exploration(
+            {Columns.OBS: observations[:, step : step + 1], Columns.STATE_IN: state}
         )
-        state = one[Columns.STATE_OUT]
+        torch.testing.assert_close(
+            single[Columns.ACTION_DIST_INPUTS][:, 0], whole[Columns.ACTION_DIST_INPUTS][:, step]
+        )
+        state = single[Columns.STATE_OUT]
 
 
 @pytest.mark.parametrize(
@@ -90,23 +96,26 @@ def test_recurrent_outputs_match_between_steps_and_sequences() -> None:
         ("DQN", {"actions": spaces.MultiDiscrete([2, 2])}, r"environment\.action_type: must be 'discrete'"),
         ("SAC", {}, r"environment\.action_type: must be 'continuous'"),
         ("SAC", {"recurrent_size": 4}, r"model\.recurrent_size: must be null with RLlib's SAC"),
-        ("SAC", {"type": "gnn"}, r"model\.type: must be left out with RLlib's SAC"),
+        ("SAC", {"type": "gnn"}, r"model\.type: RLlib's SAC supports only fully connected layers"),
     ],
 )
 def test_network_unsupported_by_the_algorithm_is_rejected(
     name: str, model: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(CapabilityError, match=message):
-        built(name, **model)
+        build_module(name, **model)
 
 
 @pytest.mark.parametrize(
     ("model", "message"),
     [
-        ({"type": "dqn"}, r"model\.type: must be a network where RLlib's algorithm learns, got 'dqn'"),
+        ({"type": "dqn"}, r"model\.type: 'dqn' is an algorithm, but network_spec expects a network type"),
         ({"type": "atention"}, r"model\.type: must be one of .* Did you mean 'attention'"),
         ({"hidden_size": [8]}, r"model\.hidden_size: "),
-        ({"gamma": 0.5}, r"model\.gamma: must be left out, got 0\.5: set it in RLlib's config\.training"),
+        (
+            {"gamma": 0.5},
+            r"model\.gamma: is a training setting, .* \(got 0\.5\)\. Set it in RLlib's config\.training",
+        ),
     ],
 )
 def test_network_spec_rejects_invalid_settings(model: dict[str, Any], message: str) -> None:
@@ -115,5 +124,8 @@ def test_network_spec_rejects_invalid_settings(model: dict[str, Any], message: s
 
 
 def test_gnn_with_flat_observations_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    built("PPO", type="gnn")
-    assert "'gnn' sees others row by row, but the environment shows one row of numbers" in caplog.text
+    build_module("PPO", type="gnn")
+    assert (
+        "'gnn' expects one observation row per agent, but the environment returns a flat vector"
+        in caplog.text
+    )

@@ -24,14 +24,14 @@ def test_rllib_docs_examples_run(
     assert len(blocks) >= 6
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    known: dict[str, Any] = {"__name__": "__main__"}
+    namespace: dict[str, Any] = {"__name__": "__main__"}
     built = []
     for name, code in blocks:
         if name:
             (tmp_path / name).write_text(code)
             continue
-        exec(code, known)
-        built += [known["algorithm"]] if known.get("algorithm") not in (None, *built) else []
+        exec(code, namespace)
+        built += [namespace["algorithm"]] if namespace.get("algorithm") not in (None, *built) else []
     for algorithm in built:
         algorithm.stop()
     assert "gave_way" in capsys.readouterr().out

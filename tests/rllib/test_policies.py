@@ -67,7 +67,7 @@ def filtered(config: AlgorithmConfig, kind: type = MeanStdFilter, **options: Any
     return config.env_runners(env_to_module_connector=lambda *_: kind(multi_agent=True, **options))
 
 
-def play(runner: Any) -> list[tuple[np.ndarray, np.ndarray]]:
+def sample_greedily(runner: Any) -> list[tuple[np.ndarray, np.ndarray]]:
     """Sample without exploration; return the observations (B, N, ...) and the environment's actions."""
     for connector in runner._env_to_module.connectors:
         connector._update_stats = False
@@ -84,11 +84,11 @@ def play(runner: Any) -> list[tuple[np.ndarray, np.ndarray]]:
     return steps
 
 
-def assert_saved_alike(algorithm: Algorithm, path: Path) -> None:
+def assert_checkpoint_matches(algorithm: Algorithm, path: Path) -> None:
     save_policies(algorithm, path)
     policy = load_policy(path)
     group = algorithm.env_runner_group
-    steps = group.foreach_env_runner(play, local_env_runner=not group.num_remote_env_runners())[0]
+    steps = group.foreach_env_runner(sample_greedily, local_env_runner=not group.num_remote_env_runners())[0]
     assert steps
     for observations, actions in steps:
         np.testing.assert_allclose(policy.actions(observations.copy()), actions, atol=1e-5)
@@ -121,20 +121,20 @@ class Shifted(RLlibEnvironment):
     vectorized = ShiftedCore
 
 
-class Own(ConnectorV2):
+class CustomConnector(ConnectorV2):
     def __call__(self, *, batch: Any, **kwargs: Any) -> Any:
         return batch
 
 
-class OwnFilter(MeanStdFilter):
+class CustomFilter(MeanStdFilter):
     pass
 
 
-class OwnRunner(MultiAgentEnvRunner):
+class CustomRunner(MultiAgentEnvRunner):
     pass
 
 
-class OwnModule(NetworkModule):
+class CustomModule(NetworkModule):
     pass
 
 
@@ -151,7 +151,7 @@ def two_networks() -> AlgorithmConfig:
     return config.rl_module(rl_module_spec=MultiRLModuleSpec(rl_module_specs=specs))
 
 
-def taking_turns() -> AlgorithmConfig:
+def alternating_policies() -> AlgorithmConfig:
     turns = itertools.cycle("aab")
     return unscaled().multi_agent(policies={"a", "b"}, policy_mapping_fn=lambda *_, **__: next(turns))
 
@@ -174,7 +174,7 @@ SAVED: dict[str, Callable[[], AlgorithmConfig]] = {
 def test_checkpoint_actions_match_the_algorithm(case: str, build: Build, tmp_path: Path) -> None:
     algorithm = build(SAVED[case]())
     algorithm.train()
-    assert_saved_alike(algorithm, tmp_path / "saved")
+    assert_checkpoint_matches(algorithm, tmp_path / "saved")
     assert ("sampled" in load_policy(tmp_path / "saved").action_modes) == (case != "dueling")
 
 
@@ -187,40 +187,40 @@ def test_unnormalised_actions_keep_their_standard_deviation(build: Build, tmp_pa
     torch.testing.assert_close(saved, 2.0 * algorithm.get_module("shared").actor.log_std.exp())
 
 
-REFUSED: dict[str, Callable[[], AlgorithmConfig]] = {
-    "env_to_module_connector: .* got Own;": lambda: unscaled().env_runners(
-        env_to_module_connector=lambda *_: Own()
+REJECTED: dict[str, Callable[[], AlgorithmConfig]] = {
+    r"env_to_module_connector: .* got CustomConnector\.": lambda: unscaled().env_runners(
+        env_to_module_connector=lambda *_: CustomConnector()
     ),
-    "module_to_env_connector: .* got Own;": lambda: unscaled().env_runners(
-        module_to_env_connector=lambda *_: Own()
+    r"module_to_env_connector: .* got CustomConnector\.": lambda: unscaled().env_runners(
+        module_to_env_connector=lambda *_: CustomConnector()
     ),
-    "env_to_module_connector: .* got OwnFilter;": lambda: filtered(unscaled(), OwnFilter),
+    r"env_to_module_connector: .* got CustomFilter\.": lambda: filtered(unscaled(), CustomFilter),
     "add_default_connectors_to_module_to_env_pipeline": lambda: unscaled().env_runners(
         add_default_connectors_to_module_to_env_pipeline=False
     ),
     "clip_by_value must be 10": lambda: filtered(unscaled(), clip_by_value=5.0),
-    "MeanStdFilter: .* reads rows": lambda: filtered(unscaled(type="attention")),
+    "MeanStdFilter: .* one input row per entity": lambda: filtered(unscaled(type="attention")),
     "FlattenObservations": lambda: filtered(
         unscaled(type=Wide).environment(env_config={"observation_type": "graph"}), FlattenObservations
     ),
     "normalize_actions: .* SAC": lambda: raw_actions(unscaled("SAC")),
-    "normalize_actions: .* your own": lambda: raw_actions(continuous(type=Wide)),
-    "leave observations .* got Doubled": lambda: unscaled().environment(Doubled),
-    "leave observations .* got ShiftedCore": lambda: unscaled("PPOArrays").environment(Shifted),
-    "leave actions .* got Halved": wrapped,
-    "env_runner_cls: .* OwnRunner": lambda: unscaled().env_runners(env_runner_cls=OwnRunner),
-    "rl_module_spec: .* OwnModule": lambda: unscaled().rl_module(
-        rl_module_spec=RLModuleSpec(OwnModule, model_config={"network": {}})
+    "normalize_actions: .* custom network class": lambda: raw_actions(continuous(type=Wide)),
+    "Doubled modifies the observations": lambda: unscaled().environment(Doubled),
+    "ShiftedCore modifies the observations": lambda: unscaled("PPOArrays").environment(Shifted),
+    "Halved modifies the actions": wrapped,
+    "env_runner_cls: .* CustomRunner": lambda: unscaled().env_runners(env_runner_cls=CustomRunner),
+    "rl_module_spec: .* CustomModule": lambda: unscaled().rl_module(
+        rl_module_spec=RLModuleSpec(CustomModule, model_config={"network": {}})
     ),
-    "rl_module_spec: must be the same network": two_networks,
-    "policy_mapping_fn: .* same policy": taking_turns,
+    "rl_module_spec: .* must use the same network": two_networks,
+    "policy_mapping_fn: .* same policy": alternating_policies,
 }
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("message", REFUSED)
+@pytest.mark.parametrize("message", REJECTED)
 def test_save_policies_rejects_unsupported_setups(message: str, build: Build, tmp_path: Path) -> None:
-    algorithm = build(REFUSED[message]())
+    algorithm = build(REJECTED[message]())
     with pytest.raises(ConfigurationError, match=message):
         save_policies(algorithm, tmp_path / "saved")
     assert not (tmp_path / "saved").exists()
@@ -235,7 +235,7 @@ def test_double_observation_scaling_is_rejected(build: Build, tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_script_class_and_filter_are_saved_from_a_remote_runner(
+def test_network_defined_in_a_script_is_saved_from_a_remote_runner(
     build: Build, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kind = type("InScript", (Wide,), {"__module__": "__main__"})
@@ -243,7 +243,7 @@ def test_script_class_and_filter_are_saved_from_a_remote_runner(
         patch.setattr(sys.modules["__main__"], "InScript", kind, raising=False)
         algorithm = build(filtered(continuous(type=kind)).env_runners(num_env_runners=1))
         algorithm.train()
-        assert_saved_alike(algorithm, tmp_path / "saved")
+        assert_checkpoint_matches(algorithm, tmp_path / "saved")
     with pytest.raises(ConfigurationError, match=r"model\.type: __main__\.InScript belongs to a script"):
         load_policy(tmp_path / "saved", trust=True)
 
@@ -258,4 +258,4 @@ def test_network_spec_rejects_a_local_class() -> None:
 
 def test_unsavable_option_logs_a_warning_before_training(caplog: pytest.LogCaptureFixture) -> None:
     network_spec(type=Wide, options={"squash": lambda x: x})
-    assert "save_policies will refuse this network: model.options.squash" in caplog.text
+    assert "save_policies will not be able to save this network: model.options.squash" in caplog.text

@@ -28,7 +28,7 @@ TINY = {"environment.max_episode_length": 5, "training.fragment_length": 5, "tra
 
 
 @pytest.mark.parametrize(
-    ("algorithm", "more"),
+    ("algorithm", "overrides"),
     [
         ("PPO", {"training.policies": "per_agent", "coordination.protocol": "centralized"}),
         ("PPO", {"model.recurrent_size": 4}),
@@ -39,17 +39,17 @@ TINY = {"environment.max_episode_length": 5, "training.fragment_length": 5, "tra
     ],
 )
 def test_run_trains_and_resumes(
-    algorithm: str, more: dict[str, Any], ray_cluster: Any, root: Path, tmp_path: Path
+    algorithm: str, overrides: dict[str, Any], ray_cluster: Any, root: Path, tmp_path: Path
 ) -> None:
-    given = {
+    settings = {
         "training.trainer": "rllib",
         "training.algorithm": algorithm,
         "training.name": "run",
         **TINY,
-        **more,
+        **overrides,
     }
-    given["training.output_dir"] = str(tmp_path)
-    config = build_config(root / "rllib_configs" / "test.yaml", given)
+    settings["training.output_dir"] = str(tmp_path)
+    config = build_config(root / "rllib_configs" / "test.yaml", settings)
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         done = experiment.algorithm.counters
@@ -67,8 +67,8 @@ def test_run_trains_and_resumes(
     options = SessionOptions(trust=config)
     with Experiment.resume(tmp_path / "run", {"training.num_episodes": 32}, options) as experiment:
         before = experiment.algorithm.joint_policy()
-        for one, other in zip(before.actors, trained.actors, strict=True):
-            for key, value in one.acting_weights().items():
+        for actor, other in zip(before.actors, trained.actors, strict=True):
+            for key, value in actor.acting_weights().items():
                 np.testing.assert_array_equal(value, other.acting_weights()[key], err_msg=key)
         assert experiment.train() is Status.COMPLETE
         assert experiment.algorithm.counters.env_steps >= 32 * 5
@@ -84,8 +84,8 @@ def test_resumed_run_samples_different_episodes(root: Path) -> None:
 
 
 def test_more_learners_than_environments_are_rejected() -> None:
-    given = {"trainer": "rllib", "num_learners": 2, "num_envs": 1}
-    config = build_config({"training": given, "model": {"recurrent_size": 4}})
+    settings = {"trainer": "rllib", "num_learners": 2, "num_envs": 1}
+    config = build_config({"training": settings, "model": {"recurrent_size": 4}})
     with pytest.raises(ConfigurationError, match=r"training\.num_learners: must be at most .* 1 .* got 2"):
         algorithm_config(config, check_training_setup(config))
 
@@ -93,9 +93,15 @@ def test_more_learners_than_environments_are_rejected() -> None:
 def test_train_and_evaluate_commands_work_with_rllib(
     ray_cluster: Any, root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    words = ["--config", str(root / "rllib_configs" / "test.yaml"), "--quiet", "--training.trainer", "rllib"]
-    words += [word for name, value in TINY.items() for word in (f"--{name}", str(value))]
-    assert main([*words, "--training.output_dir", str(tmp_path), "--training.name", "run"]) == 0
+    arguments = [
+        "--config",
+        str(root / "rllib_configs" / "test.yaml"),
+        "--quiet",
+        "--training.trainer",
+        "rllib",
+    ]
+    arguments += [argument for name, value in TINY.items() for argument in (f"--{name}", str(value))]
+    assert main([*arguments, "--training.output_dir", str(tmp_path), "--training.name", "run"]) == 0
     assert "of optimum" in capsys.readouterr().out
     assert main(["evaluate", "--checkpoint", str(tmp_path / "run"), "--episodes", "2"]) == 0
     assert "of optimum" in capsys.readouterr().out
@@ -105,7 +111,7 @@ def test_train_and_evaluate_commands_work_with_rllib(
 
 
 @pytest.mark.parametrize(
-    ("more", "message"),
+    ("overrides", "message"),
     [
         ({"model.type": "market"}, r"model\.type: must be actor_critic or a network with .* got 'market'"),
         ({"training.algorithm": "SAC", "model.type": "gnn"}, r"model\.type: must be sac with"),
@@ -120,6 +126,6 @@ def test_train_and_evaluate_commands_work_with_rllib(
         ({"training.algorithm": "PP0"}, r"training\.algorithm: must be one of .* Did you mean 'PPO'"),
     ],
 )
-def test_settings_unsupported_by_rllib_are_rejected(more: dict[str, Any], message: str) -> None:
+def test_settings_unsupported_by_rllib_are_rejected(overrides: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
-        build_config(None, {"training.trainer": "rllib", **more})
+        build_config(None, {"training.trainer": "rllib", **overrides})

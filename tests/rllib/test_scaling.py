@@ -34,7 +34,7 @@ def scale(runner: Any, samples: list[Any]) -> None:
 
 
 @pytest.mark.slow
-def test_scaling_is_per_module_with_the_array_runner() -> None:
+def test_array_runner_scales_observations_per_module() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays", "per_agent").callbacks([]))
     (episodes,) = runner.sample(num_timesteps=40)
     observations = episodes.columns[Columns.OBS]
@@ -42,19 +42,23 @@ def test_scaling_is_per_module_with_the_array_runner() -> None:
     expected = observations[:-1, :, :, 0].astype(np.float64).std((0, 1))
     observations[0, 0, 1, 0] = 1e30
     scale(runner, [episodes])
-    found = [1.0 / runner.module[name].actor.observation_scaler.scale[0] for name in episodes.modules]
-    np.testing.assert_allclose(found, expected, rtol=0.2)
+    deviations = [1.0 / runner.module[name].actor.observation_scaler.scale[0] for name in episodes.modules]
+    np.testing.assert_allclose(deviations, expected, rtol=0.2)
 
 
 @pytest.mark.slow
-def test_scaling_is_per_module_with_the_default_runner() -> None:
+def test_default_runner_scales_observations_per_module() -> None:
     runner = MultiAgentEnvRunner(config=small("PPO", "by_group").callbacks([]))
     samples = runner.sample(num_timesteps=20)
     scale(runner, samples)
     singles = [single for episode in samples for single in episode.agent_episodes.values()]
     for name, module in runner.module.items():
-        seen = np.concatenate([single.get_observations() for single in singles if single.module_id == name])
-        np.testing.assert_allclose(module.actor.observation_scaler.mean, seen.mean(0), rtol=1e-4, atol=1e-6)
+        observed = np.concatenate(
+            [single.get_observations() for single in singles if single.module_id == name]
+        )
+        np.testing.assert_allclose(
+            module.actor.observation_scaler.mean, observed.mean(0), rtol=1e-4, atol=1e-6
+        )
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ from camac_dra.models import load_policy
 from camac_dra.rllib import RLlibEnvironment, policies, save_policies
 from camac_dra.run import main
 from camac_dra.utils.errors import ConfigurationError
-from tests.rllib.small import BY_ROW, KINDS, PROBLEM, small
+from tests.rllib.small import ENTITY_NETWORKS, KINDS, PROBLEM, small
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
@@ -38,11 +38,11 @@ TRAINED: list[tuple[str, dict[str, Any]]] = [
 ]
 NETWORKS: list[dict[str, Any]] = [
     {},
-    *({"type": kind} for kind in (*BY_ROW, "tests.rllib.small.Wide")),
+    *({"type": kind} for kind in (*ENTITY_NETWORKS, "tests.rllib.small.Wide")),
     {"recurrent_size": 4},
 ]
 # Every combination that docs/rllib.md lists as supported; run with --benchmark.
-EVERY = [
+ALL_COMBINATIONS = [
     (name, {**network, "sharing": sharing})
     for name in KINDS
     for network in NETWORKS
@@ -53,8 +53,8 @@ EVERY = [
 
 @pytest.mark.parametrize(
     ("name", "settings"),
-    [*TRAINED, *(pytest.param(*case, marks=pytest.mark.performance) for case in EVERY)],
-    ids=lambda given: given if isinstance(given, str) else "-".join(map(str, given.values())),
+    [*TRAINED, *(pytest.param(*case, marks=pytest.mark.performance) for case in ALL_COMBINATIONS)],
+    ids=lambda parameter: parameter if isinstance(parameter, str) else "-".join(map(str, parameter.values())),
 )
 def test_algorithm_trains_and_checkpoint_actions_match(
     name: str, settings: dict[str, Any], ray_cluster: Any, tmp_path: Path
@@ -85,11 +85,11 @@ def test_algorithm_trains_and_checkpoint_actions_match(
     assert policy.config.environment.mechanism == "tests.rllib.small.smallest_first"
     env = VectorEnvironment(policy.config.environment, num_envs=2)
     observations = env.reset(0)
-    decided = policy.actions(observations)
+    policy_actions = policy.actions(observations)
     assert policy.team is not None
     for name_, module in modules.items():
-        who = policy.team.members(name_)
-        batch: dict[str, Any] = {Columns.OBS: torch.from_numpy(observations[:, who]).flatten(0, 1)}
+        agents = policy.team.members(name_)
+        batch: dict[str, Any] = {Columns.OBS: torch.from_numpy(observations[:, agents]).flatten(0, 1)}
         if module.is_stateful():
             batch[Columns.OBS] = batch[Columns.OBS][:, None]
             batch[Columns.STATE_IN] = {
@@ -97,13 +97,13 @@ def test_algorithm_trains_and_checkpoint_actions_match(
                 for key, value in module.get_initial_state().items()
             }
         with torch.no_grad():
-            found = module.forward_inference(batch)
-        if Columns.ACTIONS in found:
-            actions = found[Columns.ACTIONS]
+            outputs = module.forward_inference(batch)
+        if Columns.ACTIONS in outputs:
+            actions = outputs[Columns.ACTIONS]
         else:
             kind = module.get_inference_action_dist_cls()
-            actions = kind.from_logits(found[Columns.ACTION_DIST_INPUTS]).to_deterministic().sample()
-        expected = decided[:, who].reshape(-1, *decided.shape[2:])
+            actions = kind.from_logits(outputs[Columns.ACTION_DIST_INPUTS]).to_deterministic().sample()
+        expected = policy_actions[:, agents].reshape(-1, *policy_actions.shape[2:])
         if name == "SAC":  # squash to [-1, 1], then rescale to [0, 1]
             actions = (actions.tanh() + 1.0) / 2.0
         np.testing.assert_allclose(actions.reshape(expected.shape).numpy(), expected, atol=1e-6)
@@ -120,10 +120,18 @@ def test_deployment_on_ten_processes_matches_evaluation(ray_cluster: Any, tmp_pa
         save_policies(algorithm, tmp_path / "trained")
     finally:
         algorithm.stop()
-    same = ["--checkpoint", str(tmp_path / "trained"), "--trust", "--seed", "7", "--training.report", "false"]
-    one = ["--episodes", "1", "--heuristics", "none", "--json", str(tmp_path / "evaluated.json")]
-    assert main(["evaluate", *same, *one]) == 0
-    ten = [
+    common_options = [
+        "--checkpoint",
+        str(tmp_path / "trained"),
+        "--trust",
+        "--seed",
+        "7",
+        "--training.report",
+        "false",
+    ]
+    evaluate_options = ["--episodes", "1", "--heuristics", "none", "--json", str(tmp_path / "evaluated.json")]
+    assert main(["evaluate", *common_options, *evaluate_options]) == 0
+    deploy_options = [
         "--agents_per_actor",
         "1",
         "--log",
@@ -131,7 +139,7 @@ def test_deployment_on_ten_processes_matches_evaluation(ray_cluster: Any, tmp_pa
         "--json",
         str(tmp_path / "deployed.json"),
     ]
-    assert main(["deploy", *same, *ten]) == 0
+    assert main(["deploy", *common_options, *deploy_options]) == 0
     evaluated, deployed = (
         json.loads((tmp_path / f"{n}.json").read_text()) for n in ("evaluated", "deployed")
     )
@@ -156,13 +164,13 @@ def test_learner_weights_are_saved_if_the_local_runner_is_stale(ray_cluster: Any
 
 
 @pytest.mark.slow
-def test_resolver_error_in_a_remote_runner_is_raised(ray_cluster: Any) -> None:
+def test_invalid_conflict_strategy_in_a_remote_runner_raises_an_error(ray_cluster: Any) -> None:
     config = small("PPO", strategy=lambda requests, capacity, groups: requests * 0.0 / requests)
     with pytest.raises(ConfigurationError, match=r"environment\.mechanism: .* finite grants .* got nan"):
         config.env_runners(num_env_runners=1).build_algo()
 
 
-class Away(VectorEnvironment):
+class PartlyInactiveCore(VectorEnvironment):
     """Agent 1 is active only in the last of three environments; in every other fragment no agent is."""
 
     steps = 0
@@ -176,25 +184,25 @@ class Away(VectorEnvironment):
         return replace(result, active=active)
 
 
-class Visited(RLlibEnvironment):
-    vectorized = Away
+class PartlyInactive(RLlibEnvironment):
+    vectorized = PartlyInactiveCore
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["PPOArrays", "IMPALAArrays"])
 def test_two_learners_keep_equal_weights_with_uneven_batches(name: str, ray_cluster: Any) -> None:
     """Covers an uneven split of environments, and an agent inactive in all environments of one learner."""
-    config = small(name, "per_agent").environment(Visited)
+    config = small(name, "per_agent").environment(PartlyInactive)
     config.env_runners(num_envs_per_env_runner=3)
     config.learners(num_learners=2, num_gpus_per_learner=0)
     algorithm = config.build_algo()
     try:
         algorithm.train()
         algorithm.train()
-        found = algorithm.learner_group.foreach_learner(
+        outputs = algorithm.learner_group.foreach_learner(
             lambda learner: learner.get_state(components="rl_module")["rl_module"]["agent_1"]
         )
-        first, second = (result.get() for result in found)
+        first, second = (result.get() for result in outputs)
     finally:
         algorithm.stop()
     assert first["actor.observation_scaler.limit"] == 10.0
@@ -206,7 +214,10 @@ def test_two_learners_keep_equal_weights_with_uneven_batches(name: str, ray_clus
 @pytest.mark.parametrize("name", ["PPOArrays", "IMPALAArrays"])
 def test_policy_is_not_updated_while_its_agent_is_inactive(name: str, ray_cluster: Any) -> None:
     algorithm = (
-        small(name, "per_agent").environment(Visited).env_runners(num_envs_per_env_runner=1).build_algo()
+        small(name, "per_agent")
+        .environment(PartlyInactive)
+        .env_runners(num_envs_per_env_runner=1)
+        .build_algo()
     )
     try:
         before = copy.deepcopy(algorithm.learner_group.get_weights())

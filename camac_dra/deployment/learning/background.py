@@ -39,7 +39,7 @@ class BackgroundLearner:
 
     @property
     def updating(self) -> bool:
-        """Whether an update was started, and its result not yet collected."""
+        """Whether an update has started and its result has not been collected yet."""
         return self._running is not None
 
     @contextmanager
@@ -70,7 +70,7 @@ class BackgroundLearner:
         return finished.result()
 
     def finish(self, seconds: float) -> LearningProgress | None:
-        """Return the result of the running update as `collect` does, or else the current state."""
+        """Wait for the running update like `collect`; if no update is running, return the current state."""
         return self.collect(seconds) if self.updating else LearningProgress(self._learner.get_state())
 
     def _update(self) -> LearningProgress:

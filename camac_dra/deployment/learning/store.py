@@ -37,35 +37,35 @@ from camac_dra.utils.schema import Config
 
 LEARNED = "learned"  # in the deployment's log folder
 SEEN_TIME = (
-    "These agents have learned in a deployment. If it played this same time, the time is not held out for "
-    "them, and both rows of agents are too good. For a fair test, run init on newer tables and give its file "
-    "to evaluate as --config."
+    "These agents kept learning during a deployment. If that deployment covered the same period as this "
+    "evaluation, the data is no longer held out, and both rows of agent results are too optimistic. For a "
+    "fair test, run init on newer tables and pass the resulting file to evaluate as --config."
 )
-_DECISIONS = "online_decisions"  # in a checkpoint's metrics
-_KEPT = 2  # checkpoints: the next save must not delete one that is being read
+_DECISIONS_KEY = "online_decisions"  # in a checkpoint's metrics
+_CHECKPOINTS_KEPT = 2  # so that a save never deletes a checkpoint that is being read
 _SAVE_SECONDS = 5.0  # minimum time between checkpoints
 _log = logging.getLogger(__name__)
 
 
 def weights_digest(checkpoint: Path) -> str:
-    """Return the SHA-256 of a checkpoint's weights, which identifies it wherever it is stored."""
+    """Return the SHA-256 of a checkpoint's weights, which identifies the checkpoint regardless of path."""
     return read_manifest(checkpoint).hashes.get(WEIGHTS, "")
 
 
 def has_learned_online(checkpoint: Path) -> bool:
     """Return whether a checkpoint's agents have learned in a deployment."""
     with fitting(checkpoint):
-        return bool(json.loads(read_part(read_manifest(checkpoint), METRICS)).get(_DECISIONS))
+        return bool(json.loads(read_part(read_manifest(checkpoint), METRICS)).get(_DECISIONS_KEY))
 
 
 class LearningStore:
     """Collects the agents' progress and saves it in a background thread. Call `close` when done.
 
     Attributes:
-        settings: how the agents learn.
-        folder: the checkpoint folder; None: nothing is written.
+        settings: the online learning hyperparameters.
+        folder: the checkpoint folder, or None to write nothing.
         resumed_from: the checkpoint in that folder that an earlier deployment left, if any.
-        is_fresh: whether the agents start without any online learning.
+        is_fresh: whether the agents have no earlier online learning to resume.
         problems: failed updates and saves, with their counts.
     """
 
@@ -77,10 +77,10 @@ class LearningStore:
         checkpoint: Path,
         folder: Path | None,
     ) -> None:
-        """Start from the latest state in ``folder``, or else from the ``checkpoint`` of the ``policy``.
+        """Resume from the latest state in ``folder``, or start from the policy's ``checkpoint``.
 
         Raises:
-            CheckpointError: the folder is in use, damaged, or holds the learning of other agents.
+            CheckpointError: the folder is in use, is damaged, or belongs to a different checkpoint.
             OutputError: the folder cannot be written.
         """
         assert policy.team is not None
@@ -96,7 +96,7 @@ class LearningStore:
         self._config = as_yaml(config.model_copy(update={"model": policy.config.model, "training": training}))
         self._origin = weights_digest(checkpoint)
         self._lock = None if folder is None else lock_directory(writable_directory(folder))
-        self._checkpoints = None if folder is None else CheckpointStore(folder, _KEPT)
+        self._checkpoints = None if folder is None else CheckpointStore(folder, _CHECKPOINTS_KEPT)
         try:
             learner = OnlineLearner(agent_networks(policy, agents), agents, settings)
             self._restore(learner, checkpoint)
@@ -109,12 +109,12 @@ class LearningStore:
         self._saving: Future[None] | None = None
         self._saved_at = -np.inf
         self._unsaved = True
-        self._figures: dict[str, float] = {}
+        self._metrics: dict[str, float] = {}
         self.updates = 0  # per-agent updates in this deployment
         self.accepted = 0
 
     def _restore(self, learner: OnlineLearner, checkpoint: Path) -> None:
-        """Load the newest state of online learning that descends from the checkpoint, if there is one."""
+        """Load the latest online learning state derived from ``checkpoint``, if there is any."""
         latest = None if self._checkpoints is None else self._checkpoints.latest()
         source = latest or checkpoint
         stored = read_checkpoint(source)
@@ -122,8 +122,9 @@ class LearningStore:
             inside = checkpoint.resolve().parent == latest.resolve().parent
             if not inside and stored.state.get("origin") != self._origin:
                 raise CheckpointError(
-                    f"{self.folder}: holds the learning of agents from another checkpoint than {checkpoint}: "
-                    f"choose another --log, or continue it with --checkpoint {self.folder}"
+                    f"{self.folder}: contains online learning state that did not start from the checkpoint "
+                    f"{checkpoint}. Choose a different --log, or resume that state with --checkpoint "
+                    f"{self.folder}"
                 )
             self._origin = stored.state.get("origin", self._origin)
             self.resumed_from = latest
@@ -138,7 +139,7 @@ class LearningStore:
     def add(self, agents: np.ndarray, progress: LearningProgress) -> None:
         """Record the progress of these agents (n,)."""
         if progress.error is not None:
-            self._note(progress.error)
+            self._record_problem(progress.error)
         if progress.state is None:
             return
         for name, values in progress.state.items():
@@ -150,18 +151,18 @@ class LearningStore:
         self.accepted += int(progress.update.accepted.sum())
         for agent, loss in zip(agents.tolist(), progress.update.loss.tolist(), strict=True):
             name = self._team.agent_ids[agent]
-            self._figures[f"agent_accepted_updates/{name}"] = self._state["accepted"][agent]
+            self._metrics[f"agent_accepted_updates/{name}"] = self._state["accepted"][agent]
             if np.isfinite(loss):
-                self._figures[f"agent_loss/{name}"] = loss
+                self._metrics[f"agent_loss/{name}"] = loss
 
     def pop_metrics(self) -> dict[str, float]:
         """Return the TensorBoard metrics of the updates since the last call."""
-        figures = self._figures
-        self._figures = {}
-        if losses := [value for tag, value in figures.items() if tag.startswith("agent_loss/")]:
-            figures["0_learning/loss"] = float(np.mean(losses))
-            figures["0_learning/accepted_updates"] = float(self._state["accepted"].sum())
-        return figures
+        metrics = self._metrics
+        self._metrics = {}
+        if losses := [value for tag, value in metrics.items() if tag.startswith("agent_loss/")]:
+            metrics["0_learning/loss"] = float(np.mean(losses))
+            metrics["0_learning/accepted_updates"] = float(self._state["accepted"].sum())
+        return metrics
 
     def save_if_due(self) -> None:
         """Start saving if the state has changed and the last save is finished and old enough."""
@@ -201,7 +202,7 @@ class LearningStore:
             self._save(state)
         except Exception as error:  # noqa: BLE001 - a full disk is no reason to abandon the plant
             self._unsaved = True
-            self._note(f"the agents' learning was not saved: {error}")
+            self._record_problem(f"the online learning state could not be saved: {error}")
 
     def _save(self, state: LearnerState) -> None:
         if self._checkpoints is None:
@@ -221,14 +222,14 @@ class LearningStore:
             optimizers={},
             state={"online": state, "origin": self._origin},
             config=self._config,
-            metrics={_DECISIONS: int(steps.max())},
+            metrics={_DECISIONS_KEY: int(steps.max())},
             team=self._team,
             iteration=int(steps.sum()),  # grows whenever any agent's state does
             env_steps=int(steps.max()),
         )
         self._checkpoints.save(checkpoint)
 
-    def _note(self, problem: str) -> None:
+    def _record_problem(self, problem: str) -> None:
         if problem not in self.problems:
             _log.warning("%s", problem)
         self.problems[problem] += 1

@@ -46,7 +46,7 @@ from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-_TALKING = 0.5  # fraction of a decision's time budget for exchanging learned messages
+_MESSAGE_TIME_SHARE = 0.5  # fraction of a decision's time budget for exchanging learned messages
 
 
 class BatchPolicy(Protocol):
@@ -76,7 +76,8 @@ class HostSpec:
 class AgentHost:
     """Hosts n agents, which share one forward pass and act as one participant in the protocol.
 
-    Publishes their maximum requests at the first decision and every ``coordination.sync_interval`` after.
+    The host publishes each agent's maximum request at the first decision, and then every
+    ``coordination.sync_interval`` decisions.
     """
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
@@ -86,7 +87,7 @@ class AgentHost:
         agents = spec.agents
         self.agent_indices = np.array(agents)  # (n,)
         self._policy = spec.policy
-        self._learner = _learner_of(spec)
+        self._learner = _make_learner(spec)
         constraints = Constraints.from_config(environment)
         self._fair_share = constraints.fair_share[self.agent_indices]  # (n, R), nominal
         topology = Topology.generate(
@@ -98,21 +99,21 @@ class AgentHost:
         self._listener = Listener.of(self._policy)
         self._environment = environment
         self._topology = topology
-        self._homes = spec.mailboxes
-        self._home = spec.mailboxes[environment.agent_ids[agents[0]]]
-        bus.register(self._home)
-        self._sync = StateSync(self._home, bus, coordination.sync_interval)
+        self._mailboxes = spec.mailboxes
+        self._mailbox = spec.mailboxes[environment.agent_ids[agents[0]]]
+        bus.register(self._mailbox)
+        self._sync = StateSync(self._mailbox, bus, coordination.sync_interval)
         self._decisions = 0
         self._cut: frozenset[str] = frozenset()
         self._episode_start = 0
-        voice = partial(Channel, agents, spec.mailboxes, bus=bus, faults=spec.faults)
+        make_channel = partial(Channel, agents, spec.mailboxes, bus=bus, faults=spec.faults)
         if self._listener is not None:
             size = self._listener.message_size
-            self._exchange = MessageExchange(voice(topic=MESSAGES), environment, topology, size)
+            self._exchange = MessageExchange(make_channel(topic=MESSAGES), environment, topology, size)
         self._negotiator: Negotiator | None = None
         if coordination.protocol in ("distributed_consensus", "gossip"):
             self._negotiator = Negotiator(
-                voice(topic=TOPIC), coordination, topology, constraints, bids=self._bids
+                make_channel(topic=TOPIC), coordination, topology, constraints, bids=self._bids
             )
 
     def decide(self, inputs: DecisionInputs) -> AgentAnswer:
@@ -131,7 +132,7 @@ class AgentHost:
         return None if self._learner is None else self._learner.finish(seconds)
 
     def _begin_episode(self, step: int) -> None:
-        """Drop the last episode's hidden state, price and messages; learned weights stay."""
+        """Reset the hidden state, price and messages for a new episode, keeping the learned weights."""
         self._episode_start = step
         if isinstance(self._policy, JointPolicy):
             self._policy.reset()
@@ -141,30 +142,33 @@ class AgentHost:
             self._exchange.episode_start = step
 
     def _decide(self, inputs: DecisionInputs) -> AgentAnswer:
-        """Observe, exchange messages, act, agree."""
-        begun = time.monotonic()
+        """Compute the agents' actions, then run the agreement protocol on the resulting requests."""
+        started = time.monotonic()
         state = inputs.state
         self._cut = inputs.cut
         self._sync.update({"agents": self.agent_indices, "askable": state.askable})
         with contextlib.suppress(BusClosedError):  # a closed bus must not block the decision
             self._sync.tick(self._decisions)
         self._decisions += 1
-        actions, learned = self._act(inputs, begun + _TALKING * inputs.seconds)
+        actions, message_cost = self._act(inputs, started + _MESSAGE_TIME_SHARE * inputs.seconds)
         intended = self._reader.from_agent_actions(
             actions, self.agent_indices, state.askable, state.fair_share, state.menu, state.pending
         )  # (n, R) or (n, P, R)
         intended[~state.present] = 0.0
         if self._negotiator is None:
-            return AgentAnswer(state.step, intended, learned)
+            return AgentAnswer(state.step, intended, message_cost)
         if not self._bids:
             queues = in_fair_shares(state.askable, self._fair_share)
             intended = self._objective.demand(intended, state.weights, queues)
-        deadline = begun + inputs.seconds
-        apart = {"gone": inputs.gone, "cut": inputs.cut}
-        play = self._negotiator.agree(state.step, intended, state.capacity, deadline, **apart)
-        ((requests, cost),) = play_together([play])
+        deadline = started + inputs.seconds
+        unreachable = {"gone": inputs.gone, "cut": inputs.cut}
+        negotiation = self._negotiator.agree(state.step, intended, state.capacity, deadline, **unreachable)
+        ((requests, cost),) = play_together([negotiation])
         return AgentAnswer(
-            state.step, requests, cost + learned, price_at(self._negotiator.level) if self._bids else np.nan
+            state.step,
+            requests,
+            cost + message_cost,
+            price_at(self._negotiator.level) if self._bids else np.nan,
         )
 
     def get_status(self, agent: int) -> dict[str, Any]:
@@ -172,15 +176,17 @@ class AgentHost:
         names = self._environment.agent_ids
         resources = self._environment.resource_ids
         neighbors = self._topology.get_neighbors(names[agent])
-        mailboxes = {self._homes[name] for name in neighbors}
-        self._sync.read(home for home in mailboxes if (home in self._cut) == (self._home in self._cut))
-        known = {
-            names[number]: dict(zip(resources, amounts, strict=True))
+        mailboxes = {self._mailboxes[name] for name in neighbors}
+        self._sync.read(
+            mailbox for mailbox in mailboxes if (mailbox in self._cut) == (self._mailbox in self._cut)
+        )
+        published = {
+            names[index]: dict(zip(resources, amounts, strict=True))
             for shared in map(self._sync.get, mailboxes)
             if shared
-            for number, amounts in zip(shared["agents"], shared["askable"].tolist(), strict=True)
+            for index, amounts in zip(shared["agents"], shared["askable"].tolist(), strict=True)
         }
-        states = {name: known[name] for name in neighbors if name in known}
+        states = {name: published[name] for name in neighbors if name in published}
         return {
             "agent_id": names[agent],
             "neighbors": len(neighbors),
@@ -192,24 +198,25 @@ class AgentHost:
     def _act(self, inputs: DecisionInputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
         """Return actions (n, *action_shape), exchanging learned messages first if the policy uses them."""
         state = inputs.state
-        seen = inputs.state.observations
+        observed = inputs.state.observations
         if self._listener is None:
             if self._bids and self._negotiator is not None:
                 needed = (
                     1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
                 )
-                seen = with_premium(seen, price_at(self._negotiator.level) * needed)
+                observed = with_premium(observed, price_at(self._negotiator.level) * needed)
             if self._learner is not None:
-                return self._learner.act(state.step, seen), CommunicationCost()
-            return self._policy.actions(seen[None], self.agent_indices)[0], CommunicationCost()
-        rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): own features only; the rest comes by message
-        said = self._listener.speak(rows)
-        heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)
-        return self._listener.act(rows, heard.messages, heard.mask, self.agent_indices), heard.cost
+                return self._learner.act(state.step, observed), CommunicationCost()
+            return self._policy.actions(observed[None], self.agent_indices)[0], CommunicationCost()
+        # Each agent sees only its own features; the rest comes by message.
+        rows = np.ascontiguousarray(observed[:, 0])  # (n, F + 1)
+        outgoing = self._listener.speak(rows)
+        incoming = self._exchange.run(state.step, outgoing, deadline, gone=inputs.gone, cut=inputs.cut)
+        return self._listener.act(rows, incoming.messages, incoming.mask, self.agent_indices), incoming.cost
 
 
-def _learner_of(spec: HostSpec) -> BackgroundLearner | None:
-    """Return the learner of a process's agents, if they learn."""
+def _make_learner(spec: HostSpec) -> BackgroundLearner | None:
+    """Return the online learner for a process's agents, or None if the weights are frozen."""
     if spec.learning is None:
         return None
     assert isinstance(spec.policy, JointPolicy)

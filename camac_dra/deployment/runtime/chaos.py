@@ -16,7 +16,7 @@ from camac_dra.utils.schema.base import NonNegative
 
 
 class ChaosSpec(MessageFaults):
-    """What goes wrong, how often. Times between events are exponential, drawn from ``seed``."""
+    """The rates of injected faults. Times between events are exponential, seeded by ``seed``."""
 
     kill_agents: NonNegative = 0.0  # fraction of agent processes killed per minute
     kill_bus: NonNegative = 0.0  # bus actors killed per minute
@@ -30,15 +30,17 @@ class ChaosSpec(MessageFaults):
         Raises:
             ConfigurationError: a name is unknown, or a value is not a number or is out of range.
         """
-        given = parse_yaml(f"{{{text.replace('=', ': ')}}}", "--chaos")
-        for name in (name for name, value in given.items() if value is None):
-            raise ConfigurationError(f"--chaos.{name}: must be a number of at least 0, got null: {name}=1")
-        return checked(cls, given, "--chaos")
+        settings = parse_yaml(f"{{{text.replace('=', ': ')}}}", "--chaos")
+        for name in (name for name, value in settings.items() if value is None):
+            raise ConfigurationError(
+                f"--chaos.{name}: has no value. Pass a number of at least 0, such as {name}=1"
+            )
+        return checked(cls, settings, "--chaos")
 
 
 Event: TypeAlias = tuple[str, Any]
-"""``kill_agents`` and the number of a process, ``kill_bus`` and that of an actor, or ``cut`` and the agents
-that nothing passes between and the others from now on: none where everything passes again."""
+"""A fault and its target: ``kill_agents`` with a process index, ``kill_bus`` with a bus shard index, or
+``cut`` with the agents on one side of a network partition. An empty set ends the partition."""
 
 
 class Chaos:
@@ -52,9 +54,9 @@ class Chaos:
         self._shards = shards
         self._rng = np.random.default_rng(spec.seed)
         self._next = {
-            "kill_agents": self._wait(spec.kill_agents * processes),
-            "kill_bus": self._wait(spec.kill_bus),
-            "partitions": self._wait(spec.partitions),
+            "kill_agents": self._draw_delay(spec.kill_agents * processes),
+            "kill_bus": self._draw_delay(spec.kill_bus),
+            "partitions": self._draw_delay(spec.partitions),
             "heal": math.inf,
         }
 
@@ -66,25 +68,25 @@ class Chaos:
         events: list[Event] = []
         while (time := min(self._next.values())) <= now:
             name = next(name for name, when in self._next.items() if when == time)
-            events.append(self._happen(name, time))
+            events.append(self._fire(name, time))
         return events
 
-    def _happen(self, name: str, time: float) -> Event:
+    def _fire(self, name: str, time: float) -> Event:
         spec = self.spec
         rng = self._rng
         if name == "kill_agents":
-            self._next[name] = time + self._wait(spec.kill_agents * self._processes)
+            self._next[name] = time + self._draw_delay(spec.kill_agents * self._processes)
             return name, int(rng.integers(self._processes))
         if name == "kill_bus":
-            self._next[name] = time + self._wait(spec.kill_bus)
+            self._next[name] = time + self._draw_delay(spec.kill_bus)
             return name, int(rng.integers(self._shards))
         if name == "heal":
-            self._next |= {"heal": math.inf, "partitions": time + self._wait(spec.partitions)}
+            self._next |= {"heal": math.inf, "partitions": time + self._draw_delay(spec.partitions)}
             return "cut", frozenset[str]()
         self._next |= {"partitions": math.inf, "heal": time + spec.partition_seconds}
         half = rng.permutation(len(self._agents))[: len(self._agents) // 2]
         return "cut", frozenset(self._agents[index] for index in half)
 
-    def _wait(self, per_minute: float) -> float:
-        """Draw the seconds until the next event."""
+    def _draw_delay(self, per_minute: float) -> float:
+        """Return a random delay in seconds until the next event, given its rate per minute."""
         return float(self._rng.exponential(60.0 / per_minute)) if per_minute > 0.0 else math.inf

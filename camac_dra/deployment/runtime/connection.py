@@ -15,7 +15,7 @@ from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import CamacError, ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-_CLOSING = 25.0  # seconds allowed for closing a plant; longer than two request timeouts
+_CLOSE_TIMEOUT = 25.0  # seconds allowed for closing a plant; longer than two request timeouts
 _log = logging.getLogger(__name__)
 
 
@@ -33,7 +33,7 @@ def open_plant(
     """Return the simulated plant, a built-in real plant, or a user-defined one.
 
     Args:
-        interval: seconds per step; for agents that bid by slack, 0 means the training's step.
+        interval: seconds per step; with slack observations, 0 selects the step length used in training.
         price_file: the path of a `PriceFile`, which replaces the plant's own price.
         baseline: whether the policy is a baseline, for which a missing price is only a warning.
         evict: see `KubernetesPlant`.
@@ -46,8 +46,12 @@ def open_plant(
     prices = None if price_file is None else _open_prices(price_file, path, environment)
     if path is None:
         return SimulatedPlant(environment, seed)
-    named = ":" in path
-    plant = _named_plant(path, environment, interval, evict) if named else _own_plant(path, environment, seed)
+    is_builtin = ":" in path
+    plant = (
+        _open_builtin_plant(path, environment, interval, evict)
+        if is_builtin
+        else _open_custom_plant(path, environment, seed)
+    )
     with ExitStack() as on_error:
         on_error.callback(close_plant, plant, [])
         if isinstance(plant, MeasuredPlant):
@@ -58,7 +62,7 @@ def open_plant(
             raise ConfigurationError(
                 f"--price: needs a MeasuredPlant, got {type(plant).__name__} from {path}"
             )
-        if named and not shadow:
+        if is_builtin and not shadow:
             try:
                 plant.check_writable()
             except PlantError as error:
@@ -72,19 +76,23 @@ def _check_eviction(plant: str | None, shadow: bool) -> None:
     if not (plant or "").startswith("kubernetes:"):
         raise ConfigurationError("--evict: needs --plant kubernetes:CONTEXT, the only plant that has pods")
     if shadow:
-        raise ConfigurationError("--evict: has no effect with --shadow, which only reads: leave one out")
+        raise ConfigurationError(
+            "--evict: has no effect with --shadow, which never writes to the plant. Remove one of the two "
+            "options"
+        )
 
 
 def _open_prices(price_file: str, plant: str | None, environment: EnvironmentConfig) -> PriceFile:
     """Open the ``--price`` file; raise `ConfigurationError` if it is unreadable or would be unused."""
     if plant is None:
         raise ConfigurationError(
-            "--price: needs --plant. Without a plant, deploy plays held-out time at its recorded prices"
+            "--price: needs --plant. Without a plant, deploy simulates the held-out period at its recorded "
+            "prices"
         )
     if not environment.dynamics.has_price_trace:
         raise ConfigurationError(
-            "--price: this problem has no price trace, so its agents have not learned to follow one: "
-            "leave --price out, or train on a problem made by `init --price FILE`"
+            "--price: the agents were trained on a problem with no price trace, so they cannot respond to "
+            "a price. Omit --price, or train on a problem created with `init --price FILE`"
         )
     return PriceFile(price_file, environment, TrainingClock.of(environment))
 
@@ -95,10 +103,11 @@ def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: boo
     if prices is not None:
         plant.set_price_source(prices.read)
     elif environment.dynamics.has_price_trace and not plant.reports_price:
-        remedy = 'add --price FILE, or have the plant report one ("price" in the answer of an HTTP plant)'
+        remedy = 'add --price FILE, or have the plant report one (for HTTP, as "price" in the response)'
         if environment.observation_type == "slack" and not baseline:
             raise ConfigurationError(
-                f"--plant: reports no price, and these agents were trained to follow one: {remedy}"
+                "--plant: reports no price, but these agents were trained to respond to prices. To fix "
+                f"this, {remedy}"
             )
         _log.warning("This problem has a price trace, but the plant reports no price: %s", remedy)
 
@@ -110,74 +119,84 @@ def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
     if training.step_seconds is None:
         if training.error is not None:
             _log.warning(
-                "The training's step length and time zone are unknown (%s). Deadlines count in decisions: "
-                "set --interval to the training's step",
+                "The step length and time zone used in training are unknown (%s). Deadlines are counted in "
+                "decisions, so set --interval to the step length used in training",
                 training.error,
             )
     elif seconds == 0.0:
         plant.set_interval(training.step_seconds)
     elif not math.isclose(seconds, training.step_seconds):
         _log.warning(
-            "--interval: a step lasts %g s here and %g s in training. Deadlines count in decisions, so they "
-            "are %.3g times as long as in training: leave --interval out to keep them",
+            "--interval: a step lasts %g s here, but lasted %g s in training. Deadlines are counted in "
+            "decisions, so they are now %.3g times as long as in training. Omit --interval to keep the "
+            "original deadlines",
             seconds,
             training.step_seconds,
             seconds / training.step_seconds,
         )
 
 
-def _named_plant(path: str, environment: EnvironmentConfig, interval: float, evict: bool) -> Plant:
-    """Return one of `PLANTS`."""
-    kind, _, where = path.partition(":")
+def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: float, evict: bool) -> Plant:
+    """Open the built-in plant from `PLANTS` that ``path`` (``KIND:ADDRESS``) names."""
+    kind, _, address = path.partition(":")
     if kind not in PLANTS:
-        known = ", ".join(f"{name}:..." for name in PLANTS)
-        raise ConfigurationError(f"--plant: must be {known}, or a dotted path, got {path!r}")
+        prefixes = ", ".join(f"{name}:..." for name in PLANTS)
+        raise ConfigurationError(f"--plant: must be {prefixes}, or a dotted path, got {path!r}")
     if interval == 0.0 and environment.observation_type == "slack":  # the cgroup plant rejects 0
         interval = TrainingClock.of(environment).step_seconds or 0.0
     try:
         if evict:
-            return KubernetesPlant(where, environment, interval, evict=True)
-        return PLANTS[kind](where, environment, interval)
+            return KubernetesPlant(address, environment, interval, evict=True)
+        return PLANTS[kind](address, environment, interval)
     except PlantError as error:
         raise ConfigurationError(f"--plant: {error}") from None
 
 
-def _own_plant(path: str, environment: EnvironmentConfig, seed: int) -> Plant:
+def _open_custom_plant(path: str, environment: EnvironmentConfig, seed: int) -> Plant:
     """Build a user-defined plant by calling the factory at a dotted path."""
-    make = import_callable(path, "--plant")
+    factory = import_callable(path, "--plant")
     call = f"--plant: {path}(environment, seed)"
     try:
-        plant = make(environment, seed)
+        plant = factory(environment, seed)
     except Exception as error:  # a user-defined plant may raise anything
-        raise ConfigurationError(f"{call} must return a plant, it raised {_shown(error)}") from error
+        raise ConfigurationError(f"{call} raised {_format_error(error)}") from error
     if not isinstance(plant, Plant):
         raise ConfigurationError(f"{call} must return a Plant, such as a MeasuredPlant, got {plant!r}")
     if plant.env.agent_ids != environment.agent_ids:
-        agents = f"{environment.num_agents} agents of its environment"
-        raise ConfigurationError(f"{call} must have the {agents}, got {plant.env.num_agents}, or other names")
+        raise ConfigurationError(
+            f"{call} returned a plant whose agents do not match the environment's. It must have the same "
+            f"{environment.num_agents} agent names, and has {plant.env.num_agents} agents"
+        )
     return plant
 
 
-def close_plant(plant: Plant, unclosed: list[CamacError]) -> None:
-    """Close a plant; if that hangs or fails, add an error to ``unclosed``."""
+def close_plant(plant: Plant, failures: list[CamacError]) -> None:
+    """Close a plant; if that hangs or fails, add an error to ``failures``."""
     thread = PlantThread()
     try:
-        thread.call(plant.close, _CLOSING)
+        thread.call(plant.close, _CLOSE_TIMEOUT)
     except Exception as error:  # noqa: BLE001 - a user-defined plant may raise anything
-        _log.warning("The plant was not closed: %s", _shown(error))
-        unclosed.append(PlantError("the plant was not closed, see above: its limits may still be set"))
+        _log.warning("The plant could not be closed: %s", _format_error(error))
+        failures.append(
+            PlantError(
+                "the plant could not be closed (see the warning above), so its limits may still be set"
+            )
+        )
     thread.close()
 
 
-def _shown(error: Exception) -> str:
+def _format_error(error: Exception) -> str:
     return f"{type(error).__name__}: {error}"
 
 
 def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: bool) -> str:
     """Describe the decision interval, the time zone and whether the plant is written to."""
     if path is None:
-        meanwhile = ", where everybody gets a fair share" if shadow else ""
-        return f"Without --plant, this plays held-out episodes{meanwhile}: nothing real is changed"
+        shadow_note = " in which every agent gets its fair share" if shadow else ""
+        return (
+            f"No --plant was given, so this simulates held-out episodes{shadow_note}. No real system is "
+            "changed"
+        )
     seconds = max(plant.interval, interval)
     pace = f"One decision every {seconds:g} s" if seconds else "No pause between decisions"
     zone = (
@@ -185,4 +204,4 @@ def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: b
         if isinstance(plant, MeasuredPlant)
         else ""
     )
-    return f"{pace} (--interval SECONDS){zone}" + "; in the shadow, nothing is written" * shadow
+    return f"{pace} (--interval SECONDS){zone}" + "; shadow mode, so nothing is written to the plant" * shadow

@@ -1,6 +1,6 @@
-"""The inputs and replies of agent processes, and how the replies are merged into one decision.
+"""The inputs and answers of agent processes, and the merging of answers into one decision.
 
-Axes: N agents, n of them in one process, R resources, K capacity groups.
+Axes: N agents, n agents in one process, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Decision:
     fallbacks: Counter[str] = field(default_factory=Counter)  # agents without a usable answer, by reason
     cost: CommunicationCost = field(default_factory=CommunicationCost)
     sources: np.ndarray = field(default_factory=lambda: np.empty(0, object))  # (N,) source of each request
-    prices: np.ndarray | float = np.nan  # (N or 1, R) over the tariff, in mean weights; NaN: none
+    prices: np.ndarray | float = np.nan  # (N or 1, R) premium over the tariff, in mean weights; or NaN
 
 
 def merge_answers(
@@ -97,39 +97,43 @@ def merge_answers(
         coordinate: a central coordinator, applied to all requests (N, R); None if there is none.
         prices: the number of price levels P, if the coordinator receives bids (N, P, R).
     """
-    safe, most = np.minimum(state.askable, state.fair_share), state.askable  # (N, R)
+    fallback = np.minimum(state.askable, state.fair_share)  # (N, R)
+    max_requests = state.askable  # (N, R)
     if prices is not None:
-        safe, most = (np.repeat(amounts[:, None], prices, axis=1) for amounts in (safe, most))  # (N, P, R)
-    decided = Decision(safe.copy(), sources=np.full(len(safe), NOT_FINITE, object))
-    decided.prices = found = np.full(state.askable.shape, np.nan)
-    sources, sighted = decided.sources, np.isfinite(state.observations).reshape(len(safe), -1).all(axis=1)  # (N,)
+        fallback = np.repeat(fallback[:, None], prices, axis=1)  # (N, P, R)
+        max_requests = np.repeat(max_requests[:, None], prices, axis=1)  # (N, P, R)
+    decision = Decision(fallback.copy(), sources=np.full(len(fallback), NOT_FINITE, object))
+    decision.prices = clearing_prices = np.full(state.askable.shape, np.nan)
+    sources = decision.sources
+    has_finite_observation = np.isfinite(state.observations).reshape(len(fallback), -1).all(axis=1)  # (N,)
     for process, agents in enumerate(members):
         answer = answers.get(process)
         if process in dead:
             sources[agents] = DEAD
         elif answer is None or answer.step < state.step - 1:
             sources[agents] = LATE
-        elif answer.requests.shape == (len(agents), *safe.shape[1:]):
-            given = answer.requests.reshape(len(agents), -1)
-            sound = sighted[agents] & ((given >= 0.0) & (given < np.inf)).all(axis=1)
-            sources[agents[sound]] = OUTDATED if answer.step < state.step else AGENTS
-            decided.requests[agents[sound]] = answer.requests[sound]
-            found[agents] = answer.prices
-            decided.cost += answer.cost
+        elif answer.requests.shape == (len(agents), *fallback.shape[1:]):
+            rows = answer.requests.reshape(len(agents), -1)
+            valid = has_finite_observation[agents] & ((rows >= 0.0) & (rows < np.inf)).all(axis=1)
+            sources[agents[valid]] = OUTDATED if answer.step < state.step else AGENTS
+            decision.requests[agents[valid]] = answer.requests[valid]
+            clearing_prices[agents] = answer.prices
+            decision.cost += answer.cost
     sources[~state.present] = ABSENT
-    decided.fallbacks = Counter(who for who in sources.tolist() if who not in (AGENTS, ABSENT))
-    asked = int(state.present.sum())
-    if ((sources == AGENTS) | (sources == OUTDATED)).sum() < quorum * asked:
-        decided.fallbacks[NO_QUORUM] = asked
-        decided.requests = safe
+    decision.fallbacks = Counter(source for source in sources.tolist() if source not in (AGENTS, ABSENT))
+    num_present = int(state.present.sum())
+    if ((sources == AGENTS) | (sources == OUTDATED)).sum() < quorum * num_present:
+        decision.fallbacks[NO_QUORUM] = num_present
+        decision.requests = fallback
         sources[(sources == AGENTS) | (sources == OUTDATED)] = NO_QUORUM
-    decided.requests = np.minimum(decided.requests, most)
-    decided.requests[~state.present] = 0.0
+    decision.requests = np.minimum(decision.requests, max_requests)
+    decision.requests[~state.present] = 0.0
     if coordinate is not None:
-        told = decided.requests.nbytes
-        decided.requests = coordinate(decided.requests)
-        decided.cost += CommunicationCost(2, 2 * len(answers), told + decided.requests.nbytes)  # round trip
-    elif decided.fallbacks or decided.cost.residual:
+        bytes_received = decision.requests.nbytes
+        decision.requests = coordinate(decision.requests)
+        round_trip_bytes = bytes_received + decision.requests.nbytes
+        decision.cost += CommunicationCost(2, 2 * len(answers), round_trip_bytes)
+    elif decision.fallbacks or decision.cost.residual:
         fit = get_mechanism("proportional")
-        decided.requests = fit(decided.requests[None], state.capacity[None], groups)[0]
-    return decided
+        decision.requests = fit(decision.requests[None], state.capacity[None], groups)[0]
+    return decision

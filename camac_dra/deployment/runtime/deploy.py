@@ -41,7 +41,7 @@ from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWrite
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipping import data_files
 
-_DECISIONS_DRAWN = 5_000  # number of most recent decisions to plot
+_MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
 
 
 @dataclass(frozen=True)
@@ -65,13 +65,13 @@ class Request:
     evict: bool = False  # evict pods that Kubernetes admits above their quota
 
     def __post_init__(self) -> None:
-        """Raise `ConfigurationError` if a number is out of range."""
+        """Raise `ConfigurationError` if ``steps`` is below 1, or ``learn`` is set without trained agents."""
         if self.steps is not None and self.steps < 1:
             raise ConfigurationError(f"--steps: must be at least 1, got {self.steps}")
         if self.learn and (self.rule is not None or self.checkpoint is None):
             raise ConfigurationError(
-                f"--learn: needs the trained agents of a --checkpoint, got the rule {self.rule}, which has "
-                "nothing to learn"
+                f"--learn: needs trained agents from a --checkpoint. The baseline {self.rule} has nothing "
+                "to learn"
             )
 
 
@@ -87,7 +87,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         FleetError: agents do not start.
     """
     _check_deployable(config)
-    policy = _policy_of(config, request)
+    policy = _load_policy(config, request)
     for note in mode_notes(getattr(policy, "action_mode", None)):
         say(note)
     steps = config.environment.held_out().max_episode_length if request.steps is None else request.steps
@@ -138,9 +138,9 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
 def _check_deployable(config: Config) -> None:
     if config.environment.factory is not None:
         raise CapabilityError(
-            f"environment.factory: deploy works on the allocation problem, whose plant it knows, got "
-            f"{config.environment.factory!r}: camac_dra.models.load_policy(checkpoint)"
-            ".act(observation, agent) acts anywhere"
+            "environment.factory: deploy supports only the built-in allocation environment, got "
+            f"{config.environment.factory!r}. To run the policy elsewhere, call "
+            "camac_dra.models.load_policy(checkpoint).act(observation, agent)"
         )
 
 
@@ -152,15 +152,15 @@ def _connect(
     failures: list[CamacError],
     say: Callable[[str], None],
 ) -> Plant:
-    """Open the plant and Ray on ``stack``; errors from closing the plant are added to ``failures``."""
+    """Open the plant and the Ray session on ``stack``; errors from closing the plant go to ``failures``."""
     options = request.options
-    if request.address is not None:  # first: a second deploy must not touch the plant
+    if request.address is not None:  # lock first, so that a second deploy never touches the plant
         stack.enter_context(ray_session(1, request.address, data_files(config)))
-        stack.enter_context(_sole_owner(None if options.shadow else request.plant))
+        stack.enter_context(_plant_lock(None if options.shadow else request.plant))
     plant = open_plant(
         request.plant,
         config.environment.held_out(),
-        _seed(config, request),
+        _get_seed(config, request),
         options.interval,
         shadow=options.shadow,
         price_file=request.price_file,
@@ -173,7 +173,7 @@ def _connect(
     return plant
 
 
-def _seed(config: Config, request: Request) -> int:
+def _get_seed(config: Config, request: Request) -> int:
     return config.training.evaluation_seed if request.seed is None else request.seed
 
 
@@ -185,21 +185,22 @@ def _is_trial(config: Config, request: Request) -> bool:
     return request.learn and simulated and priced and request.steps in (None, length)
 
 
-def _policy_of(config: Config, request: Request) -> BatchPolicy | Heuristic:
+def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
     """Return the baseline or trained policy; raise `CapabilityError` if ``--learn`` is unsupported."""
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
     policy = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
     policy.action_mode = request.action_mode or policy.action_mode
-    policy.seed(_seed(config, request))
+    policy.seed(_get_seed(config, request))
     if request.learn and not learns_online(policy):
         assert policy.config is not None
         kind = policy.config.model.type
-        reason = "bid by the length of their queue" if kind == "market" else f"are of model.type {kind!r}"
+        reason = "bid based on queue length" if kind == "market" else f"use model.type {kind!r}"
         raise CapabilityError(
-            f"--learn: these agents {reason}, and learn only from whole episodes in a simulator. Agents that "
-            "bid by slack learn in place, from the prices alone: train with model.type market and "
-            "environment.patience (`init --patience` sets both), or leave --learn out"
+            f"--learn: these agents {reason}, so they can learn only from whole episodes in a simulator. "
+            "Online learning needs agents that bid based on deadline slack, which learn from prices alone. "
+            "Train with model.type market and environment.patience (`init --patience` sets both), or omit "
+            "--learn"
         )
     return policy
 
@@ -230,11 +231,11 @@ def _close_store(store: LearningStore, failures: list[CamacError]) -> None:
     try:
         store.close()
     except OutputError as error:
-        failures.append(OutputError(f"the agents' latest learning was not saved: {error}"))
+        failures.append(OutputError(f"the latest online learning state could not be saved: {error}"))
 
 
 @contextmanager
-def _sole_owner(plant: str | None) -> Iterator[None]:
+def _plant_lock(plant: str | None) -> Iterator[None]:
     """Hold a cluster-wide write lock on the plant, as a named actor that dies with this process."""
     if plant is None:
         yield
@@ -249,7 +250,7 @@ def _sole_owner(plant: str | None) -> Iterator[None]:
         owner = named.options(name=name, namespace="camac-dra").remote()
     except ValueError:
         raise ConfigurationError(
-            "--plant: another deploy on this cluster is writing to it: stop that one, or add --shadow"
+            "--plant: another deploy on this cluster is writing to it. Stop that deployment, or add --shadow"
         ) from None
     try:
         yield
@@ -271,7 +272,7 @@ class _Reporter:
         learning: LearningStore | None,
         writer: EventWriter | None,
     ) -> None:
-        self.figures: deque[Mapping[str, float]] = deque(maxlen=_DECISIONS_DRAWN)
+        self.figures: deque[Mapping[str, float]] = deque(maxlen=_MAX_PLOTTED_DECISIONS)
         self._say = say
         self._steps = steps
         self._learning = learning
@@ -284,20 +285,21 @@ class _Reporter:
         )
         if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
             self._last_line = time.monotonic()
-            self._say(f"{step + 1} of {self._steps} decisions: {self._progress(metrics)}")
+            self._say(f"{step + 1} of {self._steps} decisions: {self._format_progress(metrics)}")
         if self._writer is not None:
             self._writer.add_scalars(metrics, step)
 
-    def _progress(self, metrics: Mapping[str, float]) -> str:
+    def _format_progress(self, metrics: Mapping[str, float]) -> str:
         if self._learning is not None:
             return f"{self._learning.accepted:,} of {self._learning.updates:,} updates accepted"
-        return f"{metrics['allocation/reward']:.4g} earned, in {1000.0 * metrics['decision/latency']:.0f} ms"
+        milliseconds = 1000.0 * metrics["decision/latency"]
+        return f"reward {metrics['allocation/reward']:.4g}, latency {milliseconds:.0f} ms"
 
 
-def log_folder(checkpoint: Path | None, what: str = "deployed") -> Path:
-    """Return a new log folder for a checkpoint: in its run, or else in ``runs``."""
+def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:
+    """Return a timestamped log folder inside the checkpoint's run folder, or else inside ``runs``."""
     run = None if checkpoint is None else find_run_directory(checkpoint)
-    return (run or Path("runs")) / f"{what}_{datetime.now():%Y%m%d_%H%M%S}"
+    return (run or Path("runs")) / f"{prefix}_{datetime.now():%Y%m%d_%H%M%S}"
 
 
 def lasting_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:

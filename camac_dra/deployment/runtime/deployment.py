@@ -47,16 +47,16 @@ from camac_dra.utils.errors import (
 )
 from camac_dra.utils.schema import CoordinationConfig
 
-_ROUNDING = 1e-9
+_CAPACITY_TOLERANCE = 1e-9
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
-_STARTING = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement
-_RESTARTING = 60.0  # seconds that a simulation waits for a lost process
-_FOR_AGENTS = 0.8  # share of the message timeout allowed for agreement, so that answers arrive in time
+_STARTUP_SECONDS = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement
+_RESTART_TIMEOUT = 60.0  # seconds that a simulation waits for a lost process
+_AGREEMENT_TIME_SHARE = 0.8  # of the message timeout; the rest lets the answers arrive in time
 
 _log = logging.getLogger(__name__)
 
 Report = Callable[[int, dict[str, float]], None]
-"""Gets the number of a decision and its figures by tag."""
+"""Callback that receives the index of a decision and its metrics by TensorBoard tag."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class Options:
 
     def __post_init__(self) -> None:
         """Raise `ConfigurationError` if an option is out of range."""
-        for name, value, fits, rule in (
+        for name, value, is_valid, rule in (
             (
                 "agents_per_actor",
                 self.agents_per_actor,
@@ -81,11 +81,16 @@ class Options:
                 "at least 1",
             ),
             ("quorum", self.quorum, 0.0 <= self.quorum <= 1.0, "from 0 to 1"),
-            ("interval", self.interval, 0.0 <= self.interval < math.inf, "a number of seconds, zero or more"),
-            ("patience", self.patience, 1.0 <= self.patience < math.inf, "a number, at least 1"),
-            ("outage", self.outage, 0.0 < self.outage < math.inf, "a number of seconds above zero"),
+            (
+                "interval",
+                self.interval,
+                0.0 <= self.interval < math.inf,
+                "a finite number of seconds of at least 0",
+            ),
+            ("patience", self.patience, 1.0 <= self.patience < math.inf, "a finite number of at least 1"),
+            ("outage", self.outage, 0.0 < self.outage < math.inf, "a finite number of seconds above 0"),
         ):
-            if not fits:
+            if not is_valid:
                 raise ConfigurationError(f"{name} must be {rule}, got {value}")
 
 
@@ -118,8 +123,8 @@ class Deployment:
     ) -> None:
         """Start the bus and the agents. A heuristic needs neither and runs in this process.
 
-        ``say`` receives process start, loss and recovery messages. ``folder`` gets a `DecisionLog`.
-        With ``learning``, agents keep learning and report their progress to it.
+        ``say`` receives process start, loss and recovery messages. A `DecisionLog` is written to ``folder``.
+        If ``learning`` is given, agents keep learning and report their progress to that store.
 
         Raises:
             FleetError: processes do not start.
@@ -132,30 +137,30 @@ class Deployment:
         # The coordinator runs in this process, which receives all answers, so it needs no extra messages.
         bids = plant.env.config.action_type == "bids"
         self._central = coordination.protocol == "centralized" or (bids and coordination.protocol == "none")
-        self._prices = len(PRICES) if bids and self._central else None
+        self._num_price_levels = len(PRICES) if bids and self._central else None
         self._objective = OBJECTIVES[coordination.objective]
-        self._paid: np.ndarray | None = None  # (1, N or 1, R) the coordinator's last clearing prices
+        self._clearing_prices: np.ndarray | None = None  # (1, N or 1, R), the coordinator's latest
         self._episode_start = 0
         self._report = report
         self._learning = learning
         env = plant.env
         names = plant.env.agent_ids
         chaos = self.options.chaos
-        self._rule = policy if isinstance(policy, Heuristic) else None
-        processes = 0 if self._rule else _processes(env.num_agents, self.options.agents_per_actor)
+        self._baseline = policy if isinstance(policy, Heuristic) else None
+        processes = 0 if self._baseline else _count_processes(env.num_agents, self.options.agents_per_actor)
         if processes:
             say(f"Starting {env.num_agents} agents in {processes} process{'es' * (processes > 1)}")
         self._members = np.array_split(np.arange(env.num_agents), processes) if processes else []
         if isinstance(policy, Heuristic):
-            alone = agreement_for(coordination, env.config)
-            env.agreement = None if policy.central else policy.agreement or alone
+            default_agreement = agreement_for(coordination, env.config)
+            env.agreement = None if policy.central else policy.agreement or default_agreement
         specs = [] if isinstance(policy, Heuristic) else self._host_specs(policy, coordination)
         self._start(specs, coordination.max_queue_size, say)
         self.telemetry = Telemetry(env.resource_ids, env.agent_ids, shadow=self.options.shadow)
         self._shortfalls = Shortfalls(names, env.resource_ids, env.constraints.groups)
         self._metrics = DecisionMetrics(names, env.resource_ids) if ray.is_initialized() else None
         if self._metrics is not None:
-            self._undo.callback(self._metrics.close)
+            self._cleanup.callback(self._metrics.close)
         self._log = None if folder is None else DecisionLog(folder, names, env.resource_ids)
         self._started = time.monotonic()
         self._chaos = Chaos(chaos, env.agent_ids, len(self.fleet), self.bus.num_shards)
@@ -164,7 +169,7 @@ class Deployment:
         self.on_effect: Callable[[Effect], None] = lambda effect: None
 
     def _host_specs(self, policy: BatchPolicy, coordination: CoordinationConfig) -> list[HostSpec]:
-        """Return the spec of each process of agents."""
+        """Return the startup arguments of each agent process."""
         env = self.plant.env
         names = env.agent_ids
         # Each process uses the mailbox of its first agent.
@@ -175,18 +180,18 @@ class Deployment:
         ]
 
     def _start(self, specs: list[HostSpec], max_queue_size: int, say: Callable[[str], None]) -> None:
-        """Start the bus, the processes and the plant's thread; after a failure, none is left running."""
-        with contextlib.ExitStack() as undo:
+        """Start the bus, the agent processes and the plant thread; on failure, stop all of them again."""
+        with contextlib.ExitStack() as cleanup:
             self.bus = MessageBus(
                 self._timeout, max_queue_size=max_queue_size, backend="ray" if specs else "local"
             )
-            undo.callback(self.bus.close)
-            patience = max(self.options.patience * self._timeout, _STARTING)
-            self.fleet = Fleet(specs, self.bus, patience, self.options.outage, say, self._learning)
-            undo.callback(self.fleet.close)
+            cleanup.callback(self.bus.close)
+            hang_timeout = max(self.options.patience * self._timeout, _STARTUP_SECONDS)
+            self.fleet = Fleet(specs, self.bus, hang_timeout, self.options.outage, say, self._learning)
+            cleanup.callback(self.fleet.close)
             self._plant_thread = PlantThread()
-            undo.callback(self._plant_thread.close)
-            self._undo = undo.pop_all()  # startup succeeded: defer the cleanup to `close`
+            cleanup.callback(self._plant_thread.close)
+            self._cleanup = cleanup.pop_all()  # startup succeeded: defer the cleanup to `close`
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
         """Make up to ``decisions`` decisions, checking ``stop()`` before each; return the overall summary.
@@ -205,20 +210,20 @@ class Deployment:
 
     def _collect_learning(self) -> None:
         if self._learning is not None:
-            self.fleet.finish_updates(self._timeout, everyone=True)
+            self.fleet.finish_updates(self._timeout, all_processes=True)
 
     def _run(self, decisions: int, stop: Callable[[], bool]) -> None:
         for _ in range(decisions):
             if stop():
                 break
-            begun = time.monotonic()
+            started = time.monotonic()
             try:
                 self.step()
             except PlantError:
                 if stop():  # the stop request cut the wait short
                     break
                 raise
-            self._pause(begun + self.options.interval, stop)
+            self._pause(started + self.options.interval, stop)
 
     def step(self) -> Effect:
         """Make one decision and apply it.
@@ -226,66 +231,67 @@ class Deployment:
         Raises:
             PlantError: see `run`.
         """
-        self._play_chaos()
+        self._inject_faults()
         self.fleet.supervise()
         if self._learning is not None:
             self._between_decisions(self._learning)
-        begun = time.monotonic()
+        started = time.monotonic()
         state = self._call(self.plant.observe, PlantState)
         observed = time.monotonic()
-        decided = self.last_decided = self._decide(state)
-        grants = self._call(partial(self.plant.allocate, decided.requests), np.ndarray)
-        over = self._exceeds(grants, state.capacity)
+        decision = self.last_decided = self._decide(state)
+        grants = self._call(partial(self.plant.allocate, decision.requests), np.ndarray)
+        over_capacity = self._exceeds_capacity(grants, state.capacity)
         latency = time.monotonic() - observed
-        entry = DecisionRecord(state, decided, grants, latency)
-        worth = 0.0
+        record = DecisionRecord(state, decision, grants, latency)
+        shadow_gain = 0.0
         try:
             if self.options.shadow:
-                worth = float(self.plant.env.worth(grants[None]).sum())
+                shadow_gain = float(self.plant.env.worth(grants[None]).sum())
                 outcome = self._call(self.plant.watch, Effect)
-                worth -= float(outcome.rewards.sum())
+                shadow_gain -= float(outcome.rewards.sum())
             else:
                 outcome = self._call(partial(self.plant.apply, grants), Effect)
-            entry = replace(entry, used=outcome.used, limits=outcome.limits, effect=outcome)
+            record = replace(record, used=outcome.used, limits=outcome.limits, effect=outcome)
         finally:  # also if the plant fails
-            self._record(entry)
+            self._record(record)
         if outcome.episodes:
             self._episode_start = state.step + 1
-            self._paid = None
+            self._clearing_prices = None
         self.on_effect(outcome)
-        duration = time.monotonic() - begun
-        figures = self.telemetry.add(decided, grants, outcome, latency, duration, over, worth)
+        duration = time.monotonic() - started
+        metrics = self.telemetry.add(decision, grants, outcome, latency, duration, over_capacity, shadow_gain)
         if self._report is not None:
             fleet = self.fleet
-            figures["processes/alive"] = len(fleet) - len(fleet.dead)
-            figures["processes/deaths"], figures["processes/restarts"] = fleet.deaths, len(fleet.recoveries)
+            metrics["processes/alive"] = len(fleet) - len(fleet.dead)
+            metrics["processes/deaths"] = fleet.deaths
+            metrics["processes/restarts"] = len(fleet.recoveries)
             bus = {f"bus/{name}": float(value) for name, value in self.bus.stats(shards=False).items()}
             if self._learning is not None:
-                figures |= self._learning.pop_metrics()
-            with self._despite_output_errors():
-                self._report(state.step, {**figures, **bus})
+                metrics |= self._learning.pop_metrics()
+            with self._suppress_output_errors():
+                self._report(state.step, {**metrics, **bus})
         return outcome
 
     def _between_decisions(self, learning: LearningStore) -> None:
         """Save the agents' progress. In simulation, first let updates and restarts finish.
 
-        On a real plant these take a small part of a step, so the simulated clock must not run ahead of them.
+        On a real plant, updates and restarts take a small part of a step, so the simulated clock waits.
         """
         if isinstance(self.plant, SimulatedPlant):
             self.fleet.finish_updates(self._timeout)
-            self.fleet.await_replacements(_RESTARTING, self._plant_thread.stop)
+            self.fleet.await_replacements(_RESTART_TIMEOUT, self._plant_thread.stop)
         learning.save_if_due()
 
-    def _record(self, entry: DecisionRecord) -> None:
-        self._shortfalls.add(entry)
+    def _record(self, record: DecisionRecord) -> None:
+        self._shortfalls.add(record)
         if self._metrics is not None:
-            self._metrics.add(entry)
+            self._metrics.add(record)
         if self._log is not None:
-            with self._despite_output_errors():
-                self._log.add(entry)
+            with self._suppress_output_errors():
+                self._log.add(record)
 
     @contextlib.contextmanager
-    def _despite_output_errors(self) -> Iterator[None]:
+    def _suppress_output_errors(self) -> Iterator[None]:
         """Log and suppress output errors, so that a full disk does not stop the deployment."""
         try:
             yield
@@ -328,12 +334,12 @@ class Deployment:
         """Return a summary of all decisions so far."""
         seconds = time.monotonic() - self._started
         fleet = self.fleet
-        least = self._shortfalls.worst()
-        return self.telemetry.summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats(), least)
+        shortfalls = self._shortfalls.worst()
+        return self.telemetry.summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats(), shortfalls)
 
     def close(self) -> None:
         """Stop the agents, the bus and the gauge refresh thread."""
-        self._undo.close()
+        self._cleanup.close()
 
     def __enter__(self) -> Deployment:
         return self
@@ -341,78 +347,83 @@ class Deployment:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _call(self, work: Callable[[], Result], kind: type[Result]) -> Result:
+    def _call(self, function: Callable[[], Result], kind: type[Result]) -> Result:
         """Call the plant with retries, and check that the result is an instance of ``kind``."""
-        found = self._plant_thread.call_with_retries(work, self.options.outage + self.plant.interval)
-        return check_instance("what the plant returns", found, kind, PlantError)
+        result = self._plant_thread.call_with_retries(function, self.options.outage + self.plant.interval)
+        return check_instance("the plant's return value", result, kind, PlantError)
 
     def _decide(self, state: PlantState) -> Decision:
         """Query all idle processes and merge their answers."""
         env = self.plant.env
-        if self._rule is not None:
-            requests = np.minimum(env.agreed(self._rule_requests(self._rule, state))[0], state.askable)
+        if self._baseline is not None:
+            agreed = env.agreed(self._baseline_requests(self._baseline, state))[0]
+            requests = np.minimum(agreed, state.askable)
             return Decision(requests, sources=np.where(state.present, BASELINE, ABSENT))
         names = env.agent_ids
-        seconds = _FOR_AGENTS * self._timeout
+        seconds = _AGREEMENT_TIME_SHARE * self._timeout
         if not state.price_known and env.config.observation_type == "slack":
             state = replace(state, observations=hide_price(state.observations, env.num_resources))
-        if self._paid is not None:
-            state = replace(state, observations=with_premium(state.observations, self._paid[0]))
+        if self._clearing_prices is not None:
+            state = replace(state, observations=with_premium(state.observations, self._clearing_prices[0]))
         gone = frozenset(names[agent] for process in self.fleet.dead for agent in self._members[process])
         inputs = {
-            process: DecisionInputs(state.of(self._members[process]), seconds, gone, self._cut, self._episode_start)
+            process: DecisionInputs(
+                state.of(self._members[process]), seconds, gone, self._cut, self._episode_start
+            )
             for process in self.fleet.idle
         }
         answers = self.fleet.request_decisions(inputs, self._timeout)
-        decided = merge_answers(
+        decision = merge_answers(
             state,
             self._members,
             answers,
             self.fleet.dead,
             self.plant.env.constraints.groups,
             self.options.quorum,
-            partial(self._coordinated, state) if self._central else None,
-            prices=self._prices,
+            partial(self._coordinate, state) if self._central else None,
+            prices=self._num_price_levels,
         )
-        return decided if self._paid is None else replace(decided, prices=self._paid[0])
+        if self._clearing_prices is None:
+            return decision
+        return replace(decision, prices=self._clearing_prices[0])
 
-    def _rule_requests(self, rule: Heuristic, state: PlantState) -> np.ndarray:
-        """Return a baseline's requests (1, N, R); a stale price never defers work."""
+    def _baseline_requests(self, baseline: Heuristic, state: PlantState) -> np.ndarray:
+        """Return a baseline's requests (1, N, R). No work is deferred if the price is unknown."""
         env = self.plant.env
         if env.state.time == 0:
-            rule.begin(env)
-        requests = rule.requests(env)  # in every step, since it keeps a history
-        if state.price_known or type(rule) not in PRICE_HEURISTICS.values():
+            baseline.begin(env)
+        requests = baseline.requests(env)  # call it in every step, since it keeps a history
+        if state.price_known or type(baseline) not in PRICE_HEURISTICS.values():
             return requests
         at_once = at_once_rule(env.config)()
         at_once.begin(env)
         return at_once.requests(env)
 
-    def _coordinated(self, state: PlantState, requests: np.ndarray) -> np.ndarray:
+    def _coordinate(self, state: PlantState, requests: np.ndarray) -> np.ndarray:
         """Apply the central coordinator to requests (N, R) or bids (N, P, R)."""
         constraints = self.plant.env.constraints
         capacity = state.capacity[None]
-        if self._prices is None:
+        if self._num_price_levels is None:
             context = AgreementContext.build(constraints, capacity, state.weights[None], state.askable[None])
             return self._objective(requests[None], context)[0]
-        taken, self._paid = clear_market(requests[None], capacity, constraints.groups)
-        return taken[0]
+        cleared, self._clearing_prices = clear_market(requests[None], capacity, constraints.groups)
+        return cleared[0]
 
-    def _play_chaos(self) -> None:
+    def _inject_faults(self) -> None:
         """Inject the faults that are due."""
-        for name, what in self._chaos.due(time.monotonic() - self._started):
+        for name, target in self._chaos.due(time.monotonic() - self._started):
             if name == "kill_agents":
-                self.fleet.kill(what)
+                self.fleet.kill(target)
             elif name == "kill_bus":
-                self.bus.kill_shard(what)
+                self.bus.kill_shard(target)
             else:
-                self._cut = what
+                self._cut = target
 
-    def _exceeds(self, grants: np.ndarray, capacity: np.ndarray) -> bool:
+    def _exceeds_capacity(self, grants: np.ndarray, capacity: np.ndarray) -> bool:
         """Return whether grants (N, R) exceed a capacity (K, R)."""
         load = self.plant.env.constraints.groups.load(grants[None])[0]  # (K, R)
-        return bool((load > capacity * (1.0 + _ROUNDING)).any())
+        return bool((load > capacity * (1.0 + _CAPACITY_TOLERANCE)).any())
 
 
-def _processes(agents: int, per_actor: int | None) -> int:
+def _count_processes(agents: int, per_actor: int | None) -> int:
     return min(agents, usable_cores()) if per_actor is None else math.ceil(agents / per_actor)

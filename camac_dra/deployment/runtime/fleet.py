@@ -22,11 +22,11 @@ from camac_dra.deployment.runtime.placement import Placement, is_head_reachable,
 from camac_dra.deployment.runtime.plant_thread import count_problem
 from camac_dra.utils.errors import FleetError
 
-_LEAST_AT_ONCE = 4  # lower bound on the limit of concurrent process starts
-_SILENT = 1.0  # seconds without an answer after which a process's node is checked
+_MIN_CONCURRENT_STARTS = 4  # lower bound on the limit of concurrent process starts
+_PROBE_AFTER_SECONDS = 1.0  # seconds without an answer after which a process's node is checked
 _PROGRESS_SECONDS = 5.0  # seconds between startup progress messages
-_POLL = 0.05  # seconds between two checks for a replacement
-_PAUSE = 5.0  # seconds between attempts to restart a failing process
+_POLL_SECONDS = 0.05  # seconds between two checks for a replacement
+_RESTART_DELAY = 5.0  # seconds between attempts to restart a failing process
 
 
 @dataclass(slots=True)
@@ -35,13 +35,13 @@ class _Process:
 
     actor: Any = None
     call: Any = None  # pending start or decision; None: the process is idle
-    asked: float = 0.0  # when that call was made
-    lost: float | None = None  # when the process was lost; None once its replacement is ready
+    called_at: float = 0.0  # when that call was made
+    lost_at: float | None = None  # when the process was lost; None once its replacement is ready
     updating: bool = False  # whether its agents have an update with an uncollected result
 
 
 class Fleet:
-    """P Ray actors that host agents. Every wait has a timeout, and an actor's death never raises.
+    """A pool of Ray actors that host agents. Every wait has a timeout, and an actor's death never raises.
 
     Each process has at most one pending call, so busy processes are skipped. A dead, unreachable or hung
     process is replaced, on another node if possible. Not thread-safe. `close` stops all actors, as does
@@ -57,7 +57,7 @@ class Fleet:
         self,
         specs: Sequence[HostSpec],
         bus: MessageBus,
-        patience: float,
+        hang_timeout: float,
         start_timeout: float,
         say: Callable[[str], None] = lambda text: None,
         learning: LearningStore | None = None,
@@ -68,17 +68,17 @@ class Fleet:
 
         Args:
             specs: one per process.
-            bus: the message bus that connects them.
-            patience: seconds that a process may work on one decision.
-            start_timeout: seconds in which the next process must be up.
+            bus: the message bus that connects the processes.
+            hang_timeout: seconds that a process may spend on one decision before it is replaced.
+            start_timeout: maximum seconds to wait for the next process to start.
             say: receives messages about startup progress and lost or recovered processes.
-            learning: keeps the agents' progress for their replacements; None: they are frozen.
+            learning: stores the agents' progress for replacement processes; None if weights are frozen.
 
         Raises:
             FleetError: an actor failed to start, or ``start_timeout`` expired. All actors are stopped.
         """
         self._bus = bus
-        self._patience = patience
+        self._hang_timeout = hang_timeout
         self._start_timeout = start_timeout
         self._placement = Placement()
         self._say = say
@@ -97,19 +97,21 @@ class Fleet:
             if not isinstance(error, RayError):
                 raise
             up = sum(process.actor is not None and process.call is None for process in self._processes)
-            raise FleetError(_why_not_started(error, up, len(specs), start_timeout)) from error
+            raise FleetError(_format_startup_error(error, up, len(specs), start_timeout)) from error
 
     def _start_all(self) -> None:
-        at_once = max(_LEAST_AT_ONCE, 2 * usable_cores())
+        max_concurrent = max(_MIN_CONCURRENT_STARTS, 2 * usable_cores())
         waiting = list(range(len(self._processes)))
         starting = set[int]()
-        said = progressed = time.monotonic()
+        reported = progressed = time.monotonic()
         while waiting or starting:
-            while waiting and len(starting) < at_once:
+            while waiting and len(starting) < max_concurrent:
                 starting.add(waiting[0])
                 self._start(waiting.pop(0))
-            calls = {self._processes[number].call: number for number in starting}
-            ready, _ = ray.wait(list(calls), num_returns=1, timeout=min(self._start_timeout, _PROGRESS_SECONDS))
+            calls = {self._processes[index].call: index for index in starting}
+            ready, _ = ray.wait(
+                list(calls), num_returns=1, timeout=min(self._start_timeout, _PROGRESS_SECONDS)
+            )
             now = time.monotonic()
             progressed = now if ready else progressed
             if now - progressed >= self._start_timeout:
@@ -118,8 +120,8 @@ class Fleet:
             for call in ready:
                 self._processes[calls[call]].call = None
                 starting.discard(calls[call])
-            if now - said >= _PROGRESS_SECONDS:
-                said = now
+            if now - reported >= _PROGRESS_SECONDS:
+                reported = now
                 self._say(f"{len(self) - len(waiting) - len(starting)} of {len(self)} processes are up")
 
     def __len__(self) -> int:
@@ -128,89 +130,103 @@ class Fleet:
     @property
     def idle(self) -> list[int]:
         """Indices of the processes that are ready for a call."""
-        return [n for n, one in enumerate(self._processes) if one.call is None and one.lost is None]
+        return [
+            n for n, process in enumerate(self._processes) if process.call is None and process.lost_at is None
+        ]
 
     @property
     def dead(self) -> list[int]:
-        """The processes that are lost, and whose replacements have not started yet."""
-        return [number for number, process in enumerate(self._processes) if process.lost is not None]
+        """Indices of the lost processes whose replacements are not ready yet."""
+        return [index for index, process in enumerate(self._processes) if process.lost_at is not None]
 
     def supervise(self) -> None:
         """Collect finished calls, and replace unreachable or hung processes."""
         self._collect(range(len(self)), 0.0)
         now = time.monotonic()
-        busy = [(number, one) for number, one in enumerate(self._processes) if one.call is not None]
-        silent = [number for number, one in busy if now - one.asked > _SILENT]
-        for number in self._placement.unreachable_processes(silent):
-            self._replace(number)
+        busy = [
+            (index, candidate)
+            for index, candidate in enumerate(self._processes)
+            if candidate.call is not None
+        ]
+        silent = [index for index, candidate in busy if now - candidate.called_at > _PROBE_AFTER_SECONDS]
+        for index in self._placement.unreachable_processes(silent):
+            self._replace(index)
         self._placement.probe(silent)
-        for number, process in enumerate(self._processes):
-            waited = now - process.asked
-            limit = self._patience
-            if process.lost is not None:
-                limit = _PAUSE if process.call is None else self._start_timeout
-            if waited > limit and (process.call is not None or process.lost is not None):
-                self._replace(number)
+        for index, process in enumerate(self._processes):
+            waited = now - process.called_at
+            limit = self._hang_timeout
+            if process.lost_at is not None:
+                limit = _RESTART_DELAY if process.call is None else self._start_timeout
+            if waited > limit and (process.call is not None or process.lost_at is not None):
+                self._replace(index)
 
-    def request_decisions(self, inputs: Mapping[int, DecisionInputs], seconds: float) -> dict[int, AgentAnswer]:
+    def request_decisions(
+        self, inputs: Mapping[int, DecisionInputs], seconds: float
+    ) -> dict[int, AgentAnswer]:
         """Request a decision from these idle processes; return the answers received within ``seconds``.
 
         Processes still busy with the previous decision are awaited only if no process is idle, and then for
         at most 1.5 times ``seconds`` from their original request.
         """
-        busy = [number for number in range(len(self)) if number not in inputs]
-        end = max((self._processes[n].asked for n in busy if self._processes[n].lost is None), default=0.0)
+        busy = [index for index in range(len(self)) if index not in inputs]
+        end = max(
+            (self._processes[n].called_at for n in busy if self._processes[n].lost_at is None), default=0.0
+        )
         grace = 0.0 if inputs else max(0.0, end + 1.5 * seconds - time.monotonic())
-        for number, given in inputs.items():
-            process = self._processes[number]
-            process.call, process.asked = process.actor.decide.remote(given), time.monotonic()
+        for index, process_inputs in inputs.items():
+            process = self._processes[index]
+            process.call = process.actor.decide.remote(process_inputs)
+            process.called_at = time.monotonic()
         deadline = time.monotonic() + seconds
-        answers = self._collect(inputs, min(seconds, _SILENT))
+        answers = self._collect(inputs, min(seconds, _PROBE_AFTER_SECONDS))
         silent = [
-            n for n in inputs if self._processes[n].call is not None and self._processes[n].lost is None
+            n for n in inputs if self._processes[n].call is not None and self._processes[n].lost_at is None
         ]
         self._placement.probe(silent)
         answers |= self._collect(silent, max(0.0, deadline - time.monotonic()))
         return {**self._collect(busy, grace), **answers}
 
-    def finish_updates(self, seconds: float, *, everyone: bool = False) -> None:
-        """Collect running updates within ``seconds``; with ``everyone``, the state of idle processes too."""
-        numbers = [number for number in self.idle if everyone or self._processes[number].updating]
-        for number in numbers:
-            process = self._processes[number]
+    def finish_updates(self, seconds: float, *, all_processes: bool = False) -> None:
+        """Collect running updates, waiting at most ``seconds``.
+
+        With ``all_processes``, also collect the learner state of processes that are not updating.
+        """
+        indices = [index for index in self.idle if all_processes or self._processes[index].updating]
+        for index in indices:
+            process = self._processes[index]
             process.call = process.actor.finish_update.remote(seconds)
-            process.asked = time.monotonic()
+            process.called_at = time.monotonic()
             process.updating = False
-        self._collect(numbers, seconds + _SILENT)
+        self._collect(indices, seconds + _PROBE_AFTER_SECONDS)
 
     def await_replacements(self, seconds: float, stop: Callable[[], bool]) -> None:
         """Wait until every lost process is back or has been lost for ``seconds``, or until ``stop()``."""
         while not stop() and any(
-            process.lost is not None and time.monotonic() - process.lost < seconds
+            process.lost_at is not None and time.monotonic() - process.lost_at < seconds
             for process in self._processes
         ):
-            time.sleep(_POLL)
+            time.sleep(_POLL_SECONDS)
             self.supervise()
 
-    def get_status(self, number: int, agent: int, seconds: float) -> dict[str, Any] | None:
+    def get_status(self, index: int, agent: int, seconds: float) -> dict[str, Any] | None:
         """Return an agent's status from its process, or None if there is no answer within ``seconds``."""
-        if number not in self.idle:
+        if index not in self.idle:
             return None
         try:
-            found: dict[str, Any] = ray.get(
-                self._processes[number].actor.get_status.remote(agent), timeout=seconds
+            status: dict[str, Any] = ray.get(
+                self._processes[index].actor.get_status.remote(agent), timeout=seconds
             )
         except RayError:  # the next decision handles the failure
             return None
-        return found
+        return status
 
-    def host(self, number: int) -> str:
+    def host(self, index: int) -> str:
         """Return the name of the node that a process runs on."""
-        return self._placement.host(number)
+        return self._placement.host(index)
 
-    def kill(self, number: int) -> None:
+    def kill(self, index: int) -> None:
         """Kill a process to simulate a crash; it is replaced once the loss is detected."""
-        ray.kill(self._processes[number].actor)
+        ray.kill(self._processes[index].actor)
 
     def close(self) -> None:
         """Stop all actors."""
@@ -226,74 +242,77 @@ class Fleet:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _start(self, number: int) -> None:
-        process = self._processes[number]
-        placed = AgentActor.options(**self._placement.place(number))  # type: ignore[attr-defined]
-        spec = self._specs[number]
+    def _start(self, index: int) -> None:
+        process = self._processes[index]
+        placed = AgentActor.options(**self._placement.place(index))  # type: ignore[attr-defined]
+        spec = self._specs[index]
         if self._learning is not None:
             learned = self._learning.get_agent_state(np.array(spec.agents))
             spec = replace(spec, learning=self._learning.settings, learned=learned)
         process.actor = placed.remote(spec, self._bus)
         process.updating = False
-        process.call, process.asked = process.actor.__ray_ready__.remote(), time.monotonic()
+        process.call = process.actor.__ray_ready__.remote()
+        process.called_at = time.monotonic()
 
-    def _replace(self, number: int) -> None:
+    def _replace(self, index: int) -> None:
         """Replace a dead or unresponsive process."""
-        process = self._processes[number]
-        if process.lost is None:
-            process.lost = time.monotonic()
+        process = self._processes[index]
+        if process.lost_at is None:
+            process.lost_at = time.monotonic()
             self.deaths += 1
-            self._say(f"Process {number + 1} on {self._placement.host(number)} is lost; replacing it")
+            self._say(f"Process {index + 1} on {self._placement.host(index)} is lost; replacing it")
         if is_head_reachable():
             ray.kill(process.actor)
-            self._start(number)
+            self._start(index)
         else:  # `supervise` tries again
-            process.call, process.asked = None, time.monotonic()
+            process.call = None
+            process.called_at = time.monotonic()
 
-    def _collect(self, numbers: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
+    def _collect(self, indices: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
         """Wait for these processes' pending calls, handle failures and return the answers."""
-        calls = {self._processes[n].call: n for n in numbers if self._processes[n].call is not None}
+        calls = {self._processes[n].call: n for n in indices if self._processes[n].call is not None}
         if not calls:
             return {}
         ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=seconds)
         answers = {}
-        for call, result in zip(ready, _results(ready), strict=True):
-            number = calls[call]
-            process = self._processes[number]
+        for call, result in zip(ready, _fetch_results(ready), strict=True):
+            index = calls[call]
+            process = self._processes[index]
             process.call = None
             if isinstance(result, AgentAnswer):
-                answers[number] = result
+                answers[index] = result
                 process.updating = result.updating
-                self._keep(number, result.progress)
+                self._store_progress(index, result.progress)
             elif isinstance(result, LearningProgress):
-                self._keep(number, result)
+                self._store_progress(index, result)
             elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised
                 count_problem(self.problems, _last_line(result.cause) or type(result.cause).__name__)
             elif isinstance(result, RayError):
-                if process.lost is None:
-                    self._replace(number)
+                if process.lost_at is None:
+                    self._replace(index)
                 else:  # the replacement died during startup
                     count_problem(self.problems, _last_line(result))
-            elif process.lost is not None:
-                self.recoveries.append(time.monotonic() - process.lost)
-                process.lost, host = None, self._placement.host(number)
-                self._say(f"Process {number + 1} is back on {host} after {self.recoveries[-1]:.0f} s")
+            elif process.lost_at is not None:
+                self.recoveries.append(time.monotonic() - process.lost_at)
+                process.lost_at = None
+                host = self._placement.host(index)
+                self._say(f"Process {index + 1} is back on {host} after {self.recoveries[-1]:.0f} s")
         return answers
 
-    def _keep(self, number: int, progress: LearningProgress | None) -> None:
+    def _store_progress(self, index: int, progress: LearningProgress | None) -> None:
         if progress is not None and self._learning is not None:
-            self._learning.add(np.array(self._specs[number].agents), progress)
+            self._learning.add(np.array(self._specs[index].agents), progress)
 
 
-def _results(refs: list[Any]) -> list[Any]:
+def _fetch_results(refs: list[Any]) -> list[Any]:
     """Return the value or error of each ready reference, fetching in one batch unless one fails."""
     try:
         return list(ray.get(refs))
     except RayError:
-        return [_result(ref) for ref in refs]
+        return [_fetch_result(ref) for ref in refs]
 
 
-def _result(ref: Any) -> Any:
+def _fetch_result(ref: Any) -> Any:
     try:
         return ray.get(ref)
     except RayError as error:
@@ -304,11 +323,12 @@ def _last_line(error: object) -> str:
     return str(error).strip().rpartition("\n")[2]
 
 
-def _why_not_started(error: Exception, up: int, processes: int, timeout: float) -> str:
+def _format_startup_error(error: Exception, up: int, processes: int, timeout: float) -> str:
     if isinstance(error, GetTimeoutError):
-        idle = {name: amount for name, amount in ray.available_resources().items() if ":" not in name}
+        available = {name: amount for name, amount in ray.available_resources().items() if ":" not in name}
         return (
-            f"{processes} processes of agents must start, the next within {timeout:g} s of the one before, "
-            f"got {up} that did; Ray has left: {idle}. Host more agents in each (--agents_per_actor)"
+            f"only {up} of {processes} agent processes started before the startup timeout ({timeout:g} s "
+            f"without progress). Available Ray resources: {available}. Use --agents_per_actor to host more "
+            "agents in each process"
         )
-    return f"processes of agents must start, one did not: {_last_line(error)}"
+    return f"an agent process failed to start: {_last_line(error)}"

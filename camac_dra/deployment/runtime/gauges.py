@@ -26,11 +26,13 @@ def refresh_seconds() -> float:
 class Gauges:
     """Gauges by agent and resource, which keep their values from the first `show` until `close`."""
 
-    def __init__(self, summary_lines: Mapping[str, str], agents: Sequence[str], resources: Sequence[str]) -> None:
+    def __init__(
+        self, descriptions: Mapping[str, str], agents: Sequence[str], resources: Sequence[str]
+    ) -> None:
         """Declare a gauge ``camac_dra_NAME`` for each name and description."""
         self._gauges = [
             metrics.Gauge(f"camac_dra_{name}", text, tag_keys=("agent", "resource"))
-            for name, text in summary_lines.items()
+            for name, text in descriptions.items()
         ]
         self._tags = [{"agent": agent, "resource": resource} for agent in agents for resource in resources]
         self._values = np.empty(0)  # (G, N, R)

@@ -28,12 +28,12 @@ FILE = "decisions.csv"
 COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905
 MAX_FILE_BYTES = 64 * 2**20  # size at which the file is rotated to decisions.1.csv, and so on
 MAX_ROTATED_FILES = 7
-CAPACITY_EXHAUSTED = "the capacity was used up"
-REQUESTED_LESS = "it asked for less, though there was room"
-GRANT_UNUSABLE = "the plant could not use all of its grant, as with pods that do not fit"
-SHADOW_ONLY = "the plant did not run it in time; the agents only watched"
+CAPACITY_EXHAUSTED = "the capacity was exhausted"
+REQUESTED_LESS = "it requested less, although capacity was available"
+GRANT_UNUSABLE = "the plant could not use the whole grant, for example because pods did not fit"
+SHADOW_ONLY = "the plant did not run the work in time (in shadow mode, the agents have no control)"
 _FULL = 1.0 - 1e-6
-_NEGLIGIBLE = 1e-6  # fair shares of work: rounding errors stay far below
+_NEGLIGIBLE = 1e-6  # in fair shares of work; well above any rounding error
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class DecisionRecord:
         return self.state.askable * self.state.present[:, None]
 
     @property
-    def got(self) -> np.ndarray:
+    def available(self) -> np.ndarray:
         """The amounts (N, R) available to each agent: its grant, as adjusted by the plant."""
         if self.limits is None:
             return self.grants
@@ -63,10 +63,13 @@ class DecisionRecord:
 
     def columns(self) -> dict[str, np.ndarray]:
         """Return all amounts (N, R) by name; missing values are NaN."""
-        used, limits = (np.nan if amounts is None else amounts for amounts in (self.used, self.limits))
-        found = {"wanted": self.wanted, "asked": self.decided.requests, "granted": self.grants}
-        more = {"limit": limits, "used": used, "price": self.decided.prices}
-        return found | {name: np.broadcast_to(amounts, self.grants.shape) for name, amounts in more.items()}
+        used = np.nan if self.used is None else self.used
+        limits = np.nan if self.limits is None else self.limits
+        required = {"wanted": self.wanted, "asked": self.decided.requests, "granted": self.grants}
+        optional = {"limit": limits, "used": used, "price": self.decided.prices}
+        return required | {
+            name: np.broadcast_to(amounts, self.grants.shape) for name, amounts in optional.items()
+        }
 
 
 @dataclass(frozen=True)
@@ -86,62 +89,61 @@ class Shortfalls:
         self._agents = agents
         self._resources = resources
         self._groups = groups
-        self._wants = np.zeros((len(agents), len(resources)))  # decisions with demand; or work due
-        self._scarce = np.zeros_like(self._wants)  # decisions in which the resource was scarce
-        self._missed: defaultdict[str, np.ndarray] = defaultdict(
-            lambda: np.zeros_like(self._wants)
-        )  # by reason
+        self._demand = np.zeros((len(agents), len(resources)))  # decisions with demand, or work due
+        self._scarce = np.zeros_like(self._demand)  # decisions in which the resource was scarce
+        # Unmet demand by cause.
+        self._missed: defaultdict[str, np.ndarray] = defaultdict(lambda: np.zeros_like(self._demand))
         self._has_deadlines = False
 
-    def add(self, entry: DecisionRecord) -> None:
-        """Count a decision."""
-        effect = entry.effect
+    def add(self, record: DecisionRecord) -> None:
+        """Add one decision's unmet demand or late work to the totals."""
+        effect = record.effect
         if effect is not None and effect.on_time is not None and effect.late is not None:
             self._has_deadlines = True
-            self._add_late_work(entry, effect.on_time, effect.late)
+            self._add_late_work(record, effect.on_time, effect.late)
         elif not self._has_deadlines:
-            self._add_unmet_demand(entry)
+            self._add_unmet_demand(record)
 
-    def _add_unmet_demand(self, entry: DecisionRecord) -> None:
-        """Count the share of its demand that each agent did not get."""
-        wanted = entry.wanted
+    def _add_unmet_demand(self, record: DecisionRecord) -> None:
+        """Accumulate the fraction of each agent's demand that was not met."""
+        wanted = record.wanted
 
-        def lacking(amounts: np.ndarray) -> np.ndarray:
+        def unmet_share(amounts: np.ndarray) -> np.ndarray:
             return (1.0 - np.divide(amounts, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)).clip(0.0)
 
-        missed = lacking(entry.got)
-        self._wants += wanted > 0.0
-        self._attribute(entry, missed, np.minimum(missed, lacking(entry.grants)))
+        missed = unmet_share(record.available)
+        self._demand += wanted > 0.0
+        self._attribute(record, missed, np.minimum(missed, unmet_share(record.grants)))
 
-    def _add_late_work(self, entry: DecisionRecord, on_time: np.ndarray, late: np.ndarray) -> None:
-        """Count late work (N, R), and blame the decision at its deadline."""
-        self._wants += on_time + late
+    def _add_late_work(self, record: DecisionRecord, on_time: np.ndarray, late: np.ndarray) -> None:
+        """Accumulate late work (N, R), attributing it to the decision made at its deadline."""
+        self._demand += on_time + late
         if late.any():
-            got = entry.got if entry.used is None else np.minimum(entry.got, entry.used)
-            self._attribute(entry, late, late * (got >= _FULL * entry.grants))
+            available = record.available if record.used is None else np.minimum(record.available, record.used)
+            self._attribute(record, late, late * (available >= _FULL * record.grants))
 
-    def _attribute(self, entry: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
-        """Attribute ``missed`` (N, R): the ``denied`` part to the decision, the rest to the plant."""
-        sources = entry.decided.sources
-        full = self._groups.load(entry.grants[None]) >= _FULL * entry.state.capacity  # (1, K, R)
+    def _attribute(self, record: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
+        """Attribute unmet demand ``missed`` (N, R) to the decision (``denied``) or the plant (the rest)."""
+        sources = record.decided.sources
+        full = self._groups.load(record.grants[None]) >= _FULL * record.state.capacity  # (1, K, R)
         scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (
-            entry.grants < _FULL * entry.decided.requests
+            record.grants < _FULL * record.decided.requests
         )  # (N, R)
         self._scarce += scarce
-        for who in set(sources.tolist()) - {ABSENT}:
-            own = denied * (sources == who)[:, None]
-            if who in FALLBACKS:
-                self._missed[f"it was held to its fair share, since {FALLBACKS[who]}"] += own
+        for source in set(sources.tolist()) - {ABSENT}:
+            attributed = denied * (sources == source)[:, None]
+            if source in FALLBACKS:
+                self._missed[f"it fell back to its fair share, since {FALLBACKS[source]}"] += attributed
             else:
-                self._missed[CAPACITY_EXHAUSTED] += own * scarce
-                self._missed[REQUESTED_LESS] += own * ~scarce
+                self._missed[CAPACITY_EXHAUSTED] += attributed * scarce
+                self._missed[REQUESTED_LESS] += attributed * ~scarce
         if (missed > denied).any():
-            self._missed[self._why_withheld(entry)] += missed - denied
+            self._missed[self._explain_plant_shortfall(record)] += missed - denied
 
-    def _why_withheld(self, entry: DecisionRecord) -> str:
-        """Return why the plant gave less than was granted."""
-        if entry.used is not None and (excess := entry.used * _FULL - entry.grants).max() > 0.0:
-            shares = excess / np.maximum(entry.used.sum(axis=0), 1e-12)
+    def _explain_plant_shortfall(self, record: DecisionRecord) -> str:
+        """Return the reason why the plant delivered less than was granted."""
+        if record.used is not None and (excess := record.used * _FULL - record.grants).max() > 0.0:
+            shares = excess / np.maximum(record.used.sum(axis=0), 1e-12)
             return f"{self._agents[shares.max(axis=1).argmax()]} held more than its own grant"
         return GRANT_UNUSABLE
 
@@ -149,15 +151,16 @@ class Shortfalls:
         """Return up to ``count`` agents with unmet demand, the worst served first."""
         if not self._missed:
             return []
-        reasons, missed = list(self._missed), np.array(list(self._missed.values()))  # (reasons, N, R)
-        shares = 1.0 - missed.sum(axis=0) / np.maximum(self._wants, _NEGLIGIBLE)  # (N, R)
-        lacked = np.lexsort((-self._scarce, shares.round(6)))[:, 0]  # (N,) ties go to the scarcest
+        reasons = list(self._missed)
+        missed = np.array(list(self._missed.values()))  # (reasons, N, R)
+        shares = 1.0 - missed.sum(axis=0) / np.maximum(self._demand, _NEGLIGIBLE)  # (N, R)
+        worst_resource = np.lexsort((-self._scarce, shares.round(6)))[:, 0]  # (N,) ties go to the scarcest
         agents = np.argsort(shares.min(axis=1), kind="stable")[:count]
         return [
             Shortfall(
                 self._agents[n], self._resources[r], float(shares[n, r]), reasons[missed[:, n, r].argmax()]
             )
-            for n, r in zip(agents, lacked[agents], strict=True)
+            for n, r in zip(agents, worst_resource[agents], strict=True)
             if shares[n, r] < _FULL
         ]
 
@@ -165,25 +168,25 @@ class Shortfalls:
 class DecisionLog:
     """Appends a row per decision, agent and resource to ``decisions.csv`` in a folder.
 
-    The newest ``OLDER_FILES + 1`` files are kept. Writes are unbuffered, but not synced.
+    The newest ``MAX_ROTATED_FILES + 1`` files are kept. Writes are unbuffered, but not synced.
     """
 
     def __init__(self, folder: Path, agents: Sequence[str], resources: Sequence[str]) -> None:
         self.path = folder / FILE
         self._cells = [(as_cell(agent), as_cell(resource)) for agent in agents for resource in resources]
 
-    def add(self, entry: DecisionRecord) -> None:
-        """Write a decision; raise `OutputError` if that fails, and leave no part of it in the file."""
-        now = entry.time.isoformat(timespec="milliseconds")
-        *amounts, paid = (
+    def add(self, record: DecisionRecord) -> None:
+        """Append a decision's rows. On failure, remove any partial rows and raise `OutputError`."""
+        now = record.time.isoformat(timespec="milliseconds")
+        *amounts, prices = (
             [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
-            for column in entry.columns().values()
+            for column in record.columns().values()
         )
-        sources = entry.decided.sources.repeat(entry.grants.shape[1]).tolist()
+        sources = record.decided.sources.repeat(record.grants.shape[1]).tolist()
         text = io.StringIO()
         csv.writer(text, lineterminator="\n").writerows(
-            (now, entry.state.step, *who, *rest, f"{entry.seconds:.4f}")
-            for who, *rest in zip(self._cells, *amounts, sources, paid, strict=True)
+            (now, record.state.step, *labels, *rest, f"{record.seconds:.4f}")
+            for labels, *rest in zip(self._cells, *amounts, sources, prices, strict=True)
         )
         with output_errors(self.path):
             self._append(text.getvalue())
@@ -213,29 +216,33 @@ class DecisionMetrics:
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str]) -> None:
         self._agents = agents
-        summary_lines = {
-            "wanted": "Units that an agent could ask for",
-            "asked": "Units that it asked for, after agreement",
-            "granted": "Units that it was granted",
-            "limit": "Limit that the plant set, where it may differ from the grant",
-            "used": "Units that it used or held",
-            "price": "Price over the tariff, where agents trade",
+        descriptions = {
+            "wanted": "Maximum units that the agent could request",
+            "asked": "Units that the agent requested, after the agreement protocol",
+            "granted": "Units granted to the agent",
+            "limit": "Limit set by the plant, which may differ from the grant",
+            "used": "Units that the agent used or reserved",
+            "price": "Clearing price above the tariff, if agents bid",
         }
-        self._gauges = Gauges(summary_lines, agents, resources)
+        self._gauges = Gauges(descriptions, agents, resources)
         self._fallbacks = metrics.Counter(
-            "camac_dra_fallbacks", "Decisions in which an agent fell back", tag_keys=("agent", "reason")
+            "camac_dra_fallbacks",
+            "Decisions in which an agent fell back to its fair share",
+            tag_keys=("agent", "reason"),
         )
         self._seconds = metrics.Histogram(
-            "camac_dra_decision_seconds", "From observation to grants", [0.01, 0.03, 0.1, 0.3, 1, 3, 10]
+            "camac_dra_decision_seconds",
+            "Decision latency in seconds, from observation to grants",
+            [0.01, 0.03, 0.1, 0.3, 1, 3, 10],
         )
 
-    def add(self, entry: DecisionRecord) -> None:
+    def add(self, record: DecisionRecord) -> None:
         """Record a decision and update the gauges."""
-        self._seconds.observe(entry.seconds)
-        for agent, who in zip(self._agents, entry.decided.sources.tolist(), strict=True):
-            if who in FALLBACKS:
-                self._fallbacks.inc(tags={"agent": agent, "reason": who})
-        self._gauges.show(np.array(list(entry.columns().values())))
+        self._seconds.observe(record.seconds)
+        for agent, source in zip(self._agents, record.decided.sources.tolist(), strict=True):
+            if source in FALLBACKS:
+                self._fallbacks.inc(tags={"agent": agent, "reason": source})
+        self._gauges.show(np.array(list(record.columns().values())))
 
     def close(self) -> None:
         """Stop refreshing the gauges, which Ray then drops."""

@@ -15,7 +15,7 @@ from camac_dra.environment.topology import Topology
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 MESSAGES = "messages"
-"""Topic of learned messages on the newest-value channel, and key of what is said there."""
+"""Bus topic for learned messages, and the key of the message array in each payload."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class MessageExchange:
     def __init__(
         self, channel: Channel, environment: EnvironmentConfig, topology: Topology, message_size: int
     ) -> None:
-        """Exchange messages for the agents of the channel's party (n,).
+        """Set up the exchange for the n agents hosted by the channel's process.
 
         Args:
             channel: the channel for the topic ``MESSAGES``.
@@ -55,19 +55,20 @@ class MessageExchange:
         self._members = [channel.members(p) for p in range(len(channel.names))]
         index, weight = topology.neighbor_arrays(environment.max_neighbors)  # (N, M), (N, M)
         delay = edge_delays(weight, environment.message_delay)  # (N, M)
-        mine = self._members[party]  # (n,)
-        self._senders, self._delay = index[mine], delay[mine]  # (n, M), -1 for padding; (n, M)
-        self._heard = np.setdiff1d(channel.party_of[self._senders[self._senders >= 0]], party)
-        self._least_delay = int(self._delay[self._senders >= 0].min(initial=len(delay)))
-        self._listeners = int(np.isin(index, mine).sum())
+        hosted = self._members[party]  # (n,)
+        self._senders = index[hosted]  # (n, M), -1 for padding
+        self._delay = delay[hosted]  # (n, M)
+        self._sender_parties = np.setdiff1d(channel.party_of[self._senders[self._senders >= 0]], party)
+        self._min_delay = int(self._delay[self._senders >= 0].min(initial=len(delay)))
+        self._listeners = int(np.isin(index, hosted).sum())
         steps = int(delay.max(initial=0)) + 1  # D
-        self._said = np.zeros((steps, len(index), message_size), np.float32)  # (D, N, C) oldest first
+        self._history = np.zeros((steps, len(index), message_size), np.float32)  # (D, N, C) oldest first
         self._newest = np.full(len(index), -1)  # (N,) step of each agent's newest message
 
     def run(
         self,
         step: int,
-        said: np.ndarray,
+        outgoing: np.ndarray,
         deadline: float,
         *,
         gone: frozenset[str] = frozenset(),
@@ -79,35 +80,40 @@ class MessageExchange:
         Processes in ``cut`` are partitioned from the others.
         """
         channel = self._channel
-        own = self._members[self._channel.party]
+        hosted = self._members[self._channel.party]
         until = channel.begin(step, deadline, cut)
-        new = min(step - int(self._newest[own[0]]), len(self._said))  # decisions since the last
-        recent = np.concatenate([self._said[new:, own], np.repeat(said[None], new, axis=0)])  # (D, n, C)
-        self._keep(channel.party, step, recent)
+        new = min(step - int(self._newest[hosted[0]]), len(self._history))  # decisions since the last
+        repeated = np.repeat(outgoing[None], new, axis=0)
+        recent = np.concatenate([self._history[new:, hosted], repeated])  # (D, n, C)
+        self._store(channel.party, step, recent)
         channel.tell(step, {MESSAGES: recent})
-        speaking = [p for p in self._heard if channel.awaited[p] and channel.names[p] not in gone]
-        found = channel.hear(speaking, max(0, step - self._least_delay), until)
-        found |= channel.look([p for p in self._heard if not channel.awaited[p]])
-        for party, (version, message) in found.items():
-            self._take(party, version, message.get(MESSAGES))
+        expected = [p for p in self._sender_parties if channel.awaited[p] and channel.names[p] not in gone]
+        received = channel.hear(expected, max(0, step - self._min_delay), until)
+        received |= channel.look([p for p in self._sender_parties if not channel.awaited[p]])
+        for party, (version, message) in received.items():
+            self._receive(party, version, message.get(MESSAGES))
         newest = self._newest[self._senders]  # (n, M)
         sent = np.minimum(step - self._delay, newest)  # (n, M) send step of the message used now
         mask = (self._senders >= 0) & (sent >= self.episode_start)
-        places = np.maximum(len(self._said) - 1 - (newest - sent), 0)
-        messages = np.where(mask[..., None], self._said[places, self._senders], 0)  # (n, M, C)
+        slots = np.maximum(len(self._history) - 1 - (newest - sent), 0)
+        messages = np.where(mask[..., None], self._history[slots, self._senders], 0)  # (n, M, C)
         missed = int(((self._senders >= 0) & (step >= self._delay) & (newest < step - self._delay)).sum())
-        size = self._listeners * said[0].nbytes
+        size = self._listeners * outgoing[0].nbytes
         cost = CommunicationCost(learned_messages=self._listeners, learned_bytes=size, missed_messages=missed)
         return ReceivedMessages(messages, mask, cost)
 
-    def _take(self, party: int, version: int, said: object) -> None:
+    def _receive(self, party: int, version: int, payload: object) -> None:
         """Store another process's messages, unless they are stale or malformed."""
-        shape = self._said[:, self._members[party]].shape
-        if not isinstance(said, np.ndarray) or said.shape != shape or said.dtype != self._said.dtype:
+        shape = self._history[:, self._members[party]].shape
+        if (
+            not isinstance(payload, np.ndarray)
+            or payload.shape != shape
+            or payload.dtype != self._history.dtype
+        ):
             return
-        if version > self._channel.steps[party] and np.isfinite(said).all():
-            self._keep(party, version, said)
+        if version > self._channel.steps[party] and np.isfinite(payload).all():
+            self._store(party, version, payload)
 
-    def _keep(self, party: int, step: int, said: np.ndarray) -> None:
-        self._said[:, self._members[party]] = said
+    def _store(self, party: int, step: int, payload: np.ndarray) -> None:
+        self._history[:, self._members[party]] = payload
         self._newest[self._members[party]] = self._channel.steps[party] = step

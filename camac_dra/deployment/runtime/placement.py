@@ -11,7 +11,7 @@ import ray
 
 from camac_dra.utils.cluster.ray_settings import answers, pinned, silent_nodes
 
-_AVOIDED = 120.0  # seconds to avoid a node that lost a process; Ray takes a minute to declare it dead
+_AVOID_SECONDS = 120.0  # seconds to avoid a node that lost a process; Ray takes a minute to declare it dead
 _HEAD = "node:__internal_head__"
 
 
@@ -26,8 +26,8 @@ class Placement:
         self._nodes: dict[int, dict[str, Any]] = {}  # each process's entry in ``ray.nodes()``
         # When a process was last lost, by node. A baseline has no processes and does not need Ray.
         self._lost = dict.fromkeys(silent_nodes() if ray.is_initialized() else (), time.monotonic())
-        self._knocks: dict[str, Future[bool]] = {}  # pending probes, by node
-        self._threads = ThreadPoolExecutor(8, "camac-knock")
+        self._probes: dict[str, Future[bool]] = {}  # pending probes, by node
+        self._threads = ThreadPoolExecutor(8, "camac-probe")
 
     def place(self, process: int) -> dict[str, Any]:
         """Choose a node for a new or replacement process; return the Ray actor options."""
@@ -37,8 +37,9 @@ class Placement:
         load = Counter(node["NodeID"] for node in self._nodes.values())
 
         def rank(node: dict[str, Any]) -> tuple[float, float]:
-            lost = self._lost.get(node["NodeID"], -_AVOIDED)
-            return lost if now - lost < _AVOIDED else -_AVOIDED, (load[node["NodeID"]] + 1) / _cores(node)
+            lost = self._lost.get(node["NodeID"], -_AVOID_SECONDS)
+            recent_loss = lost if now - lost < _AVOID_SECONDS else -_AVOID_SECONDS
+            return recent_loss, (load[node["NodeID"]] + 1) / _cores(node)
 
         node = self._nodes[process] = min(_usable_nodes(), key=rank)
         return pinned(node["NodeID"])
@@ -50,13 +51,15 @@ class Placement:
     def probe(self, processes: list[int]) -> None:
         """Try to connect to the nodes of these processes, in the background."""
         for node in (self._nodes[process] for process in processes):
-            if node["NodeID"] not in self._knocks:
-                self._knocks[node["NodeID"]] = self._threads.submit(answers, node)
+            if node["NodeID"] not in self._probes:
+                self._probes[node["NodeID"]] = self._threads.submit(answers, node)
 
     def unreachable_processes(self, processes: list[int]) -> list[int]:
-        """Return the given processes whose node has failed a `probe` probe since the last call."""
-        over = {key: self._knocks.pop(key).result() for key in list(self._knocks) if self._knocks[key].done()}
-        return [process for process in processes if not over.get(self._nodes[process]["NodeID"], True)]
+        """Return those of ``processes`` whose node has failed a `probe` since the last call."""
+        results = {
+            key: self._probes.pop(key).result() for key in list(self._probes) if self._probes[key].done()
+        }
+        return [process for process in processes if not results.get(self._nodes[process]["NodeID"], True)]
 
     def close(self) -> None:
         """Stop the probe threads."""
@@ -70,7 +73,7 @@ def is_head_reachable() -> bool:
 
 
 def usable_cores() -> int:
-    """Return the cores of all nodes that `Placement` would use."""
+    """Return the total number of cores on the nodes that `Placement` would use."""
     silent = silent_nodes()
     return sum(_cores(node) for node in _usable_nodes() if node["NodeID"] not in silent) or 1
 
@@ -80,7 +83,8 @@ def _cores(node: dict[str, Any]) -> int:
 
 
 def _usable_nodes() -> list[dict[str, Any]]:
-    own = ray.get_runtime_context().get_node_id()
+    local_node = ray.get_runtime_context().get_node_id()
     alive = [node for node in ray.nodes() if node["Alive"]]
     working = [node for node in alive if node["Resources"].get("CPU")]
-    return [node for node in working if _HEAD not in node["Resources"] or node["NodeID"] == own] or alive
+    preferred = [node for node in working if _HEAD not in node["Resources"] or node["NodeID"] == local_node]
+    return preferred or alive

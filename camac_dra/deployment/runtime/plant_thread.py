@@ -16,16 +16,19 @@ from camac_dra.utils.errors import PlantError
 Result = TypeVar("Result")
 
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
-_LEAVE = 2.0  # seconds that a call may keep running after a stop request
-_KINDS = 100  # maximum distinct problems; messages with timestamps would grow without bound
+_STOP_GRACE_SECONDS = 2.0  # seconds that a call may keep running after a stop request
+_MAX_DISTINCT_PROBLEMS = 100  # maximum distinct problems; messages with timestamps would grow without bound
 _RETRY_SECONDS = 0.2  # seconds from a failure to the next attempt
 
 _log = logging.getLogger(__name__)
 
 
 def count_problem(problems: Counter[str], problem: str) -> bool:
-    """Count a problem and return whether it is new. Beyond 100 kinds, new ones count as ``others``."""
-    new = problem not in problems and len(problems) < _KINDS
+    """Count a problem message and return whether it is new.
+
+    Once there are 100 distinct messages, further ones are counted as ``others``.
+    """
+    new = problem not in problems and len(problems) < _MAX_DISTINCT_PROBLEMS
     problems[problem if new or problem in problems else "others"] += 1
     return new
 
@@ -59,10 +62,10 @@ class PlantThread:
                 problem = f"{type(error).__name__}: {error}"
                 if time.monotonic() + _RETRY_SECONDS >= end or self.stop():
                     raise PlantError(
-                        f"the plant must work, it failed for {seconds:g} s: {problem}"
+                        f"the plant kept failing for {seconds:g} s. Last error: {problem}"
                     ) from error
                 if count_problem(self.problems, problem):
-                    _log.warning("The plant failed, trying again for %g s: %s", seconds, problem)
+                    _log.warning("A call to the plant failed; retrying for up to %g s: %s", seconds, problem)
             time.sleep(_RETRY_SECONDS)
 
     def call(self, call: Callable[[], Result], seconds: float) -> Result:
@@ -79,10 +82,10 @@ class PlantThread:
         while not future.done():
             now = time.monotonic()
             if not stopping and self.stop():
-                end = min(end, now + _LEAVE)
+                end = min(end, now + _STOP_GRACE_SECONDS)
                 stopping = True
             if now >= end:
-                raise TimeoutError("no answer")
+                raise TimeoutError("the plant did not respond in time")
             wait([future], min(_STOP_POLL_SECONDS, end - now))
         return future.result()
 

@@ -1,4 +1,4 @@
-"""The result of a deployment: as text, as JSON and as a page."""
+"""The result of a deployment, formatted as text, JSON or an HTML report."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.deployment.runtime.telemetry import Summary, summary_lines, format_summary
+from camac_dra.deployment.runtime.telemetry import Summary, format_summary, summary_lines
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
     MOST_RESOURCES,
@@ -21,7 +21,7 @@ from camac_dra.utils.reporting.page import (
     by_name,
 )
 
-_AS_GOOD = 0.005  # fraction of the reward below which a difference counts as a tie
+_TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts as a tie
 
 
 @dataclass(frozen=True)
@@ -33,15 +33,15 @@ class LearningResult:
     checkpoint: str | None  # folder of the saved agents
 
     def text(self) -> str:
-        """Return the counts in a sentence."""
+        """Return a sentence with the numbers of attempted and accepted updates."""
         if not self.updates:
-            return "no update yet: the first one needs a day of decisions"
+            return "no updates yet; the first update needs a full day of decisions"
         counts = f"{self.updates:,} updates, of which the guard accepted {self.accepted:,}"
         if self.accepted:
             return counts
         return (
-            f"{counts}. New weights must prove cheaper on two days of known prices (more with a long "
-            "patience), in a pool that is not nearly full"
+            f"{counts}. An update is accepted only if it lowers the cost over two days of known prices "
+            "(longer if deadlines are long), and only if the pool is not nearly full"
         )
 
 
@@ -69,7 +69,7 @@ class Deployed:
         return {"problems": self.problems, **asdict(self.summary), **learned}
 
     def text(self) -> str:
-        """Return the summary for the screen."""
+        """Return the summary as text for the terminal."""
         lines = [format_summary(self.summary)]
         if self.learned is not None:
             lines.append(f"Learning:    {self.learned.text()}")
@@ -77,54 +77,70 @@ class Deployed:
         return "\n".join(lines)
 
     def page(self, title: str, again: str, configuration: str) -> Page:
-        """Return the report page."""
+        """Return the HTML report. ``again`` is the command that reproduces the run."""
         summary = self.summary
         lines = summary_lines(self.summary)
         if self.learned is not None:
             lines["Learning"] = self.learned.text()
-        answer = f"The agents decided {summary.decisions:,} times."
-        lead = "Nothing real was changed." if self.simulated else "The plant was given their grants."
+        answer = f"The agents made {summary.decisions:,} decisions."
+        lead = "No real system was changed." if self.simulated else "The grants were applied to the plant."
         if estimate := lines.pop("Estimate", None):
             gain = summary.shadow_gain * summary.decisions / max(abs(summary.reward), 1e-12)
-            how = "as well" if abs(gain) < _AS_GOOD else "better" if gain > 0.0 else "worse"
-            answer = f"The agents would have done {how}."
-            other = "a fair share for everybody, as no plant was connected" if self.simulated else "the plant"
-            lead = f"{estimate[0].upper()}{estimate[1:]}. They are compared with {other}."
+            verdict = "as well" if abs(gain) < _TIE_TOLERANCE else "better" if gain > 0.0 else "worse"
+            answer = f"The agents would have done {verdict}."
+            reference = (
+                "a fair share for every agent, since no plant was connected"
+                if self.simulated
+                else "the plant"
+            )
+            lead = f"{estimate[0].upper()}{estimate[1:]}. The agents are compared with {reference}."
         cautions = [f"{problem} ({times} times)" for problem, times in self.problems.items()]
         if self.failure is not None:
-            cautions.insert(0, f"It ended early: {self.failure}")
+            cautions.insert(0, f"The deployment ended early: {self.failure}")
         if summary.fallbacks:
-            cautions.append(f"Where agents did not answer in time, others did: {lines['Fallbacks']}.")
+            cautions.append(
+                "Some agents gave no usable answer in time, so fallback requests were used: "
+                f"{lines['Fallbacks']}."
+            )
         facts = [
-            (f"{1e3 * summary.latency_p99:.0f} ms", "or less is what 99 of 100 decisions took"),
-            (f"{100 * summary.conflict_rate:.0f} %", "of the time more was asked for than there is"),
-            (f"{summary.over_capacity}", "times more was given than there is"),
+            (f"{1e3 * summary.latency_p99:.0f} ms", "decision latency (99th percentile)"),
+            (f"{100 * summary.conflict_rate:.0f} %", "of decisions had requests above the capacity"),
+            (f"{summary.over_capacity}", "decisions had grants above the capacity"),
         ]
-        waits = {name: sum(found.values()) for name, found in summary.waiting.items()}
-        scarcest = sorted(waits, key=lambda name: -waits[name] / max(summary.applied[name], 1e-12))
-        sections = [self._shared(name, place) for place, name in enumerate(scarcest[:MOST_RESOURCES])]
-        table = Table("Over all decisions", ("what", "how much"), [*lines.items()])
-        subject = f"{title}: {'no plant was connected' if self.simulated else 'on a plant'}"
-        found = Finding(
-            subject, [answer], lead, cautions, facts, [*sections, Section("All figures", table=table)]
+        backlog = {name: sum(by_agent.values()) for name, by_agent in summary.waiting.items()}
+        scarcest = sorted(backlog, key=lambda name: -backlog[name] / max(summary.applied[name], 1e-12))
+        sections = [
+            self._resource_section(name, index) for index, name in enumerate(scarcest[:MOST_RESOURCES])
+        ]
+        table = Table("Totals over all decisions", ("metric", "value"), [*lines.items()])
+        subject = f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
+        finding = Finding(
+            subject, [answer], lead, cautions, facts, [*sections, Section("All metrics", table=table)]
         )
-        return Page([found], (), {"The command of this run:": [again]}, configuration)
+        return Page([finding], (), {"Command used for this run:": [again]}, configuration)
 
-    def _shared(self, name: str, place: int) -> Section:
+    def _resource_section(self, name: str, index: int) -> Section:
         """Return a resource's grants and backlog by agent; in shadow mode, proposed and actual grants."""
         summary = self.summary
-        words = ("Who gets", "gets ●", "waits ○")
+        labels = ("Allocation of", "granted ●", "waiting ○")
         compared = summary.waiting
-        drawn = {"the agents": f"granted/{name}"}
+        curve_tags = {"the agents": f"granted/{name}"}
         if summary.shadow:
-            words = ("Who would get", "would get ●", "got ○")
+            labels = ("Proposed allocation of", "proposed ●", "actual ○")
             compared = summary.applied_to
-            drawn["what happened"] = f"applied/{name}"
-        heading, ours, other = words
-        columns = {other: [*compared[name].values()], ours: [*summary.granted_to[name].values()]}
-        lines = [Line(who, [row.get(tag, 0.0) for row in self.figures]) for who, tag in drawn.items()]
+            curve_tags["actual allocation"] = f"applied/{name}"
+        heading, granted_label, other_label = labels
+        columns = {
+            other_label: [*compared[name].values()],
+            granted_label: [*summary.granted_to[name].values()],
+        }
+        lines = [
+            Line(label, [row.get(tag, 0.0) for row in self.figures]) for label, tag in curve_tags.items()
+        ]
         return Section(
             f"{heading} {name}",
-            curves=Curves(f"granted_{place}", f"Units of {name}, decision by decision.", lines),
-            table=by_name(f"Units of {name} per decision", [*compared[name]], columns, (other, ours)),
+            curves=Curves(f"granted_{index}", f"Units of {name} granted in each decision.", lines),
+            table=by_name(
+                f"Units of {name} per decision", [*compared[name]], columns, (other_label, granted_label)
+            ),
         )

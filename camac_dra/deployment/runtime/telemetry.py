@@ -15,7 +15,7 @@ from camac_dra.deployment.runtime.decision import LATE, Decision
 from camac_dra.deployment.runtime.ledger import SHADOW_ONLY, Shortfall
 from camac_dra.environment.rewards.metrics import jain_index
 
-_KEPT = 100_000  # latencies and episodes kept for the summary, since a deployment may run indefinitely
+_MAX_HISTORY = 100_000  # latencies and episodes kept for the summary, since a deployment may run indefinitely
 _COSTS = ("rounds", "messages", "message_bytes", "learned_messages", "learned_bytes", "missed_messages")
 
 
@@ -28,16 +28,16 @@ class Summary:
     seconds: float
     latency_p50: float  # from the observation to the allocation, over the last 100,000 decisions
     latency_p99: float
-    longest_step: float  # from one decision to the next, the plant's part included
+    longest_step: float  # from one decision to the next, including the plant's own time
     reward: float  # sum over agents and decisions
-    jain: float  # index of the agents' service ratios over the whole time
+    jain: float  # Jain's index of the agents' service ratios over the whole deployment
     conflict_rate: float  # share of decisions in which requests exceeded the capacity
     over_capacity: int  # decisions whose grants exceeded a capacity: must be 0
     fallbacks: dict[str, int]  # agent-decisions that fell back, by reason
     rounds: float  # per decision
-    messages: float  # per decision, of the protocol
+    messages: float  # agreement protocol messages per decision
     message_bytes: float  # per decision
-    learned_messages: float  # per decision, one for each agent that listens
+    learned_messages: float  # per decision, counted once per receiving agent
     learned_bytes: float  # per decision
     missed_messages: float  # learned messages per decision that did not arrive in time
     deaths: int
@@ -54,9 +54,7 @@ class Summary:
     episodes: list[dict[str, float]]  # metrics of finished episodes; empty on a real plant
     late_decisions: int  # decisions in which an answer came too late
     got_least: Sequence[Shortfall]
-    on_time: float | None = (
-        None  # share of the served or overdue work that met its deadline; None: no deadlines
-    )
+    on_time: float | None = None  # share of served or overdue work that was on time; None: no deadlines
 
 
 class Telemetry:
@@ -72,7 +70,7 @@ class Telemetry:
         """Set up counters for these resources and agents; ``shadow`` means grants are not applied."""
         self._shadow = shadow
         self.decisions = 0
-        self.latencies: deque[float] = deque(maxlen=_KEPT)
+        self.latencies: deque[float] = deque(maxlen=_MAX_HISTORY)
         self.fallbacks: Counter[str] = Counter()
         self._resources = list(resources)
         self._agents = list(agents)
@@ -80,7 +78,7 @@ class Telemetry:
         self._granted, self._applied, self._waiting = np.zeros((3, len(agents), len(resources)))
         self._longest = 0.0
         self._late = 0
-        self._episodes: deque[dict[str, float]] = deque(maxlen=_KEPT)
+        self._episodes: deque[dict[str, float]] = deque(maxlen=_MAX_HISTORY)
         self._sums: defaultdict[str, float] = defaultdict(float)  # metric totals over all decisions
         self._served: np.ndarray | float = 0.0  # (N,) served fractions of demand, summed over steps
         self._wanted: np.ndarray | float = 0.0  # (N,) count of (step, resource) pairs with demand
@@ -107,16 +105,17 @@ class Telemetry:
         self._late += LATE in decided.fallbacks
         self._longest = max(self._longest, duration)
         self._episodes += outcome.episodes
-        wants = outcome.demand > 0.0  # (N, R)
+        has_demand = outcome.demand > 0.0  # (N, R)
         self._granted += grants
         self._applied += outcome.grants
         self._waiting += np.maximum(outcome.demand - outcome.served, 0.0)
-        served = np.divide(outcome.served, outcome.demand, out=np.zeros(wants.shape), where=wants)
-        self._served, self._wanted = self._served + served.sum(axis=1), self._wanted + wants.sum(axis=1)
-        figures = {
+        served = np.divide(outcome.served, outcome.demand, out=np.zeros(has_demand.shape), where=has_demand)
+        self._served = self._served + served.sum(axis=1)
+        self._wanted = self._wanted + has_demand.sum(axis=1)
+        metrics = {
             "decision/latency": latency,
             "decision/step_seconds": duration,
-            **{f"decision/{name}": figure for name, figure in asdict(decided.cost).items()},
+            **{f"decision/{name}": value for name, value in asdict(decided.cost).items()},
             "allocation/reward": float(outcome.rewards.sum()),
             "allocation/conflict": float(outcome.conflict),
             "allocation/over_capacity": float(over_capacity),
@@ -125,14 +124,14 @@ class Telemetry:
             **self._by_name("applied/", outcome.grants),
             **{f"fallback/{reason}": count for reason, count in decided.fallbacks.items()},
         }
-        for name, figure in figures.items():
-            self._sums[name] += figure
+        for name, value in metrics.items():
+            self._sums[name] += value
         if outcome.on_time is not None and outcome.late is not None:
             self._on_time_work += float(outcome.on_time.sum())
             self._late_work = (self._late_work or 0.0) + float(outcome.late.sum())
         if (on_time := self.on_time()) is not None:
-            figures["allocation/on_time"] = on_time
-        return {**figures, "allocation/jain": self.jain()}
+            metrics["allocation/on_time"] = on_time
+        return {**metrics, "allocation/jain": self.jain()}
 
     def on_time(self) -> float | None:
         """Return the share of work that has met its deadline so far; None without deadlines."""
@@ -143,7 +142,8 @@ class Telemetry:
 
     def jain(self) -> float:
         """Return Jain's index of the agents' service ratios so far."""
-        wanted, served = np.atleast_1d(self._wanted), np.atleast_1d(self._served)  # (N,)
+        wanted = np.atleast_1d(self._wanted)  # (N,)
+        served = np.atleast_1d(self._served)  # (N,)
         ratios = np.divide(served, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)
         return float(jain_index(ratios[None], wanted[None] > 0.0)[0])
 
@@ -157,9 +157,9 @@ class Telemetry:
     ) -> Summary:
         """Return a summary of all decisions so far."""
         sums = self._sums
-        each = max(self.decisions, 1)
+        num_decisions = max(self.decisions, 1)
         if self._shadow and self._late_work is not None:
-            got_least = [replace(one, why=SHADOW_ONLY) for one in got_least]
+            got_least = [replace(shortfall, why=SHADOW_ONLY) for shortfall in got_least]
         return Summary(
             shadow=self._shadow,
             decisions=self.decisions,
@@ -169,20 +169,20 @@ class Telemetry:
             longest_step=self._longest,
             reward=sums["allocation/reward"],
             jain=self.jain(),
-            conflict_rate=sums["allocation/conflict"] / each,
+            conflict_rate=sums["allocation/conflict"] / num_decisions,
             over_capacity=int(sums["allocation/over_capacity"]),
             fallbacks=dict(self.fallbacks),
-            **{name: sums[f"decision/{name}"] / each for name in _COSTS},
+            **{name: sums[f"decision/{name}"] / num_decisions for name in _COSTS},
             deaths=deaths,
             restarts=len(recoveries),
             recovery_p50=_percentile(recoveries, 50),
             recovery_p99=_percentile(recoveries, 99),
-            granted={name: sums[f"granted/{name}"] / each for name in self._resources},
-            shadow_gain=sums["allocation/shadow_gain"] / each,
-            applied={name: sums[f"applied/{name}"] / each for name in self._resources},
-            granted_to=self._by_agent(self._granted / each),
-            applied_to=self._by_agent(self._applied / each),
-            waiting=self._by_agent(self._waiting / each),
+            granted={name: sums[f"granted/{name}"] / num_decisions for name in self._resources},
+            shadow_gain=sums["allocation/shadow_gain"] / num_decisions,
+            applied={name: sums[f"applied/{name}"] / num_decisions for name in self._resources},
+            granted_to=self._by_agent(self._granted / num_decisions),
+            applied_to=self._by_agent(self._applied / num_decisions),
+            waiting=self._by_agent(self._waiting / num_decisions),
             bus=bus,
             episodes=list(self._episodes),
             late_decisions=self._late,
@@ -191,12 +191,12 @@ class Telemetry:
         )
 
     def _by_agent(self, amounts: np.ndarray) -> dict[str, dict[str, float]]:
-        """Return amounts (N, R) by the names of resource and agent."""
+        """Convert amounts (N, R) to a nested dict, keyed by resource and then by agent."""
         columns = zip(self._resources, amounts.T.tolist(), strict=True)
         return {name: dict(zip(self._agents, column, strict=True)) for name, column in columns}
 
     def _by_name(self, prefix: str, grants: np.ndarray) -> dict[str, float]:
-        """Return the sums of grants (N, R) by the names of the resources."""
+        """Return the total of the grants (N, R) for each resource, keyed by ``prefix`` plus its name."""
         totals = grants.sum(axis=0).tolist()
         return {prefix + name: total for name, total in zip(self._resources, totals, strict=True)}
 
@@ -204,7 +204,7 @@ class Telemetry:
 def summary_lines(summary: Summary) -> dict[str, str]:
     """Return the summary as readable lines, keyed by label."""
     fallbacks = ", ".join(f"{count} {reason}" for reason, count in sorted(summary.fallbacks.items()))
-    back = f", back after {summary.recovery_p50:.1f} s (p50) and {summary.recovery_p99:.1f} s (p99)"
+    recovery = f", back after {summary.recovery_p50:.1f} s (p50) and {summary.recovery_p99:.1f} s (p99)"
     lines = {
         "Decisions": f"{summary.decisions} in {summary.seconds:.1f} s",
         "Latency": f"{summary.latency_p50 * 1e3:.1f} ms (p50), {summary.latency_p99 * 1e3:.1f} ms (p99); "
@@ -216,51 +216,56 @@ def summary_lines(summary: Summary) -> dict[str, str]:
         "Agreement": f"{summary.rounds:.1f} rounds, {summary.messages:.1f} messages, "
         f"{summary.message_bytes / 1024:.1f} KiB per decision",
         "Fallbacks": fallbacks or "none",
-        "Processes": f"{summary.deaths} deaths, {summary.restarts} restarts" + back * (summary.restarts > 0),
+        "Processes": f"{summary.deaths} deaths, {summary.restarts} restarts"
+        + recovery * (summary.restarts > 0),
     }
     if summary.shadow:
-        both = ((name, amount, summary.applied[name]) for name, amount in summary.granted.items())
-        amounts = ", ".join(f"{name} {amount:.4g} (in fact {applied:.4g})" for name, amount, applied in both)
-        lines["Granted"] = f"per decision, had the agents been in charge: {amounts}"
+        rows = ((name, amount, summary.applied[name]) for name, amount in summary.granted.items())
+        amounts = ", ".join(f"{name} {amount:.4g} (actual {applied:.4g})" for name, amount, applied in rows)
+        lines["Granted"] = f"proposed by the agents, per decision: {amounts}"
         more = "more" if summary.shadow_gain >= 0.0 else "less"
         lines["Estimate"] = (
-            f"the agents' grants would have earned {abs(summary.shadow_gain):.3g} {more} per decision. "
-            "That is an overestimate, since waiting work is counted again in every step"
+            f"the agents' grants would have earned {abs(summary.shadow_gain):.3g} {more} per decision. This "
+            "is an overestimate, because waiting work is counted again in every step"
         )
     if summary.learned_messages:
         lines["Learned"] = (
             f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
-            f"{summary.missed_messages:.2f} not in time"
+            f"{summary.missed_messages:.2f} arrived late"
         )
     if summary.episodes:
         efficiency = np.mean([episode["efficiency"] for episode in summary.episodes])
         lines["Episodes"] = f"{len(summary.episodes)}, mean efficiency {efficiency:.1f}"
     if summary.on_time is not None:
-        whose = ", as the plant ran it" * summary.shadow
-        lines["On time"] = f"{_share_on_time(summary.on_time)} of the work{whose}"
+        shadow_note = ", under the plant's own allocation" * summary.shadow
+        lines["On time"] = f"{_format_on_time(summary.on_time)} of the work{shadow_note}"
     if summary.got_least:
         has_deadlines = summary.on_time is not None
-        lines["Got least"] = "\n".join(_shortfall(one, has_deadlines) for one in summary.got_least)
+        lines["Got least"] = "\n".join(
+            _format_shortfall(shortfall, has_deadlines) for shortfall in summary.got_least
+        )
     return lines
 
 
-def _shortfall(one: Shortfall, has_deadlines: bool) -> str:
-    """Return an agent's line under "Got least"."""
+def _format_shortfall(shortfall: Shortfall, has_deadlines: bool) -> str:
+    """Return one agent's line for the "Got least" part of the summary."""
     if has_deadlines:
-        share = _share_on_time(one.share)
-        return f"{one.agent}: {share} of its {one.resource} work on time; late mostly because {one.why}"
-    return f"{one.agent}: {one.share:.0%} of the {one.resource} it wanted, mostly because {one.why}"
+        result = f"{_format_on_time(shortfall.share)} of its {shortfall.resource} work on time; late"
+    else:
+        result = f"{shortfall.share:.0%} of the {shortfall.resource} it wanted,"
+    return f"{shortfall.agent}: {result} mostly because {shortfall.why}"
 
 
-def _share_on_time(share: float) -> str:
-    """Return a percentage, rounded down so that late work never reads as 100%."""
+def _format_on_time(share: float) -> str:
+    """Format a share as a percentage, rounded down so that any late work shows as less than 100%."""
     return f"{math.floor(1000.0 * share + 1e-3) / 10.0:g}%"
 
 
 def format_summary(summary: Summary) -> str:
     """Return the summary as text."""
     return "\n".join(
-        f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13) for name, text in summary_lines(summary).items()
+        f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13)
+        for name, text in summary_lines(summary).items()
     )
 
 
