@@ -52,30 +52,30 @@ def test_each_process_receives_only_its_agents_state() -> None:
 
 
 def test_valid_answers_are_accepted() -> None:
-    decided = merge(
+    decision = merge(
         {
             0: answer([3.0, 4.0], cost=CommunicationCost(5, 10, 99)),
             1: answer([1.0], cost=CommunicationCost(6, 5)),
             2: answer([9.0]),
         }
     )
-    assert decided.requests[:, 0].tolist() == [3.0, 4.0, 1.0, 5.0]  # the last is clipped to its maximum
-    assert not decided.fallbacks
-    assert decided.cost == CommunicationCost(6, 15, 99)
+    assert decision.requests[:, 0].tolist() == [3.0, 4.0, 1.0, 5.0]  # the last is clipped to its maximum
+    assert not decision.fallbacks
+    assert decision.cost == CommunicationCost(6, 15, 99)
 
 
 def test_dead_and_late_agents_fall_back_to_their_fair_share() -> None:
-    decided = merge({0: answer([1.0, 1.0])}, dead=[1])
-    assert decided.requests[:, 0].tolist() == [1.0, 1.0, 2.0, 2.0]
-    assert decided.fallbacks == {"dead": 1, "late": 1}
+    decision = merge({0: answer([1.0, 1.0])}, dead=[1])
+    assert decision.requests[:, 0].tolist() == [1.0, 1.0, 2.0, 2.0]
+    assert decision.fallbacks == {"dead": 1, "late": 1}
 
 
 def test_answers_may_be_at_most_one_step_old() -> None:
     before = AgentAnswer(6, np.full((1, R), 1.0))
     older = AgentAnswer(5, np.full((1, R), 1.0))
-    decided = merge({0: answer([1.0, 1.0]), 1: before, 2: older})
-    assert decided.requests[:, 0].tolist() == [1.0, 1.0, 1.0, 2.0]
-    assert decided.fallbacks == {"outdated": 1, "late": 1}
+    decision = merge({0: answer([1.0, 1.0]), 1: before, 2: older})
+    assert decision.requests[:, 0].tolist() == [1.0, 1.0, 1.0, 2.0]
+    assert decision.fallbacks == {"outdated": 1, "late": 1}
 
 
 def test_only_the_agent_with_a_non_finite_observation_falls_back() -> None:
@@ -83,9 +83,9 @@ def test_only_the_agent_with_a_non_finite_observation_falls_back() -> None:
     plant_state.observations[1, 2] = np.nan
     assert np.isfinite(plant_state.of(MEMBERS[0]).observations).all()
     answers = {0: answer([1.0, 1.0]), 1: answer([1.0]), 2: answer([1.0])}
-    decided = merge_answers(plant_state, MEMBERS, answers, (), Groups.from_membership(np.ones((1, N))), 0.5)
-    assert decided.requests[:, 0].tolist() == [1.0, 2.0, 1.0, 1.0]
-    assert decided.fallbacks == {"not_finite": 1}
+    decision = merge_answers(plant_state, MEMBERS, answers, (), Groups.from_membership(np.ones((1, N))), 0.5)
+    assert decision.requests[:, 0].tolist() == [1.0, 2.0, 1.0, 1.0]
+    assert decision.fallbacks == {"not_finite": 1}
 
 
 @pytest.mark.parametrize("name", ["askable", "fair_share", "weights", "capacity"])
@@ -98,42 +98,42 @@ def test_nan_in_the_plant_state_is_rejected(name: str) -> None:
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf, -1.0])
 def test_invalid_request_makes_only_that_agent_fall_back(bad: float) -> None:
-    decided = merge({0: answer([bad, 1.0]), 1: answer([1.0]), 2: answer([1.0])})
-    assert decided.requests[:, 0].tolist() == [2.0, 1.0, 1.0, 1.0]
-    assert decided.fallbacks == {"not_finite": 1}
+    decision = merge({0: answer([bad, 1.0]), 1: answer([1.0]), 2: answer([1.0])})
+    assert decision.requests[:, 0].tolist() == [2.0, 1.0, 1.0, 1.0]
+    assert decision.fallbacks == {"not_finite": 1}
 
 
 def test_answer_with_the_wrong_shape_falls_back_to_the_fair_share() -> None:
-    decided = merge({0: answer([1.0]), 1: answer([1.0]), 2: answer([1.0])}, quorum=0.25)
-    assert decided.requests[:, 0].tolist() == [2.0, 2.0, 1.0, 1.0]
-    assert decided.fallbacks == {"not_finite": 2}
+    decision = merge({0: answer([1.0]), 1: answer([1.0]), 2: answer([1.0])}, quorum=0.25)
+    assert decision.requests[:, 0].tolist() == [2.0, 2.0, 1.0, 1.0]
+    assert decision.fallbacks == {"not_finite": 2}
 
 
 def test_requests_are_scaled_to_capacity_after_a_fallback() -> None:
-    decided = merge({0: answer([5.0, 5.0]), 2: answer([5.0])})
-    np.testing.assert_allclose(decided.requests.sum(axis=0), 8.0)
-    np.testing.assert_allclose(decided.requests[:, 0], np.array([5, 5, 2, 5]) * 8 / 17)
+    decision = merge({0: answer([5.0, 5.0]), 2: answer([5.0])})
+    np.testing.assert_allclose(decision.requests.sum(axis=0), 8.0)
+    np.testing.assert_allclose(decision.requests[:, 0], np.array([5, 5, 2, 5]) * 8 / 17)
 
 
 def test_requests_are_scaled_to_capacity_after_incomplete_agreement() -> None:
-    decided = merge(
+    decision = merge(
         {0: answer([4.0, 4.0], cost=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])}
     )
-    assert decided.cost.residual == 0.3
-    assert not decided.fallbacks
-    np.testing.assert_allclose(decided.requests[:, 0], 2.0)
+    assert decision.cost.residual == 0.3
+    assert not decision.fallbacks
+    np.testing.assert_allclose(decision.requests[:, 0], 2.0)
 
 
 def test_all_agents_get_their_fair_share_without_a_quorum() -> None:
-    decided = merge({0: answer([0.0, 0.0])}, quorum=0.6, dead=[1, 2])
-    assert decided.requests[:, 0].tolist() == [2.0] * N
-    assert decided.fallbacks == {"dead": 2, "no_quorum": 4}
+    decision = merge({0: answer([0.0, 0.0])}, quorum=0.6, dead=[1, 2])
+    assert decision.requests[:, 0].tolist() == [2.0] * N
+    assert decision.fallbacks == {"dead": 2, "no_quorum": 4}
 
 
 def test_absent_agents_request_nothing_and_do_not_count_as_fallbacks() -> None:
-    decided = merge({0: answer([1.0, np.nan]), 2: answer([1.0])}, present=[True, False, False, True])
-    assert decided.requests[:, 0].tolist() == [1.0, 0.0, 0.0, 1.0]
-    assert not decided.fallbacks
+    decision = merge({0: answer([1.0, np.nan]), 2: answer([1.0])}, present=[True, False, False, True])
+    assert decision.requests[:, 0].tolist() == [1.0, 0.0, 0.0, 1.0]
+    assert not decision.fallbacks
 
 
 ANSWERS = st.lists(st.floats(allow_nan=True), min_size=1, max_size=3).map(answer)
@@ -148,9 +148,9 @@ ANSWERS = st.lists(st.floats(allow_nan=True), min_size=1, max_size=3).map(answer
 )
 def test_requests_are_valid_for_arbitrary_answers(answers, dead, quorum, present) -> None:
     expected_state = state(present=present)
-    decided = merge(answers, quorum, dead, present=present)
-    assert np.isfinite(decided.requests).all()
-    assert (decided.requests >= 0.0).all()
-    assert (decided.requests <= expected_state.askable).all()
-    if decided.fallbacks:
-        assert (decided.requests.sum(axis=0) <= 8.0 * (1 + 1e-9)).all()
+    decision = merge(answers, quorum, dead, present=present)
+    assert np.isfinite(decision.requests).all()
+    assert (decision.requests >= 0.0).all()
+    assert (decision.requests <= expected_state.askable).all()
+    if decision.fallbacks:
+        assert (decision.requests.sum(axis=0) <= 8.0 * (1 + 1e-9)).all()

@@ -27,10 +27,10 @@ def summary_of(telemetry: Telemetry):
 
 def test_metrics_match_the_recorded_decisions() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=True)
-    decided = Decision(np.zeros((2, 1)), Counter(late=1), cost=CommunicationCost(4, 10, 80, 0.5))
-    decided.cost += CommunicationCost(learned_messages=8, learned_bytes=4096, missed_messages=1)
+    decision = Decision(np.zeros((2, 1)), Counter(late=1), cost=CommunicationCost(4, 10, 80, 0.5))
+    decision.cost += CommunicationCost(learned_messages=8, learned_bytes=4096, missed_messages=1)
     grants = np.array([[1.0], [2.0]])
-    metrics = telemetry.add(decided, grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
+    metrics = telemetry.add(decision, grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
     assert (metrics["granted/cpu"], metrics["applied/cpu"]) == (3.0, 6.0)
     assert (metrics["decision/latency"], metrics["fallback/late"]) == (0.1, 1)
     assert (metrics["decision/learned_messages"], metrics["decision/missed_messages"]) == (8, 1)
@@ -59,9 +59,9 @@ def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_MAX_HISTORY", 3)
     telemetry = Telemetry(["cpu"], ["a", "b"])
     for number in range(5):
-        decided = Decision(np.zeros((2, 1)))
+        decision = Decision(np.zeros((2, 1)))
         grants = np.zeros((2, 1))
-        telemetry.add(decided, grants, outcome([4.0, 4.0]), float(number), 0.1, over_capacity=False)
+        telemetry.add(decision, grants, outcome([4.0, 4.0]), float(number), 0.1, over_capacity=False)
     assert summary_of(telemetry).decisions == 5
     assert summary_of(telemetry).latency_p50 == 3.0
 

@@ -41,7 +41,7 @@ class DecisionRecord:
     """The record of one decision."""
 
     state: PlantState
-    decided: Decision
+    decision: Decision
     grants: np.ndarray  # (N, R)
     seconds: float  # decision latency
     used: np.ndarray | None = None  # (N, R), see `Effect`
@@ -65,8 +65,8 @@ class DecisionRecord:
         """Return all amounts (N, R) by name; missing values are NaN."""
         used = np.nan if self.used is None else self.used
         limits = np.nan if self.limits is None else self.limits
-        required = {"wanted": self.wanted, "asked": self.decided.requests, "granted": self.grants}
-        optional = {"limit": limits, "used": used, "price": self.decided.prices}
+        required = {"wanted": self.wanted, "asked": self.decision.requests, "granted": self.grants}
+        optional = {"limit": limits, "used": used, "price": self.decision.prices}
         return required | {
             name: np.broadcast_to(amounts, self.grants.shape) for name, amounts in optional.items()
         }
@@ -124,10 +124,10 @@ class Shortfalls:
 
     def _attribute(self, record: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
         """Attribute unmet demand ``missed`` (N, R) to the decision (``denied``) or the plant (the rest)."""
-        sources = record.decided.sources
+        sources = record.decision.sources
         full = self._groups.load(record.grants[None]) >= _FULL * record.state.capacity  # (1, K, R)
         scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (
-            record.grants < _FULL * record.decided.requests
+            record.grants < _FULL * record.decision.requests
         )  # (N, R)
         self._scarce += scarce
         for source in set(sources.tolist()) - {ABSENT}:
@@ -182,7 +182,7 @@ class DecisionLog:
             [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
             for column in record.columns().values()
         )
-        sources = record.decided.sources.repeat(record.grants.shape[1]).tolist()
+        sources = record.decision.sources.repeat(record.grants.shape[1]).tolist()
         text = io.StringIO()
         csv.writer(text, lineterminator="\n").writerows(
             (now, record.state.step, *labels, *rest, f"{record.seconds:.4f}")
@@ -239,7 +239,7 @@ class DecisionMetrics:
     def add(self, record: DecisionRecord) -> None:
         """Record a decision and update the gauges."""
         self._seconds.observe(record.seconds)
-        for agent, source in zip(self._agents, record.decided.sources.tolist(), strict=True):
+        for agent, source in zip(self._agents, record.decision.sources.tolist(), strict=True):
             if source in FALLBACKS:
                 self._fallbacks.inc(tags={"agent": agent, "reason": source})
         self._gauges.show(np.array(list(record.columns().values())))

@@ -87,7 +87,7 @@ class Telemetry:
 
     def add(
         self,
-        decided: Decision,
+        decision: Decision,
         grants: np.ndarray,
         outcome: Effect,
         latency: float,
@@ -101,8 +101,8 @@ class Telemetry:
         """
         self.decisions += 1
         self.latencies.append(latency)
-        self.fallbacks += decided.fallbacks
-        self._late += LATE in decided.fallbacks
+        self.fallbacks += decision.fallbacks
+        self._late += LATE in decision.fallbacks
         self._longest = max(self._longest, duration)
         self._episodes += outcome.episodes
         has_demand = outcome.demand > 0.0  # (N, R)
@@ -115,14 +115,14 @@ class Telemetry:
         metrics = {
             "decision/latency": latency,
             "decision/step_seconds": duration,
-            **{f"decision/{name}": value for name, value in asdict(decided.cost).items()},
+            **{f"decision/{name}": value for name, value in asdict(decision.cost).items()},
             "allocation/reward": float(outcome.rewards.sum()),
             "allocation/conflict": float(outcome.conflict),
             "allocation/over_capacity": float(over_capacity),
             "allocation/shadow_gain": shadow_gain,
             **self._by_name("granted/", grants),
             **self._by_name("applied/", outcome.grants),
-            **{f"fallback/{reason}": count for reason, count in decided.fallbacks.items()},
+            **{f"fallback/{reason}": count for reason, count in decision.fallbacks.items()},
         }
         for name, value in metrics.items():
             self._sums[name] += value
