@@ -44,7 +44,7 @@ def test_dqn_agent_learns_the_rewarded_action() -> None:
     ],
     ids=lambda model: type(model).__name__,
 )
-def test_every_model_is_a_base_model_and_survives_save_and_load(model: BaseModel, tmp_path: Path) -> None:
+def test_every_model_round_trips_through_save_and_load(model: BaseModel, tmp_path: Path) -> None:
     model.save(tmp_path / "model.pt")
     with torch.no_grad():
         for weight in model.parameters():
@@ -54,14 +54,17 @@ def test_every_model_is_a_base_model_and_survives_save_and_load(model: BaseModel
     loaded = load_model(tmp_path / "model.pt")
     assert isinstance(model, BaseModel)
     assert loaded.get_config() == model.get_config()
-    for own, other, before in zip(model.parameters(), loaded.parameters(), changed, strict=True):
-        assert torch.equal(own, other)
-        assert not torch.equal(own, before)
+    for weight_after_load, other, before in zip(
+        model.parameters(), loaded.parameters(), changed, strict=True
+    ):
+        assert torch.equal(weight_after_load, other)
+        assert not torch.equal(weight_after_load, before)
 
 
 def test_attention_weights_cover_all_agents_and_sum_to_one() -> None:
     network = AttentionNetwork(input_dim=64, num_heads=8)
-    queries, others = torch.randn(2, 1, 64), torch.randn(2, 5, 64)  # (batch, agents, features)
+    queries = torch.randn(2, 1, 64)  # (batch, agents, features)
+    others = torch.randn(2, 5, 64)
     assert network(queries, others, others).shape[:2] == (2, 1)
     weights = network.get_attention_weights()
     assert weights.shape[-1] == 5

@@ -44,15 +44,15 @@ __all__ = list(_MODULES)
 
 
 def __getattr__(name: str) -> Any:
-    place = _MODULES.get(name) or _module_named_after(name)
-    if place is None:
+    module = _MODULES.get(name) or _module_named_after(name)
+    if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{place}"), name)
+    return getattr(import_module(f"{__name__}.{module}"), name)
 
 
 def _module_named_after(name: str) -> str | None:
     """Return the name of the submodule that is named after a class, or None if it does not exist."""
     if not re.fullmatch(r"[A-Z][A-Za-z0-9]*", name):
         return None
-    words = re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()
-    return words if find_spec(f"{__name__}.{words}") else None
+    snake_case = re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()
+    return snake_case if find_spec(f"{__name__}.{snake_case}") else None

@@ -51,7 +51,7 @@ class JointPolicy:
     picklable and can be evaluated in the same way as a heuristic.
 
     Attributes:
-        actors: one network per policy of the team.
+        actors: one network per policy.
         team: the agent-to-policy mapping. If None, the single actor acts for any agent.
         config: the configuration that the actors were trained with, if known.
     """
@@ -100,8 +100,8 @@ class JointPolicy:
         check_one_of("action_mode", mode, ACTION_MODES, ConfigurationError)
         if self.config is not None and mode not in self.action_modes:
             raise ConfigurationError(
-                f"action_mode must be {MOST_LIKELY} for agents trained by {self.config.learns}, which learn "
-                f"no distribution of actions, got {mode!r}"
+                f"action_mode must be {MOST_LIKELY}, got {mode!r}. Agents trained with {self.config.learns} "
+                "have no action distribution to sample from"
             )
         return mode
 
@@ -123,12 +123,12 @@ class JointPolicy:
         """
         actions = []
         log_probs = []
-        for who, inputs in self._head_inputs(observations):
-            action, log_prob = self._distribution(inputs, None if masks is None else masks[:, who]).sample(
-                generator
-            )
-            actions.append((who, action))
-            log_probs.append((who, log_prob))
+        for selector, inputs in self._head_inputs(observations):
+            action, log_prob = self._distribution(
+                inputs, None if masks is None else masks[:, selector]
+            ).sample(generator)
+            actions.append((selector, action))
+            log_probs.append((selector, log_prob))
         return _scatter(actions, observations), _scatter(log_probs, observations)
 
     @torch.no_grad()
@@ -156,35 +156,35 @@ class JointPolicy:
             if actor.training:  # dropout and population perturbations apply only in training
                 actor.eval()
         rows = torch.from_numpy(np.ascontiguousarray(observations, np.float32)).to(self.actors[0].device)
-        numbers = None if agents is None else np.asarray(agents, int)
-        inputs = _scatter(self._head_inputs(rows, numbers), rows)
-        return self.choose(inputs.cpu(), numbers, masks, mode)
+        indices = None if agents is None else np.asarray(agents, int)
+        inputs = _scatter(self._head_inputs(rows, indices), rows)
+        return self.choose(inputs.cpu(), indices, masks, mode)
 
     def choose(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
     ) -> np.ndarray:
         """Select actions like `actions`, but from precomputed network outputs (B, n, O)."""
         if inputs.isnan().any():
-            raise ModelError("policy must give numbers, got nan from its network")
+            raise ModelError("the policy network's output contains NaN")
         head = self.actors[0].head
-        possible = None if masks is None else torch.from_numpy(np.ascontiguousarray(masks, bool))
+        valid = None if masks is None else torch.from_numpy(np.ascontiguousarray(masks, bool))
         if action_mode == SAMPLED:
-            return head.to_environment(self._draw(inputs, agents, possible))
-        best = self._distribution(inputs.flatten(0, 1), possible).mode()
+            return head.to_environment(self._sample_actions(inputs, agents, valid))
+        best = self._distribution(inputs.flatten(0, 1), valid).mode()
         return head.to_environment(best.unflatten(0, inputs.shape[:2]))
 
-    def _draw(
+    def _sample_actions(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: torch.Tensor | None
     ) -> torch.Tensor:
         """Return sampled actions (B, n, *action_shape).
 
-        Samples for the whole team and keeps only the given agents' actions. Otherwise agents in different
+        Samples for all agents and keeps only the requested agents' actions. Otherwise agents in different
         processes, whose generators have the same state, would all draw the same random numbers.
         """
         if agents is not None and self.team is not None:
             size = len(self.team.agent_ids)
             padded_masks = None if masks is None else _pad_agents(masks, agents, size)
-            return self._draw(_pad_agents(inputs, agents, size), None, padded_masks)[:, agents]
+            return self._sample_actions(_pad_agents(inputs, agents, size), None, padded_masks)[:, agents]
         if self._generator is None:
             self._generator = torch.Generator()
             self._generator.seed()
@@ -203,50 +203,54 @@ class JointPolicy:
     ) -> list[tuple[Any, torch.Tensor]]:
         """Return each policy's agent selector and outputs (rows, O), and advance the hidden state."""
         parts = []
-        for who, mine, actor in self._agents_by_actor(agents):
-            rows = observations[:, who].flatten(0, 1)
+        for selector, team_indices, actor in self._agents_by_actor(agents):
+            rows = observations[:, selector].flatten(0, 1)
             if actor.memory_size:
-                remembered = self.remembered(len(observations))
-                inputs, memory = actor.step(rows, remembered[:, mine].flatten(0, 1))
-                remembered[:, mine] = memory.unflatten(0, (len(observations), -1))
+                hidden = self.hidden_state(len(observations))
+                inputs, memory = actor.step(rows, hidden[:, team_indices].flatten(0, 1))
+                hidden[:, team_indices] = memory.unflatten(0, (len(observations), -1))
             else:
                 inputs = actor(rows)  # (O, rows)
-            parts.append((who, inputs.t()))
+            parts.append((selector, inputs.t()))
         return parts
 
     def _agents_by_actor(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
-        """Yield, per actor, its agents' indices in the batch, their indices in the team, and the actor."""
+        """Yield ``(batch indices, global agent indices, actor)`` for each actor needed for ``agents``."""
         if len(self.actors) == 1:
             yield slice(None), slice(None) if agents is None or self.team is None else agents, self.actors[0]
             return
         assert self.team is not None
         assigned = np.asarray(self.team.assignment)  # (N,)
-        asking = np.arange(len(assigned)) if agents is None else agents  # (n,)
-        for number, actor in enumerate(self.actors):
-            who = np.flatnonzero(assigned[asking] == number)
-            if len(who):
-                yield who, asking[who], actor
+        requested = np.arange(len(assigned)) if agents is None else agents  # (n,)
+        for policy_index, actor in enumerate(self.actors):
+            selector = np.flatnonzero(assigned[requested] == policy_index)
+            if len(selector):
+                yield selector, requested[selector], actor
 
     # Hidden state
 
-    def remembered(self, copies: int) -> torch.Tensor:
+    def hidden_state(self, num_envs: int) -> torch.Tensor:
         """Return the hidden state (B, N, M), which is zero before the first observation."""
-        shape = (copies, 1 if self.team is None else len(self.team.agent_ids))
+        shape = (num_envs, 1 if self.team is None else len(self.team.agent_ids))
         if self.memory is None:
             self.memory = torch.zeros(*shape, self.actors[0].memory_size, device=self.actors[0].device)
         if self.memory.shape[:2] != shape:
             raise ModelError(
-                f"observations must be of {tuple(self.memory.shape[:2])} copies and agents as before, got "
-                f"{shape}: the policy remembers what each saw; call reset() first"
+                f"the batch shape (environments, agents) changed from {tuple(self.memory.shape[:2])} to "
+                f"{shape} while the policy has a hidden state. Call reset() first"
             )
         return self.memory
+
+    def remembered(self, copies: int) -> torch.Tensor:
+        """Return the hidden state for ``copies`` environments. This is an alias of `hidden_state`."""
+        return self.hidden_state(copies)
 
     def reset(self, agent_id: Hashable | None = None) -> None:
         """Clear the hidden state of all agents at the start of an episode, or of one rejoining agent."""
         if agent_id is None or self.team is None:
             self.memory = None
         elif self.memory is not None:
-            self.memory[:, self._number(self.team, agent_id)] = 0.0
+            self.memory[:, self._agent_index(self.team, agent_id)] = 0.0
 
     def forget(self, copies: np.ndarray) -> None:
         """Clear the hidden state selected by a boolean mask of environments (B,) or agents (B, N)."""
@@ -283,9 +287,9 @@ class JointPolicy:
                 missing when required.
             ActionError: the mask allows no action or does not match the action space.
         """
-        index = 0 if self.team is None else self._number(self.team, agent_id)
+        index = 0 if self.team is None else self._agent_index(self.team, agent_id)
         spaces = self._spaces_for(agent_id)
-        row, mask = self._read(observation, agent_id, index, spaces)
+        row, mask = self._to_network_input(observation, agent_id, index, spaces)
         if action_mask is not None:
             mask = self._combine_masks(mask, action_mask, index, spaces)
         agents = None if self.team is None else [index]
@@ -296,33 +300,34 @@ class JointPolicy:
         return int(action) if action.ndim == 0 else action
 
     def _spaces_for(self, agent_id: Hashable | None) -> AgentSpaces | None:
-        """Return the per-agent spaces, or None if they are unavailable or the agent is ambiguous."""
+        """Return the per-agent spaces, or None if they are not stored or a required ``agent_id`` is None."""
         spaces = None if self.team is None else self.team.own_spaces
         if spaces is None or agent_id is not None or spaces.same_actions:
             return spaces
         warn_once(
-            "act: the agents' action spaces differ; without agent_id, an action may not be the agent's own"
+            "act() was called without agent_id, but the agents have different action spaces, so the action "
+            "may be invalid for this agent. Pass agent_id"
         )
         return None
 
-    def _read(
+    def _to_network_input(
         self, observation: Any, agent_id: Hashable | None, index: int, spaces: AgentSpaces | None
     ) -> tuple[np.ndarray, np.ndarray | None]:
         """Return the network input for an observation, and the agent's action mask if known."""
         if spaces is None:
-            return self._flat(observation, agent_id), None
+            return self._check_flat(observation, agent_id), None
         if agent_id is not None or spaces.same_observations:
             try:
                 return spaces.read(index, observation)
             except ModelError:
                 if isinstance(observation, Mapping) or not self._is_flat(observation):
                     raise
-        return self._flat(observation, agent_id), spaces.possible_actions(index)
+        return self._check_flat(observation, agent_id), spaces.possible_actions(index)
 
     def _combine_masks(
         self, possible: np.ndarray | None, action_mask: Any, index: int, spaces: AgentSpaces | None
     ) -> np.ndarray:
-        """Intersect ``possible`` with a mask over either the agent's action space or the common one."""
+        """Intersect the mask ``possible`` with ``action_mask``, given in the agent's or the common space."""
         head = self.actors[0].head
         allowed = None if spaces is None else spaces.common_mask(index, action_mask)
         if allowed is None:
@@ -337,32 +342,34 @@ class JointPolicy:
         except (TypeError, ValueError):
             return False
 
-    def _flat(self, observation: Any, agent_id: Hashable | None) -> np.ndarray:
+    def _check_flat(self, observation: Any, agent_id: Hashable | None) -> np.ndarray:
         """Return an observation as the network's input, or raise ``ModelError``."""
         if not self._is_flat(observation):
             got = observation.shape if isinstance(observation, np.ndarray) else shown(observation)
-            unnamed = agent_id is None and self.team is not None and self.team.own_spaces is not None
-            hint = "; for a value of an agent's own space, give its agent_id" * unnamed
+            needs_agent_id = agent_id is None and self.team is not None and self.team.own_spaces is not None
+            hint = ". To use an agent-specific observation space, pass agent_id" * needs_agent_id
             raise ModelError(f"observation must have shape {self._observation_shape}, got {got}{hint}")
         row = np.asarray(observation, np.float32)
-        whose = "" if agent_id is None else f" of {agent_id!r}"
-        check_each(f"observation{whose}", row, np.isfinite(row), "finite", ModelError)
+        suffix = "" if agent_id is None else f" of {agent_id!r}"
+        check_each(f"observation{suffix}", row, np.isfinite(row), "finite", ModelError)
         return row
 
     @property
     def _observation_shape(self) -> tuple[int, ...]:
         return self.actors[0].input_shape if self.team is None else self.team.observation_shape
 
-    def _number(self, team: PolicyMapping, agent_id: Hashable | None) -> int:
-        known = team.agent_ids
-        if agent_id is not None and str(agent_id) in known:
-            return known.index(str(agent_id))
-        alone = len(known) == 1 or not self.actors[0].memory_size  # else the hidden state is ambiguous
-        if agent_id is None and len(self.actors) == 1 and alone:
+    def _agent_index(self, team: PolicyMapping, agent_id: Hashable | None) -> int:
+        agent_names = team.agent_ids
+        if agent_id is not None and str(agent_id) in agent_names:
+            return agent_names.index(str(agent_id))
+        is_unambiguous = (
+            len(agent_names) == 1 or not self.actors[0].memory_size
+        )  # else the hidden state is ambiguous
+        if agent_id is None and len(self.actors) == 1 and is_unambiguous:
             return 0
         raise ModelError(
-            f"agent_id must be one of the {len(known)} agents ({known[0]}, ...), "
-            f"got {agent_id!r}.{did_you_mean(str(agent_id), known)}"
+            f"agent_id must be one of the {len(agent_names)} agents ({agent_names[0]}, ...), "
+            f"got {agent_id!r}.{did_you_mean(str(agent_id), agent_names)}"
         )
 
     # The interface shared with heuristics
@@ -390,18 +397,18 @@ def mode_notes(action_mode: str | None) -> list[str]:
 
 def _scatter(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor) -> torch.Tensor:
     """Scatter per-policy ``(agent selector, tensor (rows, ...))`` pairs into one tensor (B, n, ...)."""
-    cells = observations.shape[:2]
+    batch_shape = observations.shape[:2]
     first = parts[0][1]
     if len(parts) == 1:
-        return first.unflatten(0, cells)
-    whole = first.new_empty(*cells, *first.shape[1:])
-    for who, part in parts:
-        whole[:, who] = part.unflatten(0, (cells[0], -1))
-    return whole
+        return first.unflatten(0, batch_shape)
+    result = first.new_empty(*batch_shape, *first.shape[1:])
+    for selector, part in parts:
+        result[:, selector] = part.unflatten(0, (batch_shape[0], -1))
+    return result
 
 
 def _pad_agents(values: torch.Tensor, agents: np.ndarray, size: int) -> torch.Tensor:
-    """Return (B, size, ...) with the values (B, n, ...) at these agents, and zeros elsewhere."""
-    whole = values.new_zeros(len(values), size, *values.shape[2:])
-    whole[:, agents] = values
-    return whole
+    """Place ``values`` (B, n, ...) at the indices ``agents`` of a zero tensor (B, size, ...)."""
+    result = values.new_zeros(len(values), size, *values.shape[2:])
+    result[:, agents] = values
+    return result

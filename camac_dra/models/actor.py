@@ -83,7 +83,10 @@ class Actor(nn.Module):
 
     def acting_weights(self) -> dict[str, torch.Tensor]:
         """Return CPU copies of the weights needed for inference, keyed by name."""
-        return {name: value.detach().to("cpu", copy=True) for name, value in self._select_acting_weights(self.state_dict())}
+        return {
+            name: value.detach().to("cpu", copy=True)
+            for name, value in self._select_acting_weights(self.state_dict())
+        }
 
     def load_acting_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
         """Load the weights needed for inference from a policy's state dict.
@@ -97,8 +100,8 @@ class Actor(nn.Module):
             raise CheckpointError(
                 f"weights do not fit the network: {str(error).splitlines()[-1].strip()}"
             ) from None
-        if lost := [name for name, _ in self._select_acting_weights(dict.fromkeys(missing))]:
-            raise CheckpointError(f"weights do not fit the network: {lost[0]} is missing")
+        if missing_names := [name for name, _ in self._select_acting_weights(dict.fromkeys(missing))]:
+            raise CheckpointError(f"weights do not fit the network: {missing_names[0]} is missing")
 
     def _select_acting_weights(self, weights: Mapping[str, Any]) -> list[tuple[str, Any]]:
         return [(name, value) for name, value in weights.items() if name.startswith(self.ACTS)]

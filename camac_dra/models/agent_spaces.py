@@ -22,13 +22,15 @@ class AgentSpaces:
 
     def __init__(self, agent_ids: Sequence[str], descriptions: Sequence[Mapping[str, Description]]) -> None:
         """Rebuild the spaces, or raise ``ConfigurationError`` if the descriptions are invalid."""
-        self.descriptions = [dict(own) for own in descriptions]
+        self.descriptions = [dict(entry) for entry in descriptions]
         if len(descriptions) != len(agent_ids):
-            raise ConfigurationError(f"spaces must be of {len(agent_ids)} agents, got {len(descriptions)}")
-        observations = [own["observation"] for own in descriptions]
-        actions = [own["action"] for own in descriptions]
-        self.same_observations = all(own == observations[0] for own in observations)
-        self.same_actions = all(own == actions[0] for own in actions)
+            raise ConfigurationError(
+                f"expected space descriptions for {len(agent_ids)} agents, got {len(descriptions)}"
+            )
+        observations = [entry["observation"] for entry in descriptions]
+        actions = [entry["action"] for entry in descriptions]
+        self.same_observations = all(entry == observations[0] for entry in observations)
+        self.same_actions = all(entry == actions[0] for entry in actions)
         self._common = CommonSpaces(agent_ids, _build_spaces(observations), _build_spaces(actions))
 
     @classmethod

@@ -87,10 +87,10 @@ class BaseModel(nn.Module, ABC):
             inspect.signature(type(self)).bind(**config)
         except TypeError as error:
             raise ModelError(
-                f"{name}.get_config must return the arguments of its constructor, got {config}: {error}"
+                f"{name}.get_config must return the arguments of its constructor, got {config} ({error})"
             ) from None
-        own = {"class": class_path(type(self)), "config": config}
-        write_model_file(path, {**own, "weights": self.state_dict(), "training": self.training_state()})
+        header = {"class": class_path(type(self)), "config": config}
+        write_model_file(path, {**header, "weights": self.state_dict(), "training": self.training_state()})
 
     def load(self, path: StrPath, policy: str | None = None) -> None:
         """Load weights from a file without executing any code in it. On failure the model is unchanged.
@@ -108,11 +108,11 @@ class BaseModel(nn.Module, ABC):
                 self.act_as(read_policy(folder, policy))
             return
         content = read_model_file(path)
-        own = (class_path(type(self)), self.get_config())
-        if (content["class"], content["config"]) != own:
+        expected = (class_path(type(self)), self.get_config())
+        if (content["class"], content["config"]) != expected:
             raise CheckpointError(
-                f"{path}: belongs to another model: {content['class']} with {content['config']}, this one is "
-                f"{own[0]} with {own[1]}"
+                f"{path}: was saved from a different model. The file contains {content['class']} with "
+                f"{content['config']}, but this model is {expected[0]} with {expected[1]}"
             )
         load_weights(self, content["weights"], str(path))
         self.load_training_state(content["training"])
@@ -123,21 +123,23 @@ class BaseModel(nn.Module, ABC):
         Raises:
             CheckpointError: the policy has a different architecture or preprocesses observations differently.
         """
-        said = trained.settings["model"]
-        own = self.get_config()
-        said = {**said, **said["options"]}
+        trained_config = trained.settings["model"]
+        config = self.get_config()
+        trained_config = {**trained_config, **trained_config["options"]}
         name = type(self).__name__
         path = class_path(type(self))
         types = [path, *(kind for kind, network in NETWORKS.items() if network == path)]
-        trained.check_compatible(name, types, {key: (own[key], said[key]) for key in own if key in said})
+        trained.check_compatible(
+            name, types, {key: (config[key], trained_config[key]) for key in config if key in trained_config}
+        )
         if trained.scales_observations or "torso.places" in trained.weights:
             raise CheckpointError(
-                f"{trained.path}: must be weights for observations as they are, which a {name} sees, "
-                "got some for scaled ones (training.normalize_observations); load_policy returns what acts so"
+                f"{trained.path}: the policy was trained on normalised observations "
+                f"(training.normalize_observations), but {name} takes raw ones. Use load_policy instead"
             )
         parts = {key.removeprefix("torso.model."): value for key, value in trained.weights.items()}
-        own_names = self.state_dict().keys()
-        weights = {key: value for key, value in parts.items() if key in own_names}
+        parameter_names = self.state_dict().keys()
+        weights = {key: value for key, value in parts.items() if key in parameter_names}
         load_weights(self, weights, str(trained.path))
 
 
@@ -176,16 +178,15 @@ def load_model(path: StrPath) -> BaseModel:
         CheckpointError: the file is missing, unrecognised or corrupt, or its model class is unknown.
     """
     content = read_model_file(path)
-    found = find_model_class(str(content["class"]))
-    if found is None:
+    model_class = find_model_class(str(content["class"]))
+    if model_class is None:
         raise CheckpointError(
-            f"{path}: the class of a model must be known before its file is read, got {content['class']!r}: "
-            "import its module first"
+            f"{path}: unknown model class {content['class']!r}. Import its module before loading the file"
         )
     try:
-        model = found(**content["config"])
+        model = model_class(**content["config"])
     except Exception as error:  # the class may have changed since saving, and can raise anything
-        raise CheckpointError(f"{path}: {found.__name__} cannot be built: {error}") from error
+        raise CheckpointError(f"{path}: cannot construct {model_class.__name__}: {error}") from error
     load_weights(model, content["weights"], str(path))
     model.load_training_state(content["training"])
     return model
@@ -196,8 +197,8 @@ def find_model_class(path: str) -> type[BaseModel] | None:
     package, _, name = path.rpartition(".")
     if package.startswith("camac_dra.models."):
         getattr(import_module("camac_dra.models"), name, None)
-    known = _subclasses(BaseModel)  # type: ignore[type-abstract]
-    return next((found for found in known if class_path(found) == path), None)
+    candidates = _subclasses(BaseModel)  # type: ignore[type-abstract]
+    return next((candidate for candidate in candidates if class_path(candidate) == path), None)
 
 
 def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
@@ -208,8 +209,8 @@ def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
 
 def has_own_forward(model: BaseModel, base: type[BaseModel]) -> bool:
     """Return whether a subclass, the instance or a hook may change the outputs that ``base`` computes."""
-    replaced = any(
+    overridden = any(
         getattr(getattr(model, name), "__func__", None) is not getattr(base, name)
         for name in ("forward", "outputs")
     )
-    return replaced or bool(model._forward_hooks or model._forward_pre_hooks)
+    return overridden or bool(model._forward_hooks or model._forward_pre_hooks)

@@ -30,7 +30,7 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
-from camac_dra.migrations import checkpoints as earlier
+from camac_dra.migrations import checkpoints as legacy
 from camac_dra.models.files import dump_tensors, fitting, load_tensors, plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
@@ -52,7 +52,7 @@ from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY
 _log = logging.getLogger(__name__)
 FORMAT = "camac-dra checkpoint"
 VERSION = 4
-SUPPORTED_VERSIONS = (earlier.VERSION, 3, VERSION)  # 3 lacks the action mode and the agents' own spaces
+SUPPORTED_VERSIONS = (legacy.VERSION, 3, VERSION)  # 3 lacks the action mode and the agents' own spaces
 WEIGHTS = "model_weights.pt"
 OPTIMIZER = "optimizer_state.pt"
 STATE = "training_state.pt"
@@ -131,15 +131,15 @@ def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = F
         "team": checkpoint.team.to_description(),
         "files": {name: hashlib.sha256(data).hexdigest() for name, data in contents.items()},
     }
-    others = [entry.name for entry in Path(path).glob("*") if entry.name not in (*FILES, MANIFEST)]
-    if replace and others:
+    unrelated = [entry.name for entry in Path(path).glob("*") if entry.name not in (*FILES, MANIFEST)]
+    if replace and unrelated:
         raise OutputError(
-            f"{path}: must be new, or a checkpoint that is to be replaced, got a folder with "
-            f"{', '.join(sorted(others)[:3])}"
+            f"{path}: refusing to replace a folder that contains non-checkpoint files: "
+            f"{', '.join(sorted(unrelated)[:3])}"
         )
-    with atomic_directory(path, replace=replace) as aside:
+    with atomic_directory(path, replace=replace) as staging:
         for name, data in {**contents, MANIFEST: json_bytes(manifest)}.items():
-            (aside / name).write_bytes(data)
+            (staging / name).write_bytes(data)
     _log.debug("Wrote the checkpoint %s of iteration %d", path, checkpoint.iteration)
 
 
@@ -149,7 +149,7 @@ def _check_finite(state: Any, path: str = "") -> None:
         for name, part in state.items() if isinstance(state, Mapping) else enumerate(state):
             _check_finite(part, f"{path}/{name}" if path else str(name))
     elif isinstance(state, torch.Tensor | np.ndarray) and not plain(state).isfinite().all():
-        raise TrainingDivergedError(f"{path} must be finite to be saved, got NaN or infinity")
+        raise TrainingDivergedError(f"cannot save the checkpoint: {path} must be finite, got NaN or infinity")
 
 
 def read_manifest(path: StrPath) -> Manifest:
@@ -162,14 +162,14 @@ def read_manifest(path: StrPath) -> Manifest:
     try:
         record = json.loads(_read(folder / MANIFEST, MAX_MANIFEST_BYTES))
         if record["format"] != FORMAT or record["version"] not in SUPPORTED_VERSIONS:
-            about = f"; {earlier.VERSION_2}" if record["version"] == 2 else ""
+            hint = f"; {legacy.VERSION_2}" if record["version"] == 2 else ""
             raise CheckpointError(
-                f"{path}: must be a checkpoint of version {earlier.VERSION}, 3 or {VERSION}, got "
-                f"{record['format']} {record['version']!r} (made by {record.get('made_by')}, this is "
-                f"{made_by()}){about}"
+                f"{path}: must be a checkpoint of version {legacy.VERSION}, 3 or {VERSION}, got "
+                f"{record['format']} {record['version']!r} (written by {record.get('made_by')}; you are "
+                f"running {made_by()}){hint}"
             )
-        if record["version"] == earlier.VERSION:
-            record = earlier.manifest(record)
+        if record["version"] == legacy.VERSION:
+            record = legacy.manifest(record)
         return Manifest(
             path=folder,
             iteration=int(record["iteration"]),
@@ -183,7 +183,9 @@ def read_manifest(path: StrPath) -> Manifest:
             ),
         )
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
-        raise CheckpointError(f"{path}: {MANIFEST} is foreign or damaged: {error!r}") from None
+        raise CheckpointError(
+            f"{path}: invalid checkpoint; {MANIFEST} is foreign or damaged: {error!r}"
+        ) from None
 
 
 def read_part(manifest: Manifest, name: str) -> bytes:
@@ -195,18 +197,18 @@ def read_part(manifest: Manifest, name: str) -> bytes:
     data = _read(manifest.path / name, memory_bytes() or sys.maxsize - 1)
     if hashlib.sha256(data).hexdigest() != manifest.hashes.get(name):
         raise CheckpointError(
-            f"{manifest.path / name}: is damaged: its SHA-256 is not that of the manifest. Remove this "
-            "checkpoint's folder to use another"
+            f"{manifest.path / name}: is damaged: its SHA-256 is not that of the manifest. Delete this "
+            "checkpoint's folder to fall back to another checkpoint"
         )
     return data
 
 
-def _read(path: Path, most: int) -> bytes:
+def _read(path: Path, max_bytes: int) -> bytes:
     try:
-        return read_file(path, most)
+        return read_file(path, max_bytes)
     except (FileNotFoundError, NotADirectoryError):
         raise CheckpointError(
-            f"{path.parent}: is no checkpoint, or incomplete: {path.name} is missing"
+            f"{path.parent}: is not a complete checkpoint: {path.name} is missing"
         ) from None
     except OSError as error:
         raise CheckpointError(f"{path}: cannot be read: {error.strerror}") from None
@@ -238,8 +240,8 @@ def read_checkpoint(
             state[METRICS] = json.loads(read_part(manifest, METRICS))
     for name, value in state.items():
         if not isinstance(value, dict):
-            raise CheckpointError(f"{path}: {name} must hold a mapping, got {shown(value)}")
-    found = Checkpoint(
+            raise CheckpointError(f"{path}: {name} must contain a mapping, got {shown(value)}")
+    checkpoint = Checkpoint(
         weights=read_weights(manifest),
         optimizers=state[OPTIMIZER],
         state=state[STATE],
@@ -251,10 +253,10 @@ def read_checkpoint(
         score=manifest.score,
         action_mode=manifest.action_mode,
     )
-    if manifest.version != earlier.VERSION:
-        return found
-    settings = settings_in(found.config, str(path))
-    return replace(found, **migrate_parts(vars(found), settings, str(path), problem))
+    if manifest.version != legacy.VERSION:
+        return checkpoint
+    settings = settings_in(checkpoint.config, str(path))
+    return replace(checkpoint, **migrate_parts(vars(checkpoint), settings, str(path), problem))
 
 
 def config_text(manifest: Manifest) -> str:
@@ -272,13 +274,13 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
     name = manifest.path / WEIGHTS
     weights = load_tensors(read_part(manifest, WEIGHTS), str(name))
     if not isinstance(weights, dict) or not all(isinstance(part, dict) for part in weights.values()):
-        raise CheckpointError(f"{name}: must hold weights by policy, got {shown(weights)}")
+        raise CheckpointError(f"{name}: must map policy names to weights, got {shown(weights)}")
     for policy, part in weights.items():
         for parameter, tensor in part.items():
             if not isinstance(tensor, torch.Tensor) or not tensor.isfinite().all():
                 raise CheckpointError(
-                    f"{name}: {policy}: {parameter} must be finite, got NaN or infinity: its training had "
-                    "diverged, or it is damaged"
+                    f"{name}: {parameter} of policy {policy} must be finite, got NaN or infinity. Either "
+                    "training diverged or the file is damaged"
                 )
     return weights
 
@@ -286,10 +288,10 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
 def settings_in(text: str, name: str) -> dict[str, Any]:
     """Parse a checkpoint's configuration text, or raise ``CheckpointError``."""
     if len(text) > MOST_BYTES:
-        raise CheckpointError(f"{name}: {CONFIG} must have at most {MOST_BYTES} bytes, got {len(text)}")
+        raise CheckpointError(f"{name}: {CONFIG} must be at most {MOST_BYTES} bytes, got {len(text)}")
     data = parse_yaml(text, name)
     if not isinstance(data, dict):
-        raise CheckpointError(f"{name}: {CONFIG} must hold a mapping of sections")
+        raise CheckpointError(f"{name}: {CONFIG} must contain a mapping of sections")
     return data
 
 
@@ -311,19 +313,24 @@ class TrainedPolicy:
         """Whether the policy normalises its observations."""
         return "observation_scaler.mean" in self.weights
 
-    def check_compatible(self, model: str, types: Sequence[str], sizes: Mapping[str, tuple[Any, Any]]) -> None:
+    def check_compatible(
+        self, model: str, types: Sequence[str], sizes: Mapping[str, tuple[Any, Any]]
+    ) -> None:
         """Raise `CheckpointError` unless the policy's ``model.type`` is in ``types`` and its sizes match.
 
         ``sizes`` maps each name to a pair: the model's value and the policy's value.
         """
         if (kind := self.settings["model"]["type"]) not in types:
             raise CheckpointError(
-                f"{self.path}: must be of model.type {' or '.join(types)} for a {model}, got {kind!r}; "
-                "load_policy returns what acts as it does"
+                f"{self.path}: {model} can only load weights of model.type {' or '.join(types)}, got "
+                f"{kind!r}. Use load_policy instead"
             )
-        if wrong := [f"{name}={theirs!r}" for name, (own, theirs) in sizes.items() if own != theirs]:
+        if mismatches := [
+            f"{name}={saved!r}" for name, (expected, saved) in sizes.items() if expected != saved
+        ]:
             raise CheckpointError(
-                f"{self.path}: must be weights for this {model}, got those of one with {', '.join(wrong)}"
+                f"{self.path}: the weights do not fit this {model}; they were trained with "
+                f"{', '.join(mismatches)}"
             )
 
 
@@ -340,12 +347,13 @@ def read_policy(folder: Path, name: str | None = None) -> TrainedPolicy:
         CheckpointError: `read_checkpoint` fails, the name is unknown, or it is omitted with several policies.
     """
     checkpoint = read_checkpoint(folder, to_act=True)
-    known = list(checkpoint.weights)
-    if name is None and len(known) > 1:
+    policies = list(checkpoint.weights)
+    if name is None and len(policies) > 1:
         raise CheckpointError(
-            f"{folder / WEIGHTS}: has {len(known)} policies: name one, as in load(path, policy={known[0]!r})"
+            f"{folder / WEIGHTS}: contains {len(policies)} policies. Select one, for example with "
+            f"load(path, policy={policies[0]!r})"
         )
-    name = known[0] if name is None else check_one_of("policy", name, known, CheckpointError)
+    name = policies[0] if name is None else check_one_of("policy", name, policies, CheckpointError)
     return TrainedPolicy(
         folder / WEIGHTS,
         checkpoint.weights[name],
@@ -360,8 +368,8 @@ def read_policy(folder: Path, name: str | None = None) -> TrainedPolicy:
 
 def checkpoints_in(folder: Path) -> list[Path]:
     """Return all checkpoint folders, oldest first, including corrupt ones."""
-    found = [path for path in folder.glob(f"{NAME}*") if path.name.removeprefix(NAME).isdecimal()]
-    return sorted(found, key=lambda path: int(path.name.removeprefix(NAME)))
+    paths = [path for path in folder.glob(f"{NAME}*") if path.name.removeprefix(NAME).isdecimal()]
+    return sorted(paths, key=lambda path: int(path.name.removeprefix(NAME)))
 
 
 def best_in(folder: Path) -> Manifest | None:
@@ -387,24 +395,26 @@ def find_checkpoint(path: StrPath, *, prefer_best: bool) -> Path:
     Raises:
         CheckpointError: no checkpoint was found.
     """
-    given = Path(path)
-    if not given.exists():
+    root = Path(path)
+    if not root.exists():
         raise CheckpointError(f"{path}: no such run or checkpoint")
-    if (given / MANIFEST).exists():
-        return given
-    folder = given / FOLDER if (given / FOLDER).is_dir() else given
+    if (root / MANIFEST).exists():
+        return root
+    folder = root / FOLDER if (root / FOLDER).is_dir() else root
     if prefer_best and (best := best_in(folder)) is not None:
         return best.path
-    if found := checkpoints_in(folder):
-        return found[-1]
-    if (given / CONFIG).is_file():
+    if checkpoints := checkpoints_in(folder):
+        return checkpoints[-1]
+    if (root / CONFIG).is_file():
         raise CheckpointError(
-            f"{path}: was stopped before its first checkpoint, and must start anew: "
-            f"train --config {given / CONFIG} --training.name ANOTHER"
+            f"{path}: the run stopped before its first checkpoint. Start a new run with: "
+            f"train --config {root / CONFIG} --training.name NEW_NAME"
         )
-    if (given / "rllib_checkpoint.json").is_file():
+    if (root / "rllib_checkpoint.json").is_file():
         raise CheckpointError(
-            f"{path}: is a checkpoint of RLlib; if you trust it, convert it with "
+            f"{path}: is an RLlib checkpoint. If you trust it, convert it with "
             "camac_dra.rllib.save_policies(Algorithm.from_checkpoint(PATH), NEW_PATH)"
         )
-    raise CheckpointError(f"{path}: is neither a checkpoint ({MANIFEST} is missing) nor a run that has some")
+    raise CheckpointError(
+        f"{path}: is neither a checkpoint ({MANIFEST} is missing) nor a run with checkpoints"
+    )

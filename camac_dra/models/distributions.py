@@ -66,7 +66,7 @@ class ActionHead(ABC):
         """
         return self.distribution(inputs.masked_fill(~masks, IMPOSSIBLE))
 
-    def mask_of(self, given: Any) -> np.ndarray:
+    def mask_of(self, env_mask: Any) -> np.ndarray:
         """Return an environment's action mask as (A,) bool.
 
         The input has one entry per action, or one mask per component. Actions past its end are invalid.
@@ -74,7 +74,7 @@ class ActionHead(ABC):
         Raises:
             ActionError: the mask does not match the action space, or actions are continuous.
         """
-        raise ActionError("action_mask needs discrete actions, got one for continuous ones")
+        raise ActionError("action_mask needs discrete actions, but the action space is continuous")
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
         """Convert actions to the environment's format."""
@@ -104,11 +104,13 @@ class CategoricalDistribution(ActionDistribution):
         threshold = torch.rand(total.shape, generator=generator) * total
         position = (cumulative <= threshold[:, None]).sum(1)  # (D, rows)
         actions = torch.minimum(position, self.head.last)  # rounding may point one past the end
-        return self._flat(actions), self._reduce_components(probabilities.gather(1, actions[:, None])[:, 0].log())
+        return self._to_action_shape(actions), self._reduce_components(
+            probabilities.gather(1, actions[:, None])[:, 0].log()
+        )
 
     def mode(self) -> torch.Tensor:
         """Return the most likely category of each component; ties go to the lower one."""
-        return self._flat(self.logits.argmax(1))
+        return self._to_action_shape(self.logits.argmax(1))
 
     def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
         """Return the sum of the components' log-probabilities."""
@@ -119,8 +121,8 @@ class CategoricalDistribution(ActionDistribution):
         """Return the sum of the components' entropies."""
         return -(self.log_probabilities.exp() * self.log_probabilities).sum((0, 1))
 
-    def _flat(self, components: torch.Tensor) -> torch.Tensor:
-        """Turn (D, rows) into (rows, *action_shape)."""
+    def _to_action_shape(self, components: torch.Tensor) -> torch.Tensor:
+        """Reshape per-component actions (D, rows) to (rows, *action_shape)."""
         return components[0] if self.head.scalar else components.t()
 
     def _reduce_components(self, log_probs: torch.Tensor) -> torch.Tensor:
@@ -145,19 +147,21 @@ class CategoricalHead(ActionHead):
         """Read ``inputs`` (D * W, rows) as logits."""
         return CategoricalDistribution(self, inputs)
 
-    def mask_of(self, given: Any) -> np.ndarray:
+    def mask_of(self, env_mask: Any) -> np.ndarray:
         """Return a mask (D * W,) bool."""
         mask = np.zeros((len(self.sizes), self.width), bool)
-        parts = component_masks(given)
+        parts = component_masks(env_mask)
         if [part.size for part in parts] == [mask.size]:  # already a flat (D * W,) mask
             parts = [*parts[0].reshape(mask.shape)]
         lengths = [part.size if part.ndim == 1 else 0 for part in parts]
         if len(parts) != len(mask) or not 1 <= min(lengths) <= max(lengths) <= self.width:
-            raise ActionError(f"action_mask must have an entry for each action, {self.sizes}, got {lengths}")
+            raise ActionError(
+                f"action_mask must have one entry per action (lengths {self.sizes}), got lengths {lengths}"
+            )
         for row, part in zip(mask, parts, strict=True):
             row[: len(part)] = part
         if not mask.any(1).all():
-            raise ActionError("action_mask must allow at least one action, got none")
+            raise ActionError("action_mask must allow at least one action")
         return mask.ravel()
 
 
@@ -169,7 +173,7 @@ class GaussianDistribution(ActionDistribution):
         self.log_std = log_std.clamp(*LOG_STD_RANGE)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
-        """Draw normal deviates and scale them."""
+        """Sample standard normal noise, then scale it by the standard deviation and add the mean."""
         noise = torch.randn(self.mean.shape, generator=generator).to(self.mean.device)
         log_prob = (-0.5 * noise.square() - self.log_std - LOG_SQRT_2PI).sum(0)
         return (self.mean + self.log_std.exp() * noise).t(), log_prob
@@ -192,17 +196,19 @@ class SquashedGaussianDistribution(ActionDistribution):
     """Diagonal Gaussians squashed into (-1, 1) by tanh, for SAC (Haarnoja et al. 2018, appendix C)."""
 
     def __init__(self, inputs: torch.Tensor) -> None:
-        self.wide = GaussianDistribution(inputs)
+        self.unsquashed = GaussianDistribution(inputs)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
         """Sample and squash actions. Gradients flow through both the actions and their log-probabilities."""
-        wide, log_prob = self.wide.sample(generator)  # (rows, D), (rows,)
-        slope = 2.0 * (math.log(2.0) - wide - functional.softplus(-2.0 * wide))  # log(1 - tanh(x)^2)
-        return wide.tanh(), log_prob - slope.sum(1)
+        unsquashed, log_prob = self.unsquashed.sample(generator)  # (rows, D), (rows,)
+        slope = 2.0 * (
+            math.log(2.0) - unsquashed - functional.softplus(-2.0 * unsquashed)
+        )  # log(1 - tanh(x)^2)
+        return unsquashed.tanh(), log_prob - slope.sum(1)
 
     def mode(self) -> torch.Tensor:
         """Return the squashed means, which are the medians."""
-        return self.wide.mode().tanh()
+        return self.unsquashed.mode().tanh()
 
 
 class GaussianHead(ActionHead):
@@ -272,7 +278,7 @@ class DeterministicDistribution(ActionDistribution):
 
 
 class DeterministicHead(ActionHead):
-    """Deterministic head for `bids` (a 2-D ``Box`` in [0, 1]): the network's outputs are the action."""
+    """Deterministic head for bids (a 2-D ``Box`` in [0, 1]): the network's outputs are the action."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.action_shape = shape
@@ -323,8 +329,8 @@ class DeterministicBoxHead(GaussianHead):
 def make_action_head(space: spaces.Space) -> ActionHead:
     """Return the head for an action space.
 
-    Raises ``ConfigurationError`` for spaces other than Discrete, MultiDiscrete (both counting from 0),
-    bounded one-dimensional Box, and `bids`.
+    Raises ``ConfigurationError`` for spaces other than Discrete, MultiDiscrete (both starting at 0),
+    bounded one-dimensional Box, and the two-dimensional Box of bids.
     """
     if isinstance(space, spaces.Box) and len(space.shape) == 2:
         return DeterministicHead(space.shape)
@@ -335,7 +341,7 @@ def make_action_head(space: spaces.Space) -> ActionHead:
     if isinstance(space, spaces.Box) and len(space.shape) == 1 and space.is_bounded():
         return GaussianHead(space.low, space.high)
     raise ConfigurationError(
-        "action space must be Discrete or MultiDiscrete counting from 0, or a one-dimensional Box with "
+        "action space must be Discrete or MultiDiscrete starting at 0, or a one-dimensional Box with "
         f"finite bounds, got {space}"
     )
 
@@ -364,7 +370,7 @@ def squashed_head(space: spaces.Space) -> SquashedGaussianHead:
         return SquashedGaussianHead(space.low, space.high)
     raise CapabilityError(
         "model.type: 'sac' needs continuous actions (environment.action_type: continuous), got "
-        f"{space}; dqn and actor_critic have discrete ones"
+        f"{space}. For discrete actions, use dqn or actor_critic"
     )
 
 
@@ -379,7 +385,7 @@ def factored_head(space: spaces.Space) -> CategoricalHead:
         head.by_component = True
         return head
     raise ConfigurationError(
-        f"training.factored_credit: actions must be MultiDiscrete to be credited by component, got {space}"
+        f"training.factored_credit: per-component credit needs a MultiDiscrete action space, got {space}"
     )
 
 

@@ -70,15 +70,15 @@ class DQNAgent(BaseModel):
 
     def forward(self, state: torch.Tensor) -> torch.Tensor:
         """Map (..., state_size) to Q-values (..., action_size)."""
-        return self.online(self._scaled(state))
+        return self.online(self._normalize(state))
 
-    def _scaled(self, state: torch.Tensor) -> torch.Tensor:
+    def _normalize(self, state: torch.Tensor) -> torch.Tensor:
         return state if self.observation_scaler is None else self.observation_scaler(state)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
         """Map observations of ``state_size`` numbers, (rows, *shape), to Q-values (rows, action_size)."""
-        in_rows = observations.shape[-1] == self.input_size
-        return self(observations if in_rows else observations.flatten(1))
+        is_flat = observations.shape[-1] == self.input_size
+        return self(observations if is_flat else observations.flatten(1))
 
     @torch.no_grad()
     def get_q_values(self, state: np.ndarray) -> np.ndarray:
@@ -92,7 +92,7 @@ class DQNAgent(BaseModel):
         """
         if epsilon > 0.0 and self._rng.random() < epsilon:
             return int(self._rng.integers(self.output_size))
-        return int(self.get_q_values(self._checked(state)).argmax())
+        return int(self.get_q_values(self._validate_state(state)).argmax())
 
     @cached_property
     def _optimizer(self) -> torch.optim.Optimizer:
@@ -124,20 +124,22 @@ class DQNAgent(BaseModel):
             raise ActionError(f"action must be an integer from 0 to {self.output_size - 1}, got {action!r}")
         if not np.isfinite(reward):
             raise ModelError(f"reward must be finite, got {reward}")
-        self._memory.add((self._checked(state), int(action), reward, self._checked(next_state), done))
-        drawn = self._memory.draw(min(self.batch_size, len(self._memory)))
+        self._memory.add(
+            (self._validate_state(state), int(action), reward, self._validate_state(next_state), done)
+        )
+        batch = self._memory.draw(min(self.batch_size, len(self._memory)))
         device = device_of(self.online)
-        next_states = torch.as_tensor(drawn.next_states, device=device)
+        next_states = torch.as_tensor(batch.next_states, device=device)
         with torch.no_grad():
-            following = best_values(
-                self.target(self._scaled(next_states)), self(next_states) if self.double_q else None
+            next_values = best_values(
+                self.target(self._normalize(next_states)), self(next_states) if self.double_q else None
             )
-        targets = drawn.rewards + self.gamma * drawn.discounts * following[:, 0].cpu().numpy()
-        q = self(torch.as_tensor(drawn.states, device=device))  # (rows, A)
-        chosen = q.gather(1, torch.as_tensor(drawn.actions, device=device)[:, None])[:, 0]
+        targets = batch.rewards + self.gamma * batch.discounts * next_values[:, 0].cpu().numpy()
+        q = self(torch.as_tensor(batch.states, device=device))  # (rows, A)
+        chosen = q.gather(1, torch.as_tensor(batch.actions, device=device)[:, None])[:, 0]
         loss = functional.smooth_l1_loss(chosen, torch.as_tensor(targets, device=device))
         if not torch.isfinite(loss):
-            raise TrainingDivergedError(f"loss of the Q-values must be finite, got {loss.item()}")
+            raise TrainingDivergedError(f"the Q-learning loss must be finite, got {loss.item()}")
         self._optimizer.zero_grad()
         loss.backward()
         self._optimizer.step()
@@ -146,14 +148,12 @@ class DQNAgent(BaseModel):
             self.target.load_state_dict(self.online.state_dict())
         return loss.item()
 
-    def _checked(self, state: np.ndarray) -> np.ndarray:
+    def _validate_state(self, state: np.ndarray) -> np.ndarray:
         array = _as_array(state).reshape(-1)
         if array.size != self.input_size:
-            raise ModelError(f"state must be {self.input_size} finite numbers, got {array.size} numbers")
+            raise ModelError(f"state must have {self.input_size} elements, got {array.size}")
         if not np.isfinite(array).all():
-            raise ModelError(
-                f"state must be {self.input_size} finite numbers, got {array[~np.isfinite(array)][0]}"
-            )
+            raise ModelError(f"state must be finite, got {array[~np.isfinite(array)][0]}")
         return array
 
     def act_as(self, trained: TrainedPolicy) -> None:
@@ -164,38 +164,38 @@ class DQNAgent(BaseModel):
         Raises:
             CheckpointError: the policy has a different model type or different sizes.
         """
-        said = trained.settings["model"]
-        own = self.get_config()
-        sizes = {name: (own[name], said[name]) for name in ("hidden_sizes", "dueling")}
+        trained_config = trained.settings["model"]
+        config = self.get_config()
+        sizes = {name: (config[name], trained_config[name]) for name in ("hidden_sizes", "dueling")}
         sizes["state_size"] = (self.input_size, trained.observation_size)
         actions = trained.action_space
         size = int(actions.n) if isinstance(actions, spaces.Discrete) else actions
         trained.check_compatible("DQNAgent", ["dqn"], {**sizes, "action_size": (self.output_size, size)})
-        kept = {"valued.": "online.", "target.": "target.", "observation_scaler.": "observation_scaler."}
+        prefixes = {"valued.": "online.", "target.": "target.", "observation_scaler.": "observation_scaler."}
         weights = {
             f"{new}{name.removeprefix(old)}": value
             for name, value in trained.weights.items()
-            for old, new in kept.items()
+            for old, new in prefixes.items()
             if name.startswith(old)
         }
-        before = self.observation_scaler
+        previous_scaler = self.observation_scaler
         scaled = trained.scales_observations
-        self.observation_scaler = (before or ObservationScaler(self.input_size)) if scaled else None
+        self.observation_scaler = (previous_scaler or ObservationScaler(self.input_size)) if scaled else None
         self.to(device_of(self.online))  # a new scaler is on the CPU
         try:
             load_weights(self, weights, str(trained.path))
         except CheckpointError:
-            self.observation_scaler = before
+            self.observation_scaler = previous_scaler
             raise
         for network in (self.online, self.target):
-            network.set_activation(said["activation"])
+            network.set_activation(trained_config["activation"])
         if "return_scaler.std" in trained.weights:  # Q-values are in real units here
-            units = ReturnScaler()
-            units.load_state_dict(
+            return_scaler = ReturnScaler()
+            return_scaler.load_state_dict(
                 {name: trained.weights[f"return_scaler.{name}"] for name in ("mean", "std")}
             )
             layers = [[n.advantage, *filter(None, [n.value])] for n in (self.online, self.target)]
-            units.set_moments(RunningMoments(1.0, np.zeros(1), np.ones(1)), layers)
+            return_scaler.set_moments(RunningMoments(1.0, np.zeros(1), np.ones(1)), layers)
         self.__dict__.pop("_optimizer", None)
         self.updates = 0
         self._memory.clear()

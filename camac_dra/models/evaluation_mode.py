@@ -40,7 +40,7 @@ class EvaluationMode:
             model.eval()
         if not self._has_checked and torch.is_grad_enabled() and len(inputs[0]) > 1:
             self._has_checked = True
-            _warn(model, forward or model.forward, inputs[0][:_PROBE_ROWS].detach())
+            _warn_about_layers(model, forward or model.forward, inputs[0][:_PROBE_ROWS].detach())
 
 
 def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextManager[Any]:
@@ -50,7 +50,7 @@ def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextMan
     return nullcontext()
 
 
-def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
+def _warn_about_layers(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
     """Warn of the layers that evaluation mode disables, and of any randomness that remains."""
     name = type(model).__name__
     effects = [
@@ -61,31 +61,32 @@ def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
     with torch.no_grad(), torch.random.fork_rng(devices=[]):
         if not _is_repeatable(forward, rows):
             warn_once(
-                f"{name} gives different outputs for the same observation even in evaluation mode, so it "
-                "learns from other probabilities than it sampled with. Give functional dropout "
-                "training=self.training, use LayerNorm in place of batch statistics, and draw no noise"
+                f"{name} returns different outputs for the same observation even in evaluation mode, so its "
+                "action probabilities differ between sampling and training. Pass training=self.training to "
+                "functional dropout, use LayerNorm instead of batch statistics, and remove any random noise"
             )
         elif not effects and _depends_on_mode(model, forward, rows):
-            effects = ["code that depends on self.training, such as functional dropout, sees False"]
+            effects = ["self.training is always False, which disables functional dropout and similar code"]
     if effects:
         warn_once(
-            f"{name} samples and learns in evaluation mode, so that both use the same probabilities: "
-            f"{'; '.join(effects)}. Use LayerNorm to normalise, and training.optimizer adamw to regularise"
+            f"{name} always runs in evaluation mode, so that sampling and training use the same action "
+            f"probabilities. As a result, {'; '.join(effects)}. Use LayerNorm for normalisation and "
+            "training.optimizer adamw for regularisation"
         )
 
 
 def _describe_effect(layer: nn.Module) -> str | None:
-    """Return the effect of evaluation mode on one of torch's layers; None if it has none."""
+    """Describe how evaluation mode changes a built-in torch layer, or return None if it does not."""
     if isinstance(layer, _DropoutNd) and layer.p > 0.0:
         return "is off"
     if isinstance(layer, nn.MultiheadAttention | nn.RNNBase) and layer.dropout > 0.0:
-        return "has its dropout off"
+        return "runs without dropout"
     if isinstance(layer, nn.RReLU):
-        return "uses its mean slope"
+        return "uses a fixed slope instead of a random one"
     if getattr(layer, "track_running_stats", False):
-        return "keeps the running statistics that it has"
+        return "does not update its running statistics"
     if isinstance(layer, _BatchNorm):
-        return "still uses the statistics of each batch"
+        return "still uses per-batch statistics"
     return None
 
 
@@ -104,14 +105,14 @@ def _depends_on_mode(model: nn.Module, forward: Forward, rows: torch.Tensor) -> 
     buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
     try:
         model.train()
-        found = forward(rows.clone())
+        actual = forward(rows.clone())
     finally:
         model.eval()
     changed = [name for name, before in buffers.items() if not torch.equal(before, model.get_buffer(name))]
     for name in changed:
         model.get_buffer(name).copy_(buffers[name])
-    return bool(changed) or _differ(expected, found, _TOLERANCE)
+    return bool(changed) or _differ(expected, actual, _TOLERANCE)
 
 
-def _differ(one: torch.Tensor, other: torch.Tensor, tolerance: float) -> bool:
-    return bool((one - other).abs().max() > tolerance * one.abs().max())
+def _differ(reference: torch.Tensor, other: torch.Tensor, tolerance: float) -> bool:
+    return bool((reference - other).abs().max() > tolerance * reference.abs().max())

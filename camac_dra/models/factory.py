@@ -32,8 +32,8 @@ from camac_dra.models.layers import (
     RecurrentTorso,
     ResourceTorso,
     Seed,
-    make_generator,
     linear,
+    make_generator,
 )
 from camac_dra.models.networks.attention import AttentionNetwork
 from camac_dra.models.networks.bidding import BiddingNetwork, CrossResourceTorso
@@ -59,8 +59,8 @@ def make_actor(config: Config, team: PolicyMapping, generator: Generator = None)
     """Build the actor network that the configuration describes."""
     head = _HEADS.get(config.model.type, make_action_head)(team.action_space)
     shape = input_shape(config.model, team)
-    torso, output = _policy(config.model, team, head, generator)
-    return Actor(head, shape, torso, output, _scaler(config, shape))
+    torso, output = _build_policy_layers(config.model, team, head, generator)
+    return Actor(head, shape, torso, output, _build_scaler(config, shape))
 
 
 def make_critic(
@@ -83,9 +83,11 @@ def make_critic(
         output = nn.Linear(values, values)
         nn.init.eye_(output.weight)
         nn.init.zeros_(output.bias)
-        return critic_of(_own(model, shape, values, generator, whole=_image_shape(team)), output)
-    reading = model.with_value("type", "attention") if model.type == "communication" else model
-    return _add_value_head(_torso(reading, shape, generator), values, generator)
+        return critic_of(
+            _build_from_class(model, shape, values, generator, image_shape=_image_shape(team)), output
+        )
+    critic_model = model.with_value("type", "attention") if model.type == "communication" else model
+    return _add_value_head(_build_torso(critic_model, shape, generator), values, generator)
 
 
 def critic_of(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
@@ -97,14 +99,16 @@ def critic_of(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
 
 
 def _has_output_layer(model: ModelConfig) -> bool:
-    """Return whether the network has its own output layer: a custom class or a built-in non-entity one."""
+    """Return whether the network class includes an output layer, as custom and non-entity networks do."""
     return "." in model.type or (model.type in NETWORKS and model.type not in ENTITY_MODELS)
 
 
 def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
     """Return the shape of one network input: (E, F + 1) for entity rows, otherwise (F,)."""
     shape = tuple(team.observation_shape)
-    by_row = model.type in ENTITY_MODELS or (_has_output_layer(model) and (team.rows or _takes_entity_rows(model)))
+    by_row = model.type in ENTITY_MODELS or (
+        _has_output_layer(model) and (team.rows or _takes_entity_rows(model))
+    )
     return shape if len(shape) == 2 and by_row else (math.prod(shape),)
 
 
@@ -123,7 +127,7 @@ def num_features(shape: tuple[int, ...]) -> int:
     return shape[-1] - 1 if len(shape) == 2 else shape[0]
 
 
-def _scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
+def _build_scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
     """Return the observation scaler for this shape, if any. It is the identity until moments are set."""
     if not config.training.normalize_observations or config.model.type == "market":
         return None  # the market model does its own scaling
@@ -133,7 +137,7 @@ def _scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
 # Networks
 
 
-def _policy(
+def _build_policy_layers(
     model: ModelConfig, team: PolicyMapping, head: ActionHead, generator: Generator
 ) -> tuple[Any, nn.Linear | None]:
     """Return the torso and the output layer of a policy."""
@@ -143,28 +147,30 @@ def _policy(
         if model.bidding == "slack":
             layers = model.hidden_sizes, model.activation
             return SlackNetwork(resources, math.prod(shape), *layers, generator), None
-        body = partial(_bidding_body, model, resources, generator)
+        body = partial(_build_bidding_body, model, resources, generator)
         return BiddingNetwork(resources, math.prod(shape), body, generator), None
     if isinstance(head, DeterministicHead):
         raise ConfigurationError(f"environment.action_type: 'bids' needs model.type market, got {model.type}")
     if _has_output_layer(model):
-        return _own(model, shape, head.num_outputs, generator, whole=_image_shape(team)), None
+        return _build_from_class(
+            model, shape, head.num_outputs, generator, image_shape=_image_shape(team)
+        ), None
     if model.by_resource:
         sizes = math.prod(shape), PARTIAL_PER_RESOURCE, head.action_shape[0]
         by_resource = ResourceTorso(*sizes, model.hidden_sizes, model.activation, generator)
         return by_resource, by_resource.linear(head.num_outputs, POLICY_GAIN, generator)
-    torso = _torso(model, shape, generator)
+    torso = _build_torso(model, shape, generator)
     return torso, linear(torso.output_size, head.num_outputs, POLICY_GAIN, generator)
 
 
-def _bidding_body(model: ModelConfig, resources: int, generator: Generator, size: int) -> Any:
+def _build_bidding_body(model: ModelConfig, resources: int, generator: Generator, size: int) -> Any:
     """Build the network that maps per-resource features (..., R, size) to (..., R, output_size)."""
     if model.body is None:
         return MLP(size, model.hidden_sizes, model.activation, generator)
-    chosen = model.with_value("type", model.body)
+    body_model = model.with_value("type", model.body)
     if model.body in ENTITY_MODELS:
-        return CrossResourceTorso(_torso(chosen, (resources, size + 1), generator))
-    body = _own(chosen, (size,), model.hidden_sizes[-1], generator, "model.body").model
+        return CrossResourceTorso(_build_torso(body_model, (resources, size + 1), generator))
+    body = _build_from_class(body_model, (size,), model.hidden_sizes[-1], generator, "model.body").model
     body.register_forward_pre_hook(EvaluationMode())  # a torso around it would rename the stored weights
     return body
 
@@ -173,7 +179,7 @@ def _add_value_head(torso: Any, values: int, generator: Generator) -> nn.Sequent
     return critic_of(torso, linear(torso.output_size, values, 1.0, generator))
 
 
-def _torso(model: ModelConfig, shape: tuple[int, ...], generator: Generator) -> Any:
+def _build_torso(model: ModelConfig, shape: tuple[int, ...], generator: Generator) -> Any:
     size = num_features(shape)
     layers = model.hidden_sizes
     activation = model.activation
@@ -191,17 +197,17 @@ def _torso(model: ModelConfig, shape: tuple[int, ...], generator: Generator) -> 
     return ModelTorso(CommunicationNetwork(size, **common))
 
 
-def _own(
+def _build_from_class(
     model: ModelConfig,
     shape: tuple[int, ...],
     outputs: int,
     generator: Generator,
     setting: str = "model.type",
-    whole: tuple[int, ...] | None = None,
+    image_shape: tuple[int, ...] | None = None,
 ) -> ModelTorso:
     """Instantiate the network class at a dotted path and test it on a batch of two observations.
 
-    ``whole`` is the shape of an image or grid. The network receives observations in that shape or, if the
+    ``image_shape`` is set for image or grid observations. The network receives them in that shape or, if the
     test fails, as flat vectors. Initial weights come from torch's global generator, which is temporarily
     seeded from ``generator``.
 
@@ -209,35 +215,40 @@ def _own(
         ConfigurationError: the class does not exist or does not accept the options.
         ModelError: the network cannot be built or fails the test.
     """
-    kind = _network_class(model, setting)
+    network_class = _network_class(model, setting)
     sizes = (num_features(shape), outputs)
-    known = inspect.signature(kind).parameters
-    offered: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
-    offered["observation_shape"] = whole or shape
-    options = {**{name: value for name, value in offered.items() if name in known}, **model.options}
-    make = partial(kind, sizes[0], output_size=outputs) if "output_size" in known else partial(kind, *sizes)
+    accepted = inspect.signature(network_class).parameters
+    defaults: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
+    defaults["observation_shape"] = image_shape or shape
+    options = {**{name: value for name, value in defaults.items() if name in accepted}, **model.options}
+    make = (
+        partial(network_class, sizes[0], output_size=outputs)
+        if "output_size" in accepted
+        else partial(network_class, *sizes)
+    )
     seed = None if generator is None else int(torch.randint(2**31, (), generator=generator))
     failures: dict[tuple[int, ...], Exception] = {}
-    for seen in dict.fromkeys((whole or shape, shape)):
+    for tried_shape in dict.fromkeys((image_shape or shape, shape)):
         with torch.random.fork_rng(devices=[], enabled=seed is not None):
             if seed is not None:
                 torch.manual_seed(seed)
             try:
-                torso = ModelTorso(make(**options), outputs, None if seen == shape else seen)
+                torso = ModelTorso(make(**options), outputs, None if tried_shape == shape else tried_shape)
                 with torch.no_grad():
                     torso(torch.zeros(2, *shape))
                 _check_storable(torso.model)
                 return torso
             except Exception as error:  # noqa: BLE001 (a custom class can raise anything)
-                failures[seen] = error
+                failures[tried_shape] = error
     first = next(iter(failures.values()))
     if isinstance(first, CamacError) and len(failures) == 1:
         raise first
+    shapes = " or ".join(str((2, *tried_shape)) for tried_shape in failures)
     reasons = (f"{type(error).__name__}: {error}" for error in failures.values())
     raise ModelError(
-        f"{setting}: {class_path(kind)} must take the sizes {sizes} and model.options {options}, and map "
-        f"observations of shape {' or '.join(str((2, *seen)) for seen in failures)} to {(2, outputs)}, but "
-        f"raised {'; or '.join(dict.fromkeys(reasons))}"
+        f"{setting}: {class_path(network_class)} must take the sizes {sizes} and model.options {options}, "
+        f"and map observations of shape {shapes} to {(2, outputs)}, but raised "
+        f"{'; or '.join(dict.fromkeys(reasons))}"
     ) from first
 
 
@@ -246,8 +257,8 @@ def _check_storable(model: nn.Module) -> None:
     for name, value in model.state_dict().items():
         if isinstance(value, torch.Tensor) and not value.isfinite().all():
             raise ModelError(
-                f"{type(model).__name__}.{name} must be finite for a checkpoint; register a constant that is "
-                "not with register_buffer(..., persistent=False)"
+                f"{type(model).__name__}.{name} must be finite to be saved in a checkpoint. Register "
+                "non-finite constants with register_buffer(..., persistent=False)"
             )
 
 
@@ -255,25 +266,29 @@ def mention_unused(config: Config) -> None:
     """Warn about non-default layer settings that a custom network class does not accept."""
     model = config.model
     layers = model.with_value("type", model.network)
-    if not _has_output_layer(layers) or config.training.critic == "centralized":  # a centralised critic uses them
+    if (
+        not _has_output_layer(layers) or config.training.critic == "centralized"
+    ):  # a centralised critic uses them
         return
-    kind = _network_class(layers, "model.type" if model.body is None else "model.body")
-    known = inspect.signature(kind).parameters
+    network_class = _network_class(layers, "model.type" if model.body is None else "model.body")
+    accepted = inspect.signature(network_class).parameters
     names = ["activation"] if model.body else ["hidden_sizes", "activation"]  # a body uses the last size
     for name in names:
         path = f"model.{name}"
-        taken = name in known and name not in model.options
-        if not taken and config.value_at(path) != config.default_at(path):
+        is_used = name in accepted and name not in model.options
+        if not is_used and config.value_at(path) != config.default_at(path):
             warn_once(f"{path}: {config.without_effect(path, 'model.network')}")
 
 
 def _network_class(model: ModelConfig, setting: str = "model.type") -> type[BaseModel]:
     """Return the configured network class, or raise ``ConfigurationError`` if it is not a `BaseModel`."""
     path = NETWORKS.get(model.type, model.type)
-    kind = import_callable(path, setting)
-    if not (isinstance(kind, type) and issubclass(kind, BaseModel)):
-        raise ConfigurationError(f"{setting} must be a subclass of BaseModel, got {path!r}: {kind!r}")
-    return kind
+    network_class = import_callable(path, setting)
+    if not (isinstance(network_class, type) and issubclass(network_class, BaseModel)):
+        raise ConfigurationError(
+            f"{setting} must be a subclass of BaseModel, got {path!r}: {network_class!r}"
+        )
+    return network_class
 
 
 class ModelTorso(nn.Module):
@@ -312,10 +327,10 @@ class ModelTorso(nn.Module):
             outputs = forward(observations)
         expected = (len(observations), self.output_size)
         if getattr(outputs, "shape", None) != expected:
-            found = tuple(outputs.shape) if isinstance(outputs, torch.Tensor) else type(outputs).__name__
+            actual = tuple(outputs.shape) if isinstance(outputs, torch.Tensor) else type(outputs).__name__
             raise ModelError(
                 f"{type(self.model).__name__} must map observations of shape {tuple(observations.shape)} to "
-                f"{expected}, got {found}"
+                f"{expected}, got {actual}"
             )
         return outputs
 
@@ -340,10 +355,10 @@ def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> A
     if isinstance(model, PolicyNetwork) and model.action_space == space:
         return _actor_via_forward(model) if has_own_forward(model, PolicyNetwork) else model.actor
     head = make_action_head(space)
-    scored = getattr(model, "action_size", head.num_outputs)
-    if scored not in (None, head.num_outputs) or isinstance(model, PolicyNetwork):
-        raise ModelError(f"model must decide on {space}, got a {type(model).__name__} for other actions")
-    if scored is None:
+    num_scores = getattr(model, "action_size", head.num_outputs)
+    if num_scores not in (None, head.num_outputs) or isinstance(model, PolicyNetwork):
+        raise ModelError(f"the outputs of {type(model).__name__} do not match the action space {space}")
+    if num_scores is None:
         torso = ModelTorso(model)
         output = linear(torso.output_size, head.num_outputs, POLICY_GAIN, make_generator(seed))
         return Actor(head, (), torso, output)
@@ -369,7 +384,7 @@ def must_take(model: BaseModel, shape: tuple[int, ...]) -> None:
     features = shape[-1] - 1 if by_row else math.prod(shape)
     if model.input_size != features:
         raise ModelError(
-            f"model must take {features} features, as the environment has, got a {type(model).__name__} for "
+            f"the environment's observations have {features} features, but {type(model).__name__} takes "
             f"{model.input_size}"
         )
 
@@ -384,4 +399,4 @@ def as_policy(model: Any, action_size: int, *, seed: Seed = None) -> JointPolicy
         return JointPolicy([actor_of(model, spaces.Discrete(action_size), seed)])
     if isinstance(model, Policy):
         return model
-    raise ModelError(f"model must be a torch module or have a method act, got {type(model).__name__}")
+    raise ModelError(f"model must be a torch module or have an act() method, got {type(model).__name__}")

@@ -81,11 +81,13 @@ def load_tensors(data: bytes, name: str) -> Any:
         with zipfile.ZipFile(io.BytesIO(data)) as parts:  # torch stores them uncompressed
             _check_size(sum(part.file_size for part in parts.infolist()), len(data))
             if not data.startswith(b"PK"):
-                raise ValueError("it must begin as a zip file")  # or torch would parse the leading bytes
+                raise ValueError("the file has no leading zip header")  # torch would parse the other bytes
             if (damaged := parts.testzip()) is not None:
-                raise ValueError(f"{damaged} has another checksum")
+                raise ValueError(f"checksum mismatch in {damaged}")
             if any(name.endswith("/archive_format") for name in parts.namelist()):
-                raise ValueError("it is a program that export_model wrote, which torch.export.load runs")
+                raise ValueError(
+                    "the file is a program that export_model wrote, which torch.export.load runs"
+                )
             for part in parts.infolist():
                 if part.filename.lower().endswith(".pkl"):
                     _check_pickle(parts.read(part))
@@ -94,7 +96,9 @@ def load_tensors(data: bytes, name: str) -> Any:
         return value
     except Exception as error:  # noqa: BLE001 (torch raises many types for invalid files)
         reason = str(error).splitlines()[0] if str(error) else type(error).__name__
-        raise CheckpointError(f"{name}: holds more than plain tensors, or is damaged: {reason}") from None
+        raise CheckpointError(
+            f"{name}: is damaged or contains objects other than tensors: {reason}"
+        ) from None
 
 
 def _check_pickle(pickled: bytes) -> None:
@@ -106,13 +110,13 @@ def _check_pickle(pickled: bytes) -> None:
     last_is_tuple = False
     for operation, value, _ in pickletools.genops(pickled):
         if operation.name == "GLOBAL" and not _is_allowed_callable(str(value)):
-            raise ValueError(f"it would call {str(value).replace(' ', '.')}")
+            raise ValueError(f"loading the file would call {str(value).replace(' ', '.')}")
         if "PUT" in operation.name:
             if last_is_tuple:
                 tuples.add(value)
             continue
         if "GET" in operation.name and value in tuples:
-            raise ValueError("it repeats a tuple")
+            raise ValueError("the file reuses a tuple, which could make loading hang")
         last_is_tuple = operation.name.startswith("TUPLE")
 
 
@@ -120,23 +124,23 @@ def _is_allowed_callable(name: str) -> bool:
     return name in ALLOWED_CALLABLES or (name.startswith("torch ") and name.endswith("Storage"))
 
 
-def _check_size(size: int, most: int) -> None:
-    if size > most:
-        raise ValueError(f"it would unpack to {size} bytes or more, and may to {most}")
+def _check_size(size: int, max_bytes: int) -> None:
+    if size > max_bytes:
+        raise ValueError(f"the file would unpack to at least {size} bytes, but the limit is {max_bytes}")
 
 
-def _check_expanded_size(value: Any, most: int) -> None:
-    """Reject values that exceed ``most`` through repeated references: a few bytes can expand to terabytes."""
+def _check_expanded_size(value: Any, max_bytes: int) -> None:
+    """Reject a value larger than ``max_bytes`` when expanded; repeated references can reach terabytes."""
     size = 0
-    left = [value]
-    while left:
-        item = left.pop()
+    stack = [value]
+    while stack:
+        item = stack.pop()
         size += item.nbytes if isinstance(item, torch.Tensor) else 1
-        _check_size(size, most)
+        _check_size(size, max_bytes)
         if isinstance(item, dict):
-            left.extend(item.values())
+            stack.extend(item.values())
         elif isinstance(item, (list, tuple)):
-            left.extend(item)
+            stack.extend(item)
 
 
 @contextmanager
@@ -153,7 +157,7 @@ def fitting(path: StrPath) -> Iterator[None]:
     except (LookupError, TypeError, ValueError, AttributeError, RuntimeError, ArithmeticError) as error:
         reason = (str(error).strip() or "no message").splitlines()[0]
         raise CheckpointError(
-            f"{path}: is damaged, or not what a run wrote: its state does not fit "
+            f"{path}: is damaged or was not written by a run: its state does not fit the expected format "
             f"({type(error).__name__}: {reason})"
         ) from error
 
@@ -207,23 +211,24 @@ def read_model_file(path: StrPath) -> dict[str, Any]:
     record = load_tensors(data, str(path))
     if not isinstance(record, dict) or record.get("format") != FORMAT or not record.keys() >= set(PARTS):
         raise CheckpointError(
-            f"{path}: must be a model that BaseModel.save wrote, or weights in the folder of their "
-            "checkpoint, got something else"
+            f"{path}: is not a model file. Pass a file written by BaseModel.save, or a weights file inside "
+            "its checkpoint folder"
         )
     if record["version"] == models.VERSION:
         logger.warning(
-            "%s: is of version 1. What agents see in this package's environments has another order since: a "
-            "model that learned there decides as it did only from the checkpoint of its training",
+            "%s: is a version 1 model file. The built-in environments now order their observations "
+            "differently. If the model was trained in one of them, load its training checkpoint instead to "
+            "get the original behaviour",
             path,
         )
         with fitting(path):
             try:
                 record = models.migrated(record)
             except models.InexactError as error:
-                raise CheckpointError(f"{path}: {error}; commit {models.COMMIT} can") from None
+                raise CheckpointError(f"{path}: {error}; commit {models.COMMIT} can load this file") from None
     elif record["version"] != VERSION:
         raise CheckpointError(
-            f"{path}: must be of model version {models.VERSION} or {VERSION}, got {record['version']!r} "
-            f"(made by {record.get('made_by')}, this is {made_by()})"
+            f"{path}: the model file version must be {models.VERSION} or {VERSION}, got "
+            f"{record['version']!r} (written by {record.get('made_by')}; you are running {made_by()})"
         )
     return {name: record[name] for name in PARTS}

@@ -32,7 +32,7 @@ def make_generator(seed: Seed) -> torch.Generator | None:
 
 def linear(inputs: int, outputs: int, gain: float, generator: torch.Generator | None) -> nn.Linear:
     """Return a linear layer with orthogonal weights scaled by ``gain`` (Saxe et al. 2014) and zero bias."""
-    layer = nn.Linear(inputs, check_integer("size of a layer", outputs, 1, ConfigurationError))
+    layer = nn.Linear(inputs, check_integer("layer size", outputs, 1, ConfigurationError))
     nn.init.orthogonal_(layer.weight, gain, generator=generator)
     nn.init.zeros_(layer.bias)
     return layer
@@ -57,8 +57,8 @@ class MLP(nn.Sequential):
 
     def set_activation(self, name: str) -> None:
         """Replace the activation function."""
-        for place in range(1, len(self), 2):
-            self[place] = make_activation(name)
+        for index in range(1, len(self), 2):
+            self[index] = make_activation(name)
 
 
 class ResourceTorso(nn.Module):
@@ -87,12 +87,12 @@ class ResourceTorso(nn.Module):
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Map (..., input_size) to (..., output_size)."""
-        seen, besides = x.split(
+        blocks, shared = x.split(
             [self.columns * self.resources, x.shape[-1] - self.columns * self.resources], -1
         )
-        own = seen.unflatten(-1, (self.columns, self.resources)).transpose(-1, -2)  # (..., R, C)
-        rest = besides[..., None, :].expand(*own.shape[:-1], -1)
-        return self.each(torch.cat([own, rest], -1)).flatten(-2)
+        per_resource = blocks.unflatten(-1, (self.columns, self.resources)).transpose(-1, -2)  # (..., R, C)
+        rest = shared[..., None, :].expand(*per_resource.shape[:-1], -1)
+        return self.each(torch.cat([per_resource, rest], -1)).flatten(-2)
 
     def set_activation(self, name: str) -> None:
         """Replace the activation function."""
@@ -152,11 +152,11 @@ class RecurrentTorso(nn.Module):
         ``memory`` (rows, M) is the hidden state before the first step. ``starts`` (T, rows) marks the first
         step of each episode, at which the hidden state is reset.
         """
-        memories = []
-        for now, begins in zip(self.mlp(x), starts, strict=True):
-            memory = self.cell(now, memory.masked_fill(begins[:, None], 0.0))
-            memories.append(memory)
-        return torch.stack(memories)
+        states = []
+        for step_input, is_start in zip(self.mlp(x), starts, strict=True):
+            memory = self.cell(step_input, memory.masked_fill(is_start[:, None], 0.0))
+            states.append(memory)
+        return torch.stack(states)
 
 
 def split_entities(observations: torch.Tensor, num_features: int) -> tuple[torch.Tensor, torch.Tensor]:

@@ -20,9 +20,9 @@ from camac_dra.migrations.checkpoints import without_retired
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import find_model_class, load_model
 from camac_dra.models.checkpoints import (
+    checkpoint_folder_of,
     find_checkpoint,
     fitting,
-    checkpoint_folder_of,
     read_checkpoint,
     settings_in,
 )
@@ -72,13 +72,18 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
         return JointPolicy([actor_of(model, model.action_space)])
     if model.action_size is None:
         raise CheckpointError(
-            f"{path}: must hold a model that scores actions, got a {type(model).__name__} without output_size"
+            f"{path}: {type(model).__name__} was saved without output_size, so it cannot select actions"
         )
     return JointPolicy([actor_of(model, spaces.Discrete(model.action_size))])
 
 
-def _load_checkpoint_policy(path: StrPath, trust: Trust, problem: EnvironmentConfig | None = None) -> JointPolicy:
-    """Return the policy of a checkpoint, or of a run's best one; for ``problem`` see `read_checkpoint`."""
+def _load_checkpoint_policy(
+    path: StrPath, trust: Trust, problem: EnvironmentConfig | None = None
+) -> JointPolicy:
+    """Load the policy from a checkpoint folder, or from the best checkpoint of a run.
+
+    ``problem`` is passed on to `read_checkpoint`.
+    """
     folder = find_checkpoint(path, prefer_best=True)
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
     config = saved_config(checkpoint.config, str(folder), trust=trust, unused=("environment", "coordination"))
@@ -123,50 +128,55 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
     assert policy.team is not None
     assert policy.config is not None
-    now = PolicyMapping.of(env)
-    differing = policy.team.differences(now)
+    new_team = PolicyMapping.of(env)
+    differing = policy.team.differences(new_team)
     if not differing:
         return policy
-    missing = None
+    obstacle = None
     may_differ = {"agents", "observations"}
     if policy.config.environment.observation_type == "field":
         may_differ.add("resources")
     if policy.config.model.type == "choice":
         may_differ.add("actions")
     if differing.keys() <= may_differ:
-        missing = _transfer_obstacle(policy.config, policy.team, problem, now.observation_shape)
-        if missing is None:
+        obstacle = _transfer_obstacle(policy.config, policy.team, problem, new_team.observation_shape)
+        if obstacle is None:
             weights = (actor.acting_weights() for actor in policy.actors)
-            by_policy = dict(zip(now.policies, weights, strict=True))
-            return joint_policy(policy.config, now, by_policy, policy.action_mode)
+            by_policy = dict(zip(new_team.policies, weights, strict=True))
+            return joint_policy(policy.config, new_team, by_policy, policy.action_mode)
     raise CheckpointError(
         f"{path}: belongs to another environment: {'; '.join(differing.values())}"
-        + ("" if missing is None else f"; for other agents {missing}")
+        + ("" if obstacle is None else f". To transfer a policy to other agents, {obstacle}")
     )
 
 
 def _transfer_obstacle(
-    trained: Config, team: PolicyMapping, problem: EnvironmentConfig, after: tuple[int, ...]
+    trained: Config, team: PolicyMapping, problem: EnvironmentConfig, new_shape: tuple[int, ...]
 ) -> str | None:
     """Return the reason why a policy cannot transfer to other agents, or None if it can."""
     if trained.environment.factory is not None or problem.factory is not None:
-        return "environment.factory must be null: what others' agents see may depend on who there is"
+        return "environment.factory must be null, since third-party observations may depend on the agents"
     kinds = (trained.environment.observation_type, problem.observation_type)
     if len(team.policies) > 1:
         return (
-            f"one policy must decide for all (training.policies: shared), got {len(team.policies)} policies"
+            f"all agents must share one policy (training.policies: shared), got {len(team.policies)} policies"
         )
     if "full" in kinds or kinds[0] != kinds[1]:
         return (
-            "environment.observation_type must be as in training, and not full, "
+            "environment.observation_type must match training and cannot be 'full', "
             f"got {kinds[0]} in training and {kinds[1]} here"
         )
-    before = team.observation_shape
-    rows = trained.model.type in _ROW_MODELS and len(before) == len(after) == 2 and before[1] == after[1]
-    if before != after and not rows:
+    trained_shape = team.observation_shape
+    takes_rows = (
+        trained.model.type in _ROW_MODELS
+        and len(trained_shape) == len(new_shape) == 2
+        and trained_shape[1] == new_shape[1]
+    )
+    if trained_shape != new_shape and not takes_rows:
         return (
-            "observations must have the size of the training, or be rows that model.type attention, gnn or "
-            f"choice reads, got {before} in training and {after} here for {trained.model.type}"
+            f"the observation shape must match training, got {trained_shape} in training and {new_shape} "
+            f"here for {trained.model.type}. Only model.type attention, gnn and choice accept a different "
+            "number of rows"
         )
     return None
 
@@ -183,7 +193,8 @@ class RecordedPolicy(JointPolicy):
     def begin(self, env: Any) -> None:
         """Clear the hidden state and start recording a new batch of episodes."""
         super().begin(env)
-        self._agent_ids, self._resource_ids = list(env.agent_ids), list(getattr(env, "resource_ids", ()))
+        self._agent_ids = list(env.agent_ids)
+        self._resource_ids = list(getattr(env, "resource_ids", ()))
         self._batches.append([])
 
     def actions_in(self, env: Any) -> np.ndarray:
@@ -206,26 +217,28 @@ class RecordedPolicy(JointPolicy):
 
         A ``/`` in a name is escaped as ``%2F``.
         """
-        found: dict[str, list[np.ndarray]] = {}
+        arrays: dict[str, list[np.ndarray]] = {}
         first = 0  # index of the batch's first episode
         for steps in self._batches:
             present, observations, actions = (np.stack(part, axis=1) for part in zip(*steps, strict=True))
-            for number, agent in enumerate(name.replace("/", "%2F") for name in self._agent_ids):
+            for index, agent in enumerate(name.replace("/", "%2F") for name in self._agent_ids):
                 # Each part is (B, T, N, ...).
-                took_part = present[:, :, number]
-                states = observations[:, :, number][took_part]
-                done = actions[:, :, number][took_part]
-                done = done.astype(np.int32 if np.issubdtype(done.dtype, np.integer) else np.float32)
-                episodes = (first + np.nonzero(took_part)[0]).astype(np.int32)
-                found.setdefault(f"/trajectories/{agent}", []).append(states.reshape(len(states), -1))
-                found.setdefault(f"/actions/{agent}", []).append(done)
-                for part, column in self._parts(done).items():
-                    found.setdefault(f"/action_parts/{part}/{agent}", []).append(column)
-                found.setdefault(f"/episodes/{agent}", []).append(episodes)
+                was_present = present[:, :, index]
+                states = observations[:, :, index][was_present]
+                agent_actions = actions[:, :, index][was_present]
+                agent_actions = agent_actions.astype(
+                    np.int32 if np.issubdtype(agent_actions.dtype, np.integer) else np.float32
+                )
+                episodes = (first + np.nonzero(was_present)[0]).astype(np.int32)
+                arrays.setdefault(f"/trajectories/{agent}", []).append(states.reshape(len(states), -1))
+                arrays.setdefault(f"/actions/{agent}", []).append(agent_actions)
+                for part, column in self._split_components(agent_actions).items():
+                    arrays.setdefault(f"/action_parts/{part}/{agent}", []).append(column)
+                arrays.setdefault(f"/episodes/{agent}", []).append(episodes)
             first += len(present)
-        return {name: np.concatenate(parts) for name, parts in found.items()}
+        return {name: np.concatenate(parts) for name, parts in arrays.items()}
 
-    def _parts(self, actions: np.ndarray) -> dict[str, np.ndarray]:
+    def _split_components(self, actions: np.ndarray) -> dict[str, np.ndarray]:
         """Split actions (num_steps, ..., parts) into named components. Scalar actions have no components."""
         if actions.ndim == 1:
             return {}
@@ -261,8 +274,8 @@ def saved_config(
     if "environment" in unused:
         settings = with_placeholders(settings)
     config = build_config(settings, overrides)
-    known = ("model",) if "." in config.model.type and find_model_class(config.model.type) else ()
-    check_code_is_trusted(config, name, trust, (*(overrides or ()), *unused, *known))
+    imported = ("model",) if "." in config.model.type and find_model_class(config.model.type) else ()
+    check_code_is_trusted(config, name, trust, (*(overrides or ()), *unused, *imported))
     return config
 
 
@@ -282,16 +295,16 @@ def _value_at(data: Any, path: str) -> Any:
 
 
 def code_in(config: Config) -> dict[str, Any]:
-    """Return the settings that name code, or may name code, with their values."""
-    found = {}
+    """Return the settings that may contain an import path, with their values."""
+    settings = {}
     for path, options in CODE_SETTINGS.items():
         value = config.value_at(path)
         value = import_path(value) if callable(value) else value
         if any("." in text for text in _iter_strings(value)):
-            found[path] = value
+            settings[path] = value
             if options is not None and any(_iter_strings(config.value_at(options))):
-                found[options] = config.value_at(options)
-    return found
+                settings[options] = config.value_at(options)
+    return settings
 
 
 def _iter_strings(value: Any) -> Iterator[str]:
@@ -303,26 +316,27 @@ def _iter_strings(value: Any) -> Iterator[str]:
             yield from _iter_strings(part)
 
 
-def check_code_is_trusted(config: Config, source: str, trust: Trust, known: Iterable[str]) -> None:
+def check_code_is_trusted(config: Config, source: str, trust: Trust, exempt: Iterable[str]) -> None:
     """Reject a checkpoint configuration that names code that the user has not trusted.
 
-    ``known`` lists the settings to skip, because the user supplied their code or it is never imported.
+    ``exempt`` lists the settings to skip, because the user supplied their code or it is never imported.
 
     Raises:
         CheckpointError: untrusted code was found. The message lists it and explains how to allow it.
     """
     if trust is True:
         return
-    own = code_in(trust) if isinstance(trust, Config) else {}
-    strange = {
+    trusted = code_in(trust) if isinstance(trust, Config) else {}
+    untrusted = {
         name: value
         for name, value in code_in(config).items()
-        if own.get(name) != value and not any(f"{name}.".startswith(f"{other}.") for other in known)
+        if trusted.get(name) != value and not any(f"{name}.".startswith(f"{other}.") for other in exempt)
     }
-    if strange:
-        named = " ".join(f"--{name} {shell.quote(inline_yaml(value))}" for name, value in strange.items())
+    if untrusted:
+        flags = " ".join(f"--{name} {shell.quote(inline_yaml(value))}" for name, value in untrusted.items())
+        listing = ", ".join(f"{name} {value!r}" for name, value in untrusted.items())
         raise CheckpointError(
-            f"{source}: names code that would be imported and run, and may come from anybody: "
-            f"{', '.join(f'{name} {value!r}' for name, value in strange.items())}; if it is what you expect, "
-            f"name it yourself: {named}; or trust the whole checkpoint: --trust (in Python: trust=True)"
+            f"{source}: the checkpoint names code that would be imported and run, but is not trusted: "
+            f"{listing}. To allow only this code, pass {flags}. To trust the whole checkpoint, pass "
+            "--trust (in Python: trust=True)"
         )

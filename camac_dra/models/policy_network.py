@@ -17,8 +17,8 @@ from camac_dra.models.layers import (
     MLP,
     POLICY_GAIN,
     Seed,
-    make_generator,
     linear,
+    make_generator,
 )
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
 from camac_dra.models.spaces import describe_space, space_of
@@ -110,26 +110,28 @@ class PolicyNetwork(BaseModel):
             "factored_credit": (False, bool(training["factored_credit"])),
         }
         trained.check_compatible("PolicyNetwork", ["actor_critic", "policy_gradient"], sizes)
-        of_critic = ("value.", "return_scaler.")
+        critic_prefixes = ("value.", "return_scaler.")
         weights = {
-            name if name.startswith(of_critic) else f"actor.{name}": value
+            name if name.startswith(critic_prefixes) else f"actor.{name}": value
             for name, value in trained.weights.items()
         }
-        before = self.actor.observation_scaler, self.return_scaler
+        previous_scalers = self.actor.observation_scaler, self.return_scaler
         scaled = trained.scales_observations
-        in_units = "return_scaler.std" in weights
-        self.actor.observation_scaler = (before[0] or ObservationScaler(self.input_size)) if scaled else None
-        self.return_scaler = (before[1] or ReturnScaler()) if in_units else None
+        scales_returns = "return_scaler.std" in weights
+        self.actor.observation_scaler = (
+            (previous_scalers[0] or ObservationScaler(self.input_size)) if scaled else None
+        )
+        self.return_scaler = (previous_scalers[1] or ReturnScaler()) if scales_returns else None
         self.to(self.actor.device)  # new scalers are made on the CPU
         try:
             load_weights(self, weights, str(trained.path))
         except CheckpointError:
-            self.actor.observation_scaler, self.return_scaler = before
+            self.actor.observation_scaler, self.return_scaler = previous_scalers
             raise
         self.actor.torso.set_activation(model["activation"])
         self.value.set_activation(model["activation"])
         self._options.update(
-            activation=model["activation"], normalize_observations=scaled, normalize_returns=in_units
+            activation=model["activation"], normalize_observations=scaled, normalize_returns=scales_returns
         )
 
     def values(self, state: torch.Tensor) -> torch.Tensor:

@@ -66,19 +66,19 @@ class ExperienceBuffer:
             raise ExperienceError(
                 f"experience must be (state, action, reward, next_state, done), got {len(experience)} entries"
             )
-        state, following = (np.asarray(experience[i], np.float32) for i in (0, 3))
+        state, next_state = (np.asarray(experience[i], np.float32) for i in (0, 3))
         action = np.asarray(experience[1])
         reward = float(experience[2])
         done = bool(experience[4])
         shape = self._columns["states"].shape[1:] if self._columns else state.shape
-        if state.shape != shape or following.shape != shape:
+        if state.shape != shape or next_state.shape != shape:
             raise ExperienceError(
-                f"state and next_state must have shape {shape}, got {state.shape} and {following.shape}"
+                f"state and next_state must have shape {shape}, got {state.shape} and {next_state.shape}"
             )
-        if not (math.isfinite(reward) and np.isfinite(state).all() and np.isfinite(following).all()):
-            raise ExperienceError(f"state, reward and next_state must be finite, got reward {reward}")
+        if not (math.isfinite(reward) and np.isfinite(state).all() and np.isfinite(next_state).all()):
+            raise ExperienceError(f"state, reward and next_state must be finite (the reward is {reward})")
         discount = np.array([0.0 if done else 1.0], np.float32)
-        self.extend(Transitions(state[None], action[None], np.array([reward]), following[None], discount))
+        self.extend(Transitions(state[None], action[None], np.array([reward]), next_state[None], discount))
 
     def extend(self, new: Transitions) -> None:
         """Add a batch of transitions, overwriting the oldest ones if the buffer is full."""
@@ -89,9 +89,9 @@ class ExperienceBuffer:
                 if self._added:  # masks, which older checkpoints omit if all actions were valid
                     self._columns[name][:] = True
         count = min(len(new), self.max_size)
-        places = (self._added + np.arange(count)) % self.max_size
+        indices = (self._added + np.arange(count)) % self.max_size
         for name, column in rows.items():
-            self._columns[name][places] = column[len(new) - count :]
+            self._columns[name][indices] = column[len(new) - count :]
         self._added += count
 
     # Sampling
@@ -102,9 +102,18 @@ class ExperienceBuffer:
         Raises:
             ExperienceError: the buffer holds fewer than ``batch_size`` transitions.
         """
-        t = self.draw(batch_size)
-        done = (t.discounts == 0.0).tolist()
-        return list(zip(t.states, t.actions.tolist(), t.rewards.tolist(), t.next_states, done, strict=True))
+        batch = self.draw(batch_size)
+        done = (batch.discounts == 0.0).tolist()
+        return list(
+            zip(
+                batch.states,
+                batch.actions.tolist(),
+                batch.rewards.tolist(),
+                batch.next_states,
+                done,
+                strict=True,
+            )
+        )
 
     def draw(self, batch_size: int) -> Transitions:
         """Return ``batch_size`` transitions, drawn with replacement, as arrays.
@@ -114,19 +123,19 @@ class ExperienceBuffer:
         """
         if batch_size < 1 or not self.is_ready(batch_size):
             raise ExperienceError(
-                f"batch_size must be from 1 to the {len(self)} transitions that there are, got {batch_size}"
+                f"batch_size must be between 1 and the buffer's length ({len(self)}), got {batch_size}"
             )
-        places = self._rng.integers(len(self), size=batch_size)
-        return Transitions(**{name: column.take(places, axis=0) for name, column in self._columns.items()})
+        indices = self._rng.integers(len(self), size=batch_size)
+        return Transitions(**{name: column.take(indices, axis=0) for name, column in self._columns.items()})
 
     # State
 
     def get_state(self) -> dict[str, Any]:
         """Return a copy of the buffer's state as plain values and tensors."""
-        kept = len(self)
+        num_stored = len(self)
         state = {
             "max_size": self.max_size,
-            "columns": {name: column[:kept] for name, column in self._columns.items()},
+            "columns": {name: column[:num_stored] for name, column in self._columns.items()},
             "added": self._added,
             "generator": self._rng.bit_generator.state,
         }
@@ -135,15 +144,15 @@ class ExperienceBuffer:
     def set_state(self, state: dict[str, Any]) -> None:
         """Restore a state from `get_state`, or raise `ExperienceError` if its ``max_size`` differs."""
         columns = arrays_of(state["columns"])
-        kept = min(state["added"], state["max_size"])
+        num_stored = min(state["added"], state["max_size"])
         if state["max_size"] != self.max_size:
             raise ExperienceError(
-                f"buffer must be of {self.max_size} transitions, got one of {state['max_size']}"
+                f"the saved buffer has max_size {state['max_size']}, but this buffer has {self.max_size}"
             )
         self.clear()
         for name, column in columns.items():
             self._columns[name] = np.zeros((self.max_size, *column.shape[1:]), column.dtype)
-            self._columns[name][:kept] = column
+            self._columns[name][:num_stored] = column
         self._added = state["added"]
         self._rng.bit_generator.state = state["generator"]
 

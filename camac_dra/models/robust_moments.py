@@ -51,7 +51,7 @@ class RobustMoments:
         varied = moments.count * (moments.squares > 0.0)
         reach = 4.0 * np.sqrt(moments.squares / max(moments.count, 1.0))  # a guess at the largest distance
         sums = np.stack([varied, np.zeros(size), moments.squares])
-        return cls(moments.count, moments.mean, *_table(size, np.arange(size), _magnitude(reach), sums))
+        return cls(moments.count, moments.mean, *_bin_entries(size, np.arange(size), _magnitude(reach), sums))
 
     def add(self, rows: torch.Tensor) -> RobustMoments:
         """Return the sums with ``rows`` (n, F) added.
@@ -63,7 +63,7 @@ class RobustMoments:
             return self
         rows = rows.cpu()
         if not self.count:
-            return self._begin(rows)
+            return self._add_first_rows(rows)
         step = max(_MIN_ROWS, _CHUNK // max(1, len(self.pivot)))
         return reduce(RobustMoments._add_chunk, rows.split(step), self)
 
@@ -76,11 +76,16 @@ class RobustMoments:
         shift = other.pivot - self.pivot  # (F,)
         at_pivot = np.zeros((3, 1, len(shift)))
         at_pivot[0] = other.count - other.sums[0].sum(0)
-        number, first, second = np.concatenate([at_pivot, other.sums], axis=1)  # (K + 1, F) each
-        moved = np.stack([number, first + number * shift, second + shift * (2.0 * first + number * shift)])
+        counts, first, second = np.concatenate([at_pivot, other.sums], axis=1)  # (K + 1, F) each
+        shifted = np.stack([counts, first + counts * shift, second + shift * (2.0 * first + counts * shift)])
         reach = np.append(0.0, 0.5 * 4.0**other.magnitudes)[:, None] + np.abs(shift)  # (K + 1, F)
-        held = (number > 0.0) & (reach > 0.0)
-        return self._add_entries(other.count, np.nonzero(held)[1], _magnitude(reach[held]), moved[:, held])
+        occupied_bins = (counts > 0.0) & (reach > 0.0)
+        return self._add_entries(
+            other.count,
+            np.nonzero(occupied_bins)[1],
+            _magnitude(reach[occupied_bins]),
+            shifted[:, occupied_bins],
+        )
 
     def without_outliers(self) -> RunningMoments:
         """Return the moments of all values but the outliers."""
@@ -99,7 +104,9 @@ class RobustMoments:
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
         """The counts (K, F) of values at each magnitude, and at or above it, ignoring rounding errors."""
-        varied = self.sums[0] * (4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING_TOLERANCE * np.abs(self.pivot))
+        varied = self.sums[0] * (
+            4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING_TOLERANCE * np.abs(self.pivot)
+        )
         return varied, varied[::-1].cumsum(0)[::-1]
 
     def _safe_distance(self) -> np.ndarray:
@@ -109,35 +116,35 @@ class RobustMoments:
         reach = (common * 4.0 ** (self.magnitudes[:, None] + GAP - 1)).max(0, initial=0.0)
         return np.maximum(reach, ROUNDING_TOLERANCE * np.abs(self.pivot))
 
-    def _begin(self, rows: torch.Tensor) -> RobustMoments:
-        """Add the first rows (n, F), beginning with a sample that shows which values are common."""
+    def _add_first_rows(self, rows: torch.Tensor) -> RobustMoments:
+        """Add the first rows (n, F), starting with a subsample that determines the pivots."""
         is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
         sample = rows[is_sampled]
         started = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)
         return started._add_chunk(sample).add(rows[~is_sampled])
 
     def _add_chunk(self, rows: torch.Tensor) -> RobustMoments:
-        """Add rows (n, F): potential outliers individually, and each feature's other values as one entry."""
+        """Add rows (n, F). Potential outliers are binned individually; the rest are summed per feature."""
         deviations = rows.to(torch.float64, copy=True).sub_(torch.from_numpy(self.pivot))
-        near = _summary(deviations)  # (4, F)
+        near = _summarize(deviations)  # (4, F)
         _check_finite(near[0])
         safe = self._safe_distance()
-        doubtful = np.flatnonzero(near[0] > safe)
-        part = rows.numpy()[:, doubtful] - self.pivot[doubtful]
-        is_far = np.abs(part) > safe[doubtful]
+        suspect = np.flatnonzero(near[0] > safe)
+        part = rows.numpy()[:, suspect] - self.pivot[suspect]
+        is_far = np.abs(part) > safe[suspect]
         far = part[is_far]
-        if len(doubtful):
-            near[:, doubtful] = _summary(torch.from_numpy(np.where(is_far, 0.0, part)))
-        features = np.concatenate([np.arange(len(safe)), np.broadcast_to(doubtful, part.shape)[is_far]])
+        if len(suspect):
+            near[:, suspect] = _summarize(torch.from_numpy(np.where(is_far, 0.0, part)))
+        features = np.concatenate([np.arange(len(safe)), np.broadcast_to(suspect, part.shape)[is_far]])
         entries = np.concatenate([near, [far, np.ones_like(far), far, far * far]], axis=1)
         return self._add_entries(len(rows), features, _magnitude(entries[0]), entries[1:])
 
     def _add_entries(
         self, rows: float, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
     ) -> RobustMoments:
-        """Return the sums with entries (3, m) added, each of one feature (m,) and magnitude (m,)."""
+        """Return a copy with the entries ``sums`` (3, m) added to their (feature, magnitude) bins."""
         size = len(self.pivot)
-        added_magnitudes, added = _table(size, features, magnitudes, sums)
+        added_magnitudes, added = _bin_entries(size, features, magnitudes, sums)
         both = np.union1d(self.magnitudes, added_magnitudes)
         total = np.zeros((3, len(both), size))
         total[:, both.searchsorted(self.magnitudes)] = self.sums
@@ -145,7 +152,7 @@ class RobustMoments:
         return RobustMoments(self.count + rows, self.pivot, both, total)
 
 
-def _summary(deviations: torch.Tensor) -> np.ndarray:
+def _summarize(deviations: torch.Tensor) -> np.ndarray:
     """Return max absolute value, non-zero count, sum and sum of squares (4, F), overwriting the input."""
     first = deviations.sum(0)
     squares = deviations.square_()
@@ -154,10 +161,10 @@ def _summary(deviations: torch.Tensor) -> np.ndarray:
     return torch.stack([farthest, squares.sign_().sum(0), first, second]).numpy()
 
 
-def _table(
+def _bin_entries(
     size: int, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return the magnitudes (K,) that occur among entries (3, m), and the totals (3, K, F) of the entries."""
+    """Sum entries (3, m) by magnitude and feature; return the magnitudes (K,) and the totals (3, K, F)."""
     lowest = magnitudes.min(initial=0)
     span = magnitudes.max(initial=0) - lowest + 1
     cells = (magnitudes - lowest) * size + features
@@ -172,12 +179,12 @@ def _magnitude(distances: np.ndarray) -> np.ndarray:
 
 
 def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
-    """Return each magnitude plus `GAP`, the outlier threshold, or infinity for a missing magnitude."""
+    """Return the outlier threshold above each magnitude (magnitude + `GAP`), or infinity for empty bins."""
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 
 def _robust_median(values: np.ndarray) -> np.ndarray:
-    """Return each feature's median by absolute value (F,), adding a zero row to offset a lone outlier."""
+    """Return each feature's value (F,) of median absolute size. An extra zero row offsets a lone outlier."""
     _check_finite(np.abs(values).max(0))
     sample = np.concatenate([np.zeros_like(values[:1]), values])
     middle = (len(sample) - 1) // 2
@@ -188,6 +195,6 @@ def _robust_median(values: np.ndarray) -> np.ndarray:
 def _check_finite(extremes: np.ndarray) -> None:
     if not np.isfinite(extremes).all():
         raise TrainingDivergedError(
-            "observations must be finite to be scaled, got NaN or infinity in feature "
+            "observations must be finite for normalisation, got NaN or infinity in feature "
             f"{np.flatnonzero(~np.isfinite(extremes))[0]}"
         )

@@ -18,7 +18,9 @@ from torch import nn
 
 from camac_dra.utils.errors import TrainingDivergedError
 
-ROUNDING_TOLERANCE = 2.0**-22  # relative to the mean; a smaller standard deviation is float32's rounding error
+ROUNDING_TOLERANCE = (
+    2.0**-22
+)  # relative to the mean; a smaller standard deviation is float32's rounding error
 _MIN_STD = 2.0**-126  # the smallest normal float32, whose reciprocal is still finite
 _MAX_EXACT = 2.0**24  # beyond it, float32's rounding errors exceed 1
 PRETRAINED_COUNT = 10_000  # pseudo-count, in rows, given to the scaling of a pretrained network
@@ -44,16 +46,16 @@ class RunningMoments:
             return cls.empty(rows.shape[1])
         rows = rows.double()  # squares of very large or small numbers do not fit into float32
         mean = rows.mean(0)
-        found = torch.stack([mean, (rows - mean).square_().sum(0)]).cpu().numpy()
-        return cls(float(len(rows)), *found)
+        moments_array = torch.stack([mean, (rows - mean).square_().sum(0)]).cpu().numpy()
+        return cls(float(len(rows)), *moments_array)
 
     @classmethod
     def from_pretrained(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
-        """Return moments (F,) with a pseudo-count of 10,000 rows, or empty ones for mean 0 and std 1."""
+        """Return the moments (F,) of a pretrained scaler, weighted as 10,000 rows; empty for the identity."""
         if (mean == 0.0).all() and (std == 1.0).all():
             return cls.empty(len(mean))
-        wide = mean.double().cpu().numpy(), std.double().cpu().numpy()
-        return cls(float(PRETRAINED_COUNT), wide[0], PRETRAINED_COUNT * wide[1] ** 2)
+        variance = std.double().cpu().numpy() ** 2
+        return cls(float(PRETRAINED_COUNT), mean.double().cpu().numpy(), PRETRAINED_COUNT * variance)
 
     def merge(self, other: RunningMoments, max_count: float = np.inf) -> RunningMoments:
         """Return the combined moments of both data sets (Chan et al. 1983).
@@ -63,11 +65,13 @@ class RunningMoments:
         if other.count == 0.0:
             return self
         weight = min(1.0, max_count / self.count) if self.count else 1.0
-        mine = self.count * weight
-        count = mine + other.count
+        weighted_count = self.count * weight
+        count = weighted_count + other.count
         delta = other.mean - self.mean
         mean = self.mean + delta * (other.count / count)
-        squares = self.squares * weight + other.squares + delta * delta * (mine * other.count / count)
+        squares = (
+            self.squares * weight + other.squares + delta * delta * (weighted_count * other.count / count)
+        )
         return RunningMoments(count, mean, squares)
 
     @property
@@ -86,8 +90,8 @@ class RunningMoments:
         """Raise ``TrainingDivergedError`` unless the moments of ``name`` are finite as float32."""
         if not (np.abs([self.mean, self.std]) <= np.finfo(np.float32).max).all():
             raise TrainingDivergedError(
-                f"the mean and standard deviation of {name} must be finite, got NaN or infinity; the scaling "
-                "was not changed"
+                f"the mean and standard deviation of {name} must be finite, got NaN or infinity. The "
+                "normalisation statistics were not updated"
             )
 
 
@@ -104,11 +108,11 @@ class ObservationScaler(nn.Module):
         self.register_buffer("scale", torch.ones(size))  # (F,) one over the standard deviation
 
     def features(self, x: torch.Tensor) -> torch.Tensor:
-        """Map features (..., F) to scaled ones."""
+        """Normalise and clip features (..., F)."""
         return (x - self.mean).mul_(self.scale).clamp_(-self.clip, self.clip)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Map observations (..., F) to scaled ones."""
+        """Normalise and clip observations (..., F)."""
         return self.features(x)
 
     def rows(self, x: torch.Tensor) -> torch.Tensor:
@@ -121,7 +125,7 @@ class ObservationScaler(nn.Module):
 
     @torch.no_grad()
     def set_moments(self, moments: RunningMoments) -> None:
-        """Freeze these moments until the next call.
+        """Normalise with ``moments`` from now on.
 
         Raises:
             TrainingDivergedError: the moments are not finite.
@@ -138,7 +142,7 @@ class EntityScaler(ObservationScaler):
     """
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Map observations (..., E, F + 1) to scaled ones."""
+        """Normalise and clip entity rows (..., E, F + 1)."""
         mask = x[..., -1:]
         return torch.cat([self.features(x[..., :-1]) * (mask > 0.5), mask], dim=-1)
 

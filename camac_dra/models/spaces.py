@@ -18,13 +18,18 @@ KINDS = ("discrete", "multi_discrete", "continuous", "array", "dict", "tuple", "
 def describe_space(space: spaces.Space[Any]) -> Description:
     """Return a Discrete, MultiDiscrete or Box space as plain data, which `space_of` reads."""
     if isinstance(space, spaces.Discrete):
-        return {"kind": "discrete", "size": int(space.n), **_start(space)}
+        return {"kind": "discrete", "size": int(space.n), **_describe_start(space)}
     if isinstance(space, spaces.MultiDiscrete):
         sizes = space.nvec.tolist()
-        return {"kind": "multi_discrete", "sizes": sizes, **_start(space), **_dtype(space, np.int64)}
+        return {
+            "kind": "multi_discrete",
+            "sizes": sizes,
+            **_describe_start(space),
+            **_describe_dtype(space, np.int64),
+        }
     if isinstance(space, spaces.Box):
         bounds = {"low": space.low.tolist(), "high": space.high.tolist()}
-        return {"kind": "continuous", **bounds, **_dtype(space, np.float32)}
+        return {"kind": "continuous", **bounds, **_describe_dtype(space, np.float32)}
     raise ConfigurationError(f"action_space must be a Discrete, MultiDiscrete or Box space, got {space}")
 
 
@@ -37,7 +42,7 @@ def describe_observation_space(space: spaces.Space[Any]) -> Description:
     if isinstance(space, spaces.Discrete | spaces.MultiDiscrete):
         return describe_space(space)
     if isinstance(space, spaces.Box | spaces.MultiBinary):
-        return {"kind": "array", "shape": list(space.shape), **_dtype(space, np.float32)}
+        return {"kind": "array", "shape": list(space.shape), **_describe_dtype(space, np.float32)}
     if isinstance(space, spaces.Text):
         return {"kind": "text", "length": space.max_length, "characters": characters_of(space)}
     if isinstance(space, spaces.Tuple | spaces.OneOf):
@@ -59,7 +64,7 @@ def space_of(description: Mapping[str, Any]) -> spaces.Space[Any]:
         space = _build(description)
     except (KeyError, TypeError, ValueError, AssertionError) as error:
         raise ConfigurationError(
-            f"a space must be described as describe_space does, got {description}: {error!r}"
+            f"invalid space description {description} ({error!r}). Create one with describe_space"
         ) from None
     if space is None:
         raise ConfigurationError(
@@ -81,7 +86,7 @@ def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
             low, high = (np.array(description[name], dtype) for name in ("low", "high"))
             return spaces.Box(low, high, dtype=dtype)
         case "array":
-            return _unbounded(tuple(description["shape"]), np.dtype(description.get("dtype", "float32")))
+            return _unbounded_box(tuple(description["shape"]), np.dtype(description.get("dtype", "float32")))
         case "text":
             return spaces.Text(description["length"], min_length=0, charset=description["characters"])
         case "tuple":
@@ -94,7 +99,7 @@ def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
     return None
 
 
-def _unbounded(shape: tuple[int, ...], dtype: Any) -> spaces.Box:
+def _unbounded_box(shape: tuple[int, ...], dtype: Any) -> spaces.Box:
     """Return the widest Box with the given shape and dtype."""
     if dtype.kind == "f":
         return spaces.Box(-np.inf, np.inf, shape, dtype)
@@ -103,9 +108,9 @@ def _unbounded(shape: tuple[int, ...], dtype: Any) -> spaces.Box:
     return spaces.Box(np.iinfo(dtype).min, np.iinfo(dtype).max, shape, dtype)
 
 
-def _start(space: spaces.Discrete | spaces.MultiDiscrete) -> Description:
+def _describe_start(space: spaces.Discrete | spaces.MultiDiscrete) -> Description:
     return {"start": space.start.tolist()} if np.any(space.start) else {}
 
 
-def _dtype(space: spaces.Space[Any], usual: type) -> Description:
-    return {} if space.dtype == usual else {"dtype": str(space.dtype)}
+def _describe_dtype(space: spaces.Space[Any], default: type) -> Description:
+    return {} if space.dtype == default else {"dtype": str(space.dtype)}

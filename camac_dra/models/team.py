@@ -14,7 +14,7 @@ from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError
 
-SHARED = "shared"  # name of the one policy of all agents
+SHARED = "shared"  # name of the policy if all agents share one
 
 
 @dataclass(frozen=True)
@@ -44,14 +44,14 @@ class PolicyMapping:
             ConfigurationError: ``by_group`` was requested, but there are fewer than two groups.
         """
         agent_ids = tuple(env.agent_ids)
-        known = {SHARED: [SHARED] * len(agent_ids), "per_agent": list(agent_ids)}
-        groups = known[sharing] if sharing in known else _groups(env)
+        groups_by_mode = {SHARED: [SHARED] * len(agent_ids), "per_agent": list(agent_ids)}
+        groups = groups_by_mode[sharing] if sharing in groups_by_mode else _group_names(env)
         policies = tuple(dict.fromkeys(groups))
         if sharing == "by_group" and len(policies) < 2:
             raise ConfigurationError(
-                f"training.policies: 'by_group' needs agents of several groups, got {len(agent_ids)} agents "
-                f"of {list(policies) or 'none'}; environment.constraints.groups or "
-                "environment.constraints.num_groups make some"
+                f"training.policies: 'by_group' needs at least two groups, but the {len(agent_ids)} agents "
+                f"belong to {list(policies) or 'no group'}. Define groups with "
+                "environment.constraints.groups or environment.constraints.num_groups"
             )
         return cls(
             agent_ids,
@@ -87,31 +87,31 @@ class PolicyMapping:
             "observations": (self.observation_shape, other.observation_shape),
             "actions": (self.action_space, other.action_space),
         }
-        found = {
-            name: f"{name}: {_abbreviate(own)}, here {_abbreviate(theirs)}"
-            for name, (own, theirs) in pairs.items()
-            if own != theirs
+        messages = {
+            name: f"{name}: {_abbreviate(saved)}, here {_abbreviate(current)}"
+            for name, (saved, current) in pairs.items()
+            if saved != current
         }
-        return found or self._space_differences(other)
+        return messages or self._space_differences(other)
 
     def _space_differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Describe the first agent whose own spaces differ, which padding to common spaces would hide."""
+        """Describe the first per-agent space that differs, even if the padded common spaces are equal."""
         if self.own_spaces is None or other.own_spaces is None:
             return {}
         pairs = zip(self.agent_ids, self.own_spaces.descriptions, other.own_spaces.descriptions, strict=True)
-        for agent, own, theirs in pairs:
-            for name in own:
-                if own[name] != theirs[name]:
-                    before = space_of(own[name])
-                    now = space_of(theirs[name])
+        for agent, saved, current in pairs:
+            for name in saved:
+                if saved[name] != current[name]:
+                    before = space_of(saved[name])
+                    now = space_of(current[name])
                     return {"spaces": f"{name} space of {agent!r}: {before}, here {now}"}
         return {}
 
     def to_description(self) -> dict[str, Any]:
-        """Return the team as plain data, which `from_description` reads."""
+        """Return the mapping as plain data, which `from_description` reads."""
         return {
             "agents": list(self.agent_ids),
-            "policies": [self.policies[number] for number in self.assignment],
+            "policies": [self.policies[policy_index] for policy_index in self.assignment],
             "observation_shape": list(self.observation_shape),
             "action_space": describe_space(self.action_space),
             "resources": list(self.resources),
@@ -121,15 +121,15 @@ class PolicyMapping:
 
     @classmethod
     def from_description(cls, description: Mapping[str, Any]) -> PolicyMapping:
-        """Rebuild a team from the output of `to_description`. Errors from malformed data are not caught."""
-        deciding = [str(name) for name in description["policies"]]
-        policies = tuple(dict.fromkeys(deciding))
+        """Rebuild a mapping from the output of `to_description`. The data is not validated."""
+        agent_policies = [str(name) for name in description["policies"]]
+        policies = tuple(dict.fromkeys(agent_policies))
         agent_ids = tuple(map(str, description["agents"]))
         own_spaces = description.get("own_spaces")
         return cls(
             agent_ids,
             policies,
-            tuple(policies.index(name) for name in deciding),
+            tuple(policies.index(name) for name in agent_policies),
             tuple(map(int, description["observation_shape"])),
             space_of(description["action_space"]),
             tuple(map(str, description["resources"])),
@@ -145,11 +145,11 @@ def _abbreviate(value: Any) -> str:
     return f"{len(value)} ({', '.join(value[:3])}{', ...' if len(value) > 3 else ''})"
 
 
-def _groups(env: Any) -> list[str]:
+def _group_names(env: Any) -> list[str]:
     """Return the name of each agent's group."""
-    named: list[str] | None = getattr(env, "agent_groups", None)
-    if named is not None:
-        return list(named)
+    agent_groups: list[str] | None = getattr(env, "agent_groups", None)
+    if agent_groups is not None:
+        return list(agent_groups)
     constraints = getattr(env, "constraints", None)
     if constraints is None:
         return []

@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.base import BaseModel
-from camac_dra.models.layers import MLP, ResourceTorso, Seed, make_generator, linear
+from camac_dra.models.layers import MLP, ResourceTorso, Seed, linear, make_generator
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -111,5 +111,5 @@ def best_values(next_target: torch.Tensor, next_online: torch.Tensor | None) -> 
     If ``next_online`` is given, the online network selects the action and the target network evaluates it
     (double Q-learning, van Hasselt et al. 2016). Otherwise the target network does both.
     """
-    choosing = next_target if next_online is None else next_online
-    return next_target.gather(-1, choosing.argmax(-1, keepdim=True))
+    selector = next_target if next_online is None else next_online
+    return next_target.gather(-1, selector.argmax(-1, keepdim=True))

@@ -17,7 +17,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.environment.foreign import group_of
 from camac_dra.environment.topology import Topology
-from camac_dra.migrations import checkpoints as earlier
+from camac_dra.migrations import checkpoints as legacy
 from camac_dra.migrations.models import COMMIT, InexactError
 from camac_dra.migrations.observations import Problem
 from camac_dra.models.files import fitting
@@ -35,12 +35,13 @@ def reporting_inexact_migration(name: str) -> Iterator[None]:
         yield
     except InexactError as error:
         raise CheckpointError(
-            f"{name}: today's code cannot do exactly what it did: {error}; commit {COMMIT} can"
+            f"{name}: this version cannot reproduce the checkpoint's behaviour: {error}; commit {COMMIT} can "
+            "load it"
         ) from None
 
 
 def migrate_parts(
-    then: Mapping[str, Any], settings: dict[str, Any], name: str, problem: EnvironmentConfig | None
+    old_parts: Mapping[str, Any], settings: dict[str, Any], name: str, problem: EnvironmentConfig | None
 ) -> dict[str, Any]:
     """Migrate the parts of a version 1 `Checkpoint` to the current format (see `read_checkpoint`).
 
@@ -49,23 +50,23 @@ def migrate_parts(
     Raises:
         CheckpointError: the checkpoint is corrupt or cannot be migrated exactly.
     """
-    team: PolicyMapping = then["team"]
+    team: PolicyMapping = old_parts["team"]
     with fitting(name), reporting_inexact_migration(name):
-        found, gone = earlier.without_retired(settings, to_act=not then["state"])
-        config = build_config(found)
+        current_settings, retired = legacy.without_retired(settings, to_act=not old_parts["state"])
+        config = build_config(current_settings)
         team = _with_policies(team, config)
-        seen = None
-        if (own := config.environment).factory is None:
-            team = replace(team, observation_shape=_observation_parameters(own, own, settings).shape)
-            here = own if problem is None or problem.resource_ids != own.resource_ids else problem
-            if len(team.policies) > 1 and here.agent_ids != own.agent_ids:
-                here = own  # the mismatch is reported later, when the agents are compared
-            seen = _observation_parameters(own, here, settings)
-        kinds = earlier.kinds(team.policies, team.assignment, seen)
+        observed = None
+        if (trained := config.environment).factory is None:
+            team = replace(team, observation_shape=_observation_parameters(trained, trained, settings).shape)
+            target = trained if problem is None or problem.resource_ids != trained.resource_ids else problem
+            if len(team.policies) > 1 and target.agent_ids != trained.agent_ids:
+                target = trained  # the mismatch is reported later, when the agents are compared
+            observed = _observation_parameters(trained, target, settings)
+        kinds = legacy.kinds(team.policies, team.assignment, observed)
         policies = {
-            kind: earlier.Policy(
-                weights=then["weights"][policy],
-                problem=seen,
+            kind: legacy.Policy(
+                weights=old_parts["weights"][policy],
+                problem=observed,
                 agents=agents,
                 components=getattr(team.action_space, "nvec", np.ones(1)).size,
                 model=settings["model"],
@@ -73,23 +74,27 @@ def migrate_parts(
             for kind, (policy, agents) in kinds.items()
         }
         if len(kinds) > len(team.policies):
-            deciding = {
-                agent: number for number, (_, agents) in enumerate(kinds.values()) for agent in agents
+            policy_of_agent = {
+                agent: index for index, (_, agents) in enumerate(kinds.values()) for agent in agents
             }
-            assignment = tuple(deciding[agent] for agent in range(len(deciding)))
+            assignment = tuple(policy_of_agent[agent] for agent in range(len(policy_of_agent)))
             team = replace(team, policies=tuple(kinds), assignment=assignment)
-        parts: dict[str, Any] = {"weights": {kind: one.migrated() for kind, one in policies.items()}}
-        if then["state"]:
-            parts |= earlier.training(then["optimizers"], then["state"], then["metrics"], policies)
+        parts: dict[str, Any] = {
+            "weights": {kind: migration.migrated() for kind, migration in policies.items()}
+        }
+        if old_parts["state"]:
+            parts |= legacy.training(
+                old_parts["optimizers"], old_parts["state"], old_parts["metrics"], policies
+            )
         if "lost" in parts:
             parts["lost"] = ". ".join(
-                [parts["lost"], *(f"{path} is gone: {instead}" for path, instead in gone.items())]
+                [parts["lost"], *(f"{path} is gone: {replacement}" for path, replacement in retired.items())]
             )
     return {"team": team, "config": as_yaml(config), **parts}
 
 
 def _with_policies(team: PolicyMapping, config: Config) -> PolicyMapping:
-    """Return the team with policies assigned by ``training.policies``, without creating an environment."""
+    """Reassign agents to policies according to ``training.policies``, without creating an environment."""
     groups: dict[str, Any] = {"agent_groups": [group_of(agent) for agent in team.agent_ids]}
     if config.environment.factory is None:
         groups = {"constraints": Constraints.from_config(config.environment)}
@@ -103,17 +108,22 @@ def _with_policies(team: PolicyMapping, config: Config) -> PolicyMapping:
     return PolicyMapping.of(env, config.training.policies)
 
 
-def _observation_parameters(trained: EnvironmentConfig, here: EnvironmentConfig, settings: dict[str, Any]) -> Problem:
-    """Return the parameters that determine the trained agents' observations in ``here``; imports no code."""
-    constraints = Constraints.from_config(here)
-    topology = Topology.generate(here.topology, here.agent_ids, here.topology_options)
+def _observation_parameters(
+    trained: EnvironmentConfig, target: EnvironmentConfig, settings: dict[str, Any]
+) -> Problem:
+    """Return the parameters that determine the trained agents' observations in the ``target`` environment.
+
+    No code that the checkpoint names is imported.
+    """
+    constraints = Constraints.from_config(target)
+    topology = Topology.generate(target.topology, target.agent_ids, target.topology_options)
     days = False
     if trained.dynamics.kind == "replay":
         days = any(map(np.any, make_dynamics(trained, Constraints.from_config(trained), 1).clock(0)))
     graph = trained.observation_type == "graph"
     return Problem(
         settings=settings["environment"],
-        rows=1 + topology.neighbor_arrays(here.max_neighbors)[0].shape[1] if graph else 0,
+        rows=1 + topology.neighbor_arrays(target.max_neighbors)[0].shape[1] if graph else 0,
         objectives=len(OBJECTIVES) if trained.objective_weights == SAMPLED else 0,
         days=days,
         neighbours=topology.degrees,
@@ -121,5 +131,5 @@ def _observation_parameters(trained: EnvironmentConfig, here: EnvironmentConfig,
         sizes=constraints.groups.sizes,
         capacity=constraints.capacity,
         agent_limit=constraints.agent_limit,
-        mean_weight=here.mean_weight,
+        mean_weight=target.mean_weight,
     )

@@ -46,7 +46,7 @@ def test_policy_picks_the_highest_scoring_action(name: str) -> None:
     assert action == model.outputs(torch.from_numpy(STATE)[None]).argmax()
 
 
-def test_network_without_an_output_layer_gets_one() -> None:
+def test_as_policy_adds_a_missing_output_layer() -> None:
     """The added output layer is determined by the seed."""
     body = AttentionNetwork(input_dim=64, num_heads=8, seed=1)
     agents = [as_policy(body, 10, seed=seed) for seed in (0, 0, 1, 2, 3)]
@@ -59,11 +59,11 @@ def test_network_without_an_output_layer_gets_one() -> None:
 
 
 def test_incompatible_models_are_rejected() -> None:
-    with pytest.raises(ModelError, match=r"must decide on Discrete\(10\), got a QNetwork for other actions"):
+    with pytest.raises(ModelError, match=r"outputs of QNetwork do not match the action space Discrete\(10\)"):
         as_policy(QNetwork(6, 4), 10)
-    with pytest.raises(ModelError, match=r"must decide on Discrete\(4\), got a ValueNetwork for other"):
+    with pytest.raises(ModelError, match=r"of ValueNetwork do not match the action space Discrete\(4\)"):
         as_policy(ValueNetwork(6), 4)
-    with pytest.raises(ModelError, match="must be a torch module or have a method act, got dict"):
+    with pytest.raises(ModelError, match=r"must be a torch module or have an act\(\) method, got dict"):
         as_policy({}, 4)
     with pytest.raises(ModelError, match=r"Linear must map observations of shape \(1, 6\) to \(1, 4\), got"):
         as_policy(nn.Linear(6, 3), 4).act(np.zeros(6))
@@ -77,19 +77,19 @@ def test_as_policy_accepts_plain_modules_and_existing_policies() -> None:
     actions = {policy.act(x) for _ in range(50)}  # dropout is disabled when acting
     assert actions == {int(layer(torch.tensor(x, dtype=torch.float32)).argmax())}
 
-    class Ready:
+    class ConstantPolicy:
         def act(self, observation: np.ndarray) -> int:
             return 3
 
-    ready = Ready()
-    assert as_policy(ready, 4) is ready
+    constant = ConstantPolicy()
+    assert as_policy(constant, 4) is constant
 
 
-def test_mask_is_respected_and_must_allow_an_action() -> None:
+def test_act_respects_the_mask_and_rejects_an_empty_one() -> None:
     policy = as_policy(QNetwork(6, 4), 4)
     for action, mask in enumerate(np.eye(4, dtype=bool)):
         assert policy.act(np.zeros(6), action_mask=mask) == action
-    with pytest.raises(ActionError, match="action_mask must allow at least one action, got none"):
+    with pytest.raises(ActionError, match="action_mask must allow at least one action"):
         policy.act(np.zeros(6), action_mask=np.zeros(4))
 
 
@@ -101,7 +101,7 @@ def test_non_finite_observations_and_outputs_are_rejected() -> None:
         as_policy(model, 4).act(state)
     with torch.no_grad():
         model.advantage.bias[1] = torch.nan  # weight changes take effect immediately
-    with pytest.raises(ModelError, match="policy must give numbers, got nan"):
+    with pytest.raises(ModelError, match="policy network's output contains NaN"):
         as_policy(model, 4).act(np.zeros(6))
 
 
@@ -128,16 +128,18 @@ def test_each_agent_uses_its_assigned_network(action: str, assignment: tuple[int
     observations = torch.randn(7, 4, 6)
     best = policy.actions(observations.numpy())
     drawn, log_probs = policy.sample(observations, torch.Generator().manual_seed(0))
-    for agent, number in enumerate(assignment):
+    for agent, policy_index in enumerate(assignment):
         with torch.no_grad():
-            distribution = actors[number].head.distribution(actors[number](observations[:, agent]))
-        mode = actors[number].head.to_environment(distribution.mode())
+            distribution = actors[policy_index].head.distribution(
+                actors[policy_index](observations[:, agent])
+            )
+        mode = actors[policy_index].head.to_environment(distribution.mode())
         np.testing.assert_allclose(best[:, agent], mode, rtol=1e-5)
         torch.testing.assert_close(log_probs[:, agent], distribution.log_prob(drawn[:, agent].clone()))
         alone = policy.actions(observations[:, [agent]].numpy(), [agent])
         np.testing.assert_allclose(alone[:, 0], mode, rtol=1e-5)
-        one = policy.act(observations[0, agent].numpy(), "abcd"[agent])
-        np.testing.assert_allclose(one, mode[0], rtol=1e-5)
+        single = policy.act(observations[0, agent].numpy(), "abcd"[agent])
+        np.testing.assert_allclose(single, mode[0], rtol=1e-5)
 
 
 def test_policies_keep_their_hidden_state_until_reset() -> None:
@@ -156,7 +158,7 @@ def test_policies_keep_their_hidden_state_until_reset() -> None:
     assert policy.act(states[0], "b") == first  # each agent has its own hidden state
     policy.reset()
     assert [policy.act(states[0], "a"), policy.act(states[1], "a")] == [first, second]
-    with pytest.raises(ModelError, match=r"must be of \(1, 2\) copies and agents as before, got \(3, 2\)"):
+    with pytest.raises(ModelError, match=r"\(environments, agents\) changed from \(1, 2\) to \(3, 2\)"):
         policy.actions(np.zeros((3, 2, 6)))
     with pytest.raises(ModelError, match="agent_id must be one of the 2 agents"):
         policy.act(states[0])

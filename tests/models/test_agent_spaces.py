@@ -50,7 +50,7 @@ ACTIONS = [
 ]
 
 
-class Sampler(ParallelEnv):
+class RandomObservationEnv(ParallelEnv):
     """Emits random observations, and records them and the actions it receives."""
 
     metadata: ClassVar = {"name": "sampler_v0"}
@@ -70,21 +70,21 @@ class Sampler(ParallelEnv):
         self.agents = list(self.possible_agents)
         for agent in self.agents:
             self._observations[agent].seed(seed + agent)
-        return self._show(), {}
+        return self._observe(), {}
 
     def step(self, actions):
         self.received = actions
         never = dict.fromkeys(self.agents, False)
-        return self._show(), dict.fromkeys(self.agents, 0.0), never, never, {}
+        return self._observe(), dict.fromkeys(self.agents, 0.0), never, never, {}
 
-    def _show(self):
-        self.shown = {agent: self._observations[agent].sample() for agent in self.agents}
-        return self.shown
+    def _observe(self):
+        self.last_observations = {agent: self._observations[agent].sample() for agent in self.agents}
+        return self.last_observations
 
 
 def policy_and_environment(observations, actions, **manifest):
-    """Return a random policy whose team was round-tripped through a manifest, and its environment."""
-    env = ForeignVectorEnvironment(lambda: Sampler(observations, actions))
+    """Return a random policy (its mapping round-tripped through a manifest) and its environment."""
+    env = ForeignVectorEnvironment(lambda: RandomObservationEnv(observations, actions))
     team = PolicyMapping.from_description(
         json.loads(json_bytes({**PolicyMapping.of(env).to_description(), **manifest}))
     )
@@ -107,16 +107,18 @@ def test_act_returns_the_same_action_as_evaluation(seed):
         observations = [OBSERVATIONS[seed]] * 3
     actions = [kind[index] for index in rng.integers(len(kind), size=3)]
     policy, env = policy_and_environment(observations, actions)
-    own = env.envs[0]
+    inner = env.envs[0]
     for _ in range(5):
-        from_own = {agent: policy.act(observation, agent) for agent, observation in own.shown.items()}
+        from_raw = {
+            agent: policy.act(observation, agent) for agent, observation in inner.last_observations.items()
+        }
         from_flat = {
-            agent: policy.act(env.observations[0, agent].ravel(), str(agent)) for agent in own.agents
+            agent: policy.act(env.observations[0, agent].ravel(), str(agent)) for agent in inner.agents
         }
         env.step(policy.actions_in(env))
-        for agent, action in own.received.items():
-            assert actions[agent].contains(from_own[agent])
-            np.testing.assert_allclose(from_own[agent], action, atol=1e-4)
+        for agent, action in inner.received.items():
+            assert actions[agent].contains(from_raw[agent])
+            np.testing.assert_allclose(from_raw[agent], action, atol=1e-4)
             np.testing.assert_allclose(from_flat[agent], action, atol=1e-4)
 
 
@@ -128,31 +130,33 @@ def test_action_space_round_trips_through_json(space):
 @pytest.mark.parametrize(
     ("space", "expected"), [(spaces.Text(3), [10, 1, 62]), (spaces.Text(3, charset="A01"), [0, 2, 3])]
 )
-def test_character_indices_are_the_same_in_every_process(space, expected):
+def test_text_observations_use_a_fixed_character_order(space, expected):
     assert flattened("agent", space, "A1").tolist() == expected
 
 
-class Visiting(Sampler):
-    """Agent 1 is present only in the steps listed in ``VISITS``."""
+class IntermittentAgentEnv(RandomObservationEnv):
+    """Agent 1 is present only in the steps listed in ``PRESENT_STEPS``."""
 
-    VISITS = (2, 3, 6, 7, 8)
+    PRESENT_STEPS = (2, 3, 6, 7, 8)
 
     def reset(self, seed=None, options=None):
         super().reset(seed)
         self.time = 0
         self.agents = [0]
-        return self._show(), {}
+        return self._observe(), {}
 
     def step(self, actions):
         _, rewards, _, never, infos = super().step(actions)
         self.time += 1
-        ends = {agent: agent == 1 and self.time not in self.VISITS for agent in self.agents}
-        self.agents = [0, 1] if self.time in self.VISITS else [0]
-        return self._show(), rewards, ends, never, infos
+        ends = {agent: agent == 1 and self.time not in self.PRESENT_STEPS for agent in self.agents}
+        self.agents = [0, 1] if self.time in self.PRESENT_STEPS else [0]
+        return self._observe(), rewards, ends, never, infos
 
 
-def visiting(num_envs=1, seed=0):
-    return ForeignVectorEnvironment(lambda: Visiting([UNIT] * 2, [UNIT] * 2), num_envs, seed, max_steps=10)
+def make_intermittent_env(num_envs=1, seed=0):
+    return ForeignVectorEnvironment(
+        lambda: IntermittentAgentEnv([UNIT] * 2, [UNIT] * 2), num_envs, seed, max_steps=10
+    )
 
 
 RECURRENT = {
@@ -161,34 +165,36 @@ RECURRENT = {
 }
 
 
-def test_a_recurrent_agent_that_joins_or_returns_acts_as_in_evaluation():
-    env = visiting()
+def test_act_matches_evaluation_when_a_recurrent_agent_rejoins():
+    env = make_intermittent_env()
     team = PolicyMapping.of(env)
     actor = make_actor(build_config(RECURRENT), team)
     with torch.no_grad():
         actor.output.weight.mul_(50.0)
     evaluated = JointPolicy([actor], team)
-    own_loop = JointPolicy([actor], team)
+    manual = JointPolicy([actor], team)
     env.reset(0)
-    own = env.envs[0]
+    inner = env.envs[0]
     for time in range(9):
         if time == 6:
-            own_loop.reset(1)
-        actions = {agent: own_loop.act(observation, agent) for agent, observation in own.shown.items()}
+            manual.reset(1)
+        actions = {
+            agent: manual.act(observation, agent) for agent, observation in inner.last_observations.items()
+        }
         env.step(evaluated.actions_in(env))
         for agent, action in actions.items():
-            np.testing.assert_allclose(action, own.received[agent], atol=1e-6)
+            np.testing.assert_allclose(action, inner.received[agent], atol=1e-6)
 
 
 @pytest.mark.slow
 def test_learner_uses_the_same_hidden_state_as_the_sampler():
-    algorithm = build_algorithm(build_config(RECURRENT), visiting)
+    algorithm = build_algorithm(build_config(RECURRENT), make_intermittent_env)
     fragment = algorithm.env_runner.sample()
     assert fragment.hidden_resets[:6, 0, 1].tolist() == [True, True, False, False, True, True]
     assert_learning_sees_what_sampling_saw(algorithm, fragment)
 
 
-def test_the_description_of_an_image_has_no_bounds():
+def test_image_space_description_omits_the_bounds():
     assert len(json_bytes(describe_observation_space(spaces.Box(0, 255, (457, 120, 3), np.uint8)))) < 100
 
 
@@ -222,7 +228,7 @@ def test_mask_refers_to_the_agents_own_action_space():
         ([0.5], 1, "shape"),
         ("text", 1, "observation"),
         ([0.0, 0.0, 0.0, np.inf, 0.0], 1, "finite"),
-        ({"load": [0.5, 0.5], "age": 1}, None, "give its agent_id"),
+        ({"load": [0.5, 0.5], "age": 1}, None, "pass agent_id"),
     ],
 )
 def test_observation_outside_the_space_is_rejected(observation, agent, message):
@@ -246,7 +252,9 @@ def test_raw_action_is_returned_without_agent_id_or_stored_spaces(caplog):
 def test_space_mismatch_is_detected_despite_padding():
     teams = [
         PolicyMapping.of(
-            ForeignVectorEnvironment(lambda own=own: Sampler([UNIT] * 2, [own, spaces.Discrete(5)]))
+            ForeignVectorEnvironment(
+                lambda own=own: RandomObservationEnv([UNIT] * 2, [own, spaces.Discrete(5)])
+            )
         )
         for own in (spaces.Discrete(2), spaces.Discrete(3))
     ]

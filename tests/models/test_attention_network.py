@@ -27,17 +27,19 @@ def entities(*shape: int, seed: int = 0) -> torch.Tensor:
 
 def reference(network: AttentionNetwork) -> nn.MultiheadAttention:
     """Return torch's attention with the same weights."""
-    torchs = nn.MultiheadAttention(F, network.num_heads, batch_first=True)
+    torch_attention = nn.MultiheadAttention(F, network.num_heads, batch_first=True)
     with torch.no_grad():
-        torchs.in_proj_weight.copy_(
+        torch_attention.in_proj_weight.copy_(
             torch.cat([network.query.weight, network.key.weight, network.value.weight])
         )
-        torchs.in_proj_bias.copy_(torch.cat([network.query.bias, network.key.bias, network.value.bias]))
-    torchs.out_proj.load_state_dict(network.attended.state_dict())
-    return torchs
+        torch_attention.in_proj_bias.copy_(
+            torch.cat([network.query.bias, network.key.bias, network.value.bias])
+        )
+    torch_attention.out_proj.load_state_dict(network.attended.state_dict())
+    return torch_attention
 
 
-def shaken() -> AttentionNetwork:
+def perturbed_network() -> AttentionNetwork:
     network = make()
     with torch.no_grad():
         for parameter in network.parameters():
@@ -46,22 +48,22 @@ def shaken() -> AttentionNetwork:
 
 
 def test_output_matches_torch_multi_head_attention() -> None:
-    network = shaken()
+    network = perturbed_network()
     queries = entities(4, 2, seed=1)
     keys = entities(4, 5, seed=2)
     values = entities(4, 5, seed=3)
     mask = torch.tensor([True, False, True, True, False]).expand(4, 5)
-    for seen in (None, mask):
-        unseen = None if seen is None else ~seen
+    for visible in (None, mask):
+        hidden = None if visible is None else ~visible
         expected, weights = reference(network)(
-            queries, keys, values, key_padding_mask=unseen, average_attn_weights=False
+            queries, keys, values, key_padding_mask=hidden, average_attn_weights=False
         )
-        torch.testing.assert_close(network(queries, keys, values, seen), expected)
+        torch.testing.assert_close(network(queries, keys, values, visible), expected)
         torch.testing.assert_close(network.get_attention_weights(), weights)
 
 
 @pytest.mark.parametrize("options", [{}, {"hidden_sizes": (8,)}, {"hidden_sizes": (8,), "output_size": 4}])
-def test_shapes(options: dict[str, Any]) -> None:
+def test_outputs_have_the_expected_shapes(options: dict[str, Any]) -> None:
     network = make(**options)
     size = network.output_size
     assert size == (4 if "output_size" in options else 8 if options else F)
@@ -82,17 +84,19 @@ OPTIONS = [{}, {"output_size": 4, "hidden_sizes": (8,)}]
     st.sampled_from([0.0, -3.0, 1e30]),
     st.sampled_from(OPTIONS),
 )
-def test_masked_entities_have_no_influence(seen: list[bool], junk: float, options: dict[str, Any]) -> None:
+def test_masked_entities_have_no_influence(visible: list[bool], junk: float, options: dict[str, Any]) -> None:
     network = make(**options)
-    mask = torch.tensor(seen).expand(3, 5)
+    mask = torch.tensor(visible).expand(3, 5)
     queries = entities(3, 2, seed=1)
     keys = entities(3, 5, seed=2)
     other = keys.clone()
     other[~mask] = junk
     expected = network(queries, keys, keys, mask)
     assert torch.equal(network(queries, other, other, mask), expected)
-    torch.testing.assert_close(network(queries, keys[:, mask[0]], None) if any(seen) else expected, expected)
-    weights = network.get_attention_weights() if not any(seen) else None
+    torch.testing.assert_close(
+        network(queries, keys[:, mask[0]], None) if any(visible) else expected, expected
+    )
+    weights = network.get_attention_weights() if not any(visible) else None
     assert weights is None or not weights.any()
 
 
@@ -107,13 +111,13 @@ def test_the_order_of_entities_does_not_matter(order: list[int], options: dict[s
     torch.testing.assert_close(
         network(queries, keys[:, order], keys[:, order], mask[:, order]), expected, rtol=1e-4, atol=1e-5
     )
-    turned = network(keys[:, order])  # self-attention is equivariant
-    torch.testing.assert_close(turned, network(keys)[:, order], rtol=1e-4, atol=1e-5)
+    permuted = network(keys[:, order])  # self-attention is equivariant
+    torch.testing.assert_close(permuted, network(keys)[:, order], rtol=1e-4, atol=1e-5)
 
 
 def test_weights_sum_to_one_and_carry_no_gradient() -> None:
     network = make()
-    with pytest.raises(ModelError, match="get_attention_weights needs a forward pass before it"):
+    with pytest.raises(ModelError, match=r"call forward\(\) before get_attention_weights\(\)"):
         network.get_attention_weights()
     network(entities(2, 4))
     weights = network.get_attention_weights()

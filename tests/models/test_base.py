@@ -62,7 +62,7 @@ MODELS: dict[str, Any] = {
 STATES = torch.randn(7, 6, generator=torch.Generator().manual_seed(0))
 
 
-def shaken(model: BaseModel) -> BaseModel:
+def perturb(model: BaseModel) -> BaseModel:
     """Perturb every weight and buffer so that it differs from its initial value."""
     with torch.no_grad():
         for tensor in model.state_dict().values():
@@ -72,7 +72,7 @@ def shaken(model: BaseModel) -> BaseModel:
 
 @pytest.mark.parametrize("kind", MODELS)
 def test_loaded_model_gives_identical_outputs(kind: str, tmp_path: Path) -> None:
-    model = shaken(MODELS[kind]())
+    model = perturb(MODELS[kind]())
     path = tmp_path / "new" / "model.pt"
     model.save(path)
     loaded = load_model(path)
@@ -88,17 +88,17 @@ def test_loaded_model_gives_identical_outputs(kind: str, tmp_path: Path) -> None
 
 @pytest.mark.parametrize("kind", MODELS)
 @pytest.mark.parametrize("scale", [1.0, 1e4])
-def test_gradients_are_finite_and_reach_all_acting_parameters(kind: str, scale: float) -> None:
+def test_all_inference_parameters_get_finite_gradients(kind: str, scale: float) -> None:
     model = MODELS[kind]()
     model.outputs(STATES * scale).square().mean().backward()
     gradients = {name: p.grad for name, p in model.named_parameters() if p.grad is not None}
-    apart = ("value.", "actor.log_std") if isinstance(model, PolicyNetwork) else ("target.",)
-    acting = {name for name, _ in model.named_parameters() if not name.startswith(apart)}
+    excluded = ("value.", "actor.log_std") if isinstance(model, PolicyNetwork) else ("target.",)
+    acting = {name for name, _ in model.named_parameters() if not name.startswith(excluded)}
     assert acting <= set(gradients)
     assert all(torch.isfinite(gradient).all() for gradient in gradients.values())
 
 
-def test_initial_weights_come_from_the_seed_alone() -> None:
+def test_seed_determines_the_initial_weights() -> None:
     makers: list[Any] = [
         lambda s: QNetwork(6, 3, seed=s),
         lambda s: DQNAgent(6, 3, seed=s),
@@ -107,9 +107,9 @@ def test_initial_weights_come_from_the_seed_alone() -> None:
         lambda s: GraphNeuralNetwork(6, (8,), 3, seed=s),
     ]
     for make in makers:
-        one, same, other = (make(seed).state_dict() for seed in (1, 1, 2))
-        assert all(torch.equal(one[key], same[key]) for key in one)
-        assert any(not torch.equal(one[key], other[key]) for key in one)
+        first, same, other = (make(seed).state_dict() for seed in (1, 1, 2))
+        assert all(torch.equal(first[key], same[key]) for key in first)
+        assert any(not torch.equal(first[key], other[key]) for key in first)
 
 
 # Corrupt files
@@ -121,7 +121,7 @@ def saved(tmp_path: Path) -> Path:
     return tmp_path / "model.pt"
 
 
-def refused(path: Path, match: str) -> None:
+def assert_load_fails(path: Path, match: str) -> None:
     """Assert that loading the file fails and leaves the model unchanged."""
     model = QNetwork(6, 4, hidden_sizes=(8,), seed=1)
     before = {key: value.clone() for key, value in model.state_dict().items()}
@@ -136,7 +136,9 @@ class Evil:
 
 
 @pytest.mark.parametrize("how", ["pickle", "torch", "in the weights", "in the configuration"])
-def test_code_is_refused_and_never_run(how: str, saved: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_code_in_a_model_file_is_rejected_and_never_run(
+    how: str, saved: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(saved.parent)
     record = torch.load(saved, weights_only=True)
     if how == "pickle":
@@ -147,8 +149,8 @@ def test_code_is_refused_and_never_run(how: str, saved: Path, monkeypatch: pytes
         torch.save({**record, "weights": {"torso": Evil()}}, saved)
     else:
         torch.save({**record, "config": {"input_size": Evil()}}, saved)
-    refused(saved, r"model\.pt: holds more than plain tensors, or is damaged")
-    with pytest.raises(CheckpointError, match="holds more than plain tensors"):
+    assert_load_fails(saved, r"model\.pt: is damaged or contains objects other than tensors")
+    with pytest.raises(CheckpointError, match="contains objects other than tensors"):
         load_model(saved)
     assert not (saved.parent / "pwned").exists()
 
@@ -162,16 +164,16 @@ def test_loading_never_imports_a_class_named_in_the_file(
     content = read_model_file(saved)
     for name in ("trojan_horse.Model", "os.system", "camac_dra.models.base.BaseModel"):
         write_model_file(saved, {**content, "class": name})
-        with pytest.raises(CheckpointError, match=rf"class of a model must be known .*'{name}'"):
+        with pytest.raises(CheckpointError, match=rf"unknown model class '{name}'"):
             load_model(saved)
     assert not (saved.parent / "pwned").exists()
 
 
-def test_truncated_files_are_refused(saved: Path) -> None:
+def test_truncated_files_are_rejected(saved: Path) -> None:
     data = saved.read_bytes()
     for length in (0, 1, len(data) // 2, len(data) - 1):
         saved.write_bytes(data[:length])
-        refused(saved, r"model\.pt: holds more than plain tensors, or is damaged")
+        assert_load_fails(saved, r"model\.pt: is damaged or contains objects other than tensors")
 
 
 def test_a_flipped_bit_in_a_weight_is_detected(saved: Path) -> None:
@@ -180,60 +182,62 @@ def test_a_flipped_bit_in_a_weight_is_detected(saved: Path) -> None:
     at = bytes(data).index(weight.numpy().tobytes())
     data[at] ^= 1
     saved.write_bytes(data)
-    refused(saved, "has another checksum")
+    assert_load_fails(saved, "checksum mismatch")
 
 
 @pytest.mark.parametrize(
     ("change", "match"),
     [
-        ({"format": "something"}, "must be a model that BaseModel.save wrote"),
-        ({"version": 99}, r"must be of model version 1 or 2, got 99"),
-        ({"config": {"input_size": 7}}, "belongs to another model: .*'input_size': 7"),
-        ({"class": "another.Class"}, "belongs to another model: another.Class"),
+        ({"format": "something"}, "is not a model file"),
+        ({"version": 99}, r"model file version must be 1 or 2, got 99"),
+        ({"config": {"input_size": 7}}, "from a different model. The file contains .*'input_size': 7"),
+        ({"class": "another.Class"}, "from a different model. The file contains another.Class"),
         ({"weights": {}}, "do not fit this network: Missing key"),
     ],
 )
-def test_changed_files_are_refused(change: dict[str, Any], match: str, saved: Path) -> None:
+def test_files_with_mismatched_contents_are_rejected(change: dict[str, Any], match: str, saved: Path) -> None:
     torch.save({**torch.load(saved, weights_only=True), **change}, saved)
-    refused(saved, match)
+    assert_load_fails(saved, match)
 
 
-def test_foreign_files_are_refused(saved: Path, tmp_path: Path) -> None:
+def test_paths_that_are_not_model_files_are_rejected(saved: Path, tmp_path: Path) -> None:
     torch.save({"layer": torch.zeros(3)}, saved)
-    refused(saved, "must be a model that BaseModel.save wrote")
+    assert_load_fails(saved, "is not a model file")
     torch.save(torch.zeros(3), saved)
-    refused(saved, "must be a model that BaseModel.save wrote")
-    refused(tmp_path / "none.pt", r"none\.pt: no such model file")
-    refused(tmp_path, "cannot be read: it is a folder")
+    assert_load_fails(saved, "is not a model file")
+    assert_load_fails(tmp_path / "none.pt", r"none\.pt: no such model file")
+    assert_load_fails(tmp_path, "cannot be read: it is a folder")
 
 
-class Grown(CustomModel):
+class ChangedModel(CustomModel):
     """Simulates a model whose code changed after it was saved."""
 
     def __init__(self, input_size: int, output_size: int):
         super().__init__(input_size, output_size)
-        self.fc3 = nn.Linear(GROWN["input"], 3)
+        self.fc3 = nn.Linear(CHANGED_SIZES["input"], 3)
 
 
-GROWN = {"input": 3}
+CHANGED_SIZES = {"input": 3}
 
 
-def test_weights_that_no_longer_fit_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_weights_are_rejected_after_the_architecture_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = tmp_path / "model.pt"
-    Grown(6, 4).save(path)
-    monkeypatch.setitem(GROWN, "input", 5)
+    ChangedModel(6, 4).save(path)
+    monkeypatch.setitem(CHANGED_SIZES, "input", 5)
     with pytest.raises(
         CheckpointError, match=r"do not fit this network: size mismatch for fc3\.weight: .*\[3, 3\].*\[3, 5\]"
     ):
         load_model(path)
-    model = Grown(6, 4)
+    model = ChangedModel(6, 4)
     before = model.fc1.weight.clone()
     with pytest.raises(CheckpointError, match=r"size mismatch for fc3\.weight"):
         model.load(path)
     assert torch.equal(model.fc1.weight, before)
 
 
-def test_a_failed_write_leaves_the_old_file(saved: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_save_keeps_the_previous_file(saved: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     before = saved.read_bytes()
 
     def full(*_: Any) -> None:
@@ -249,7 +253,7 @@ def test_a_failed_write_leaves_the_old_file(saved: Path, monkeypatch: pytest.Mon
 # Custom models
 
 
-class Deep(BaseModel):
+class IncompleteConfig(BaseModel):
     def __init__(self, input_size: int, output_size: int, depth: int) -> None:
         super().__init__(input_size, output_size)
         self.depth = depth
@@ -259,18 +263,20 @@ class Deep(BaseModel):
         return self.fc(state)
 
 
-class Odd(Deep):
+class UnsavableConfig(IncompleteConfig):
     def get_config(self) -> dict[str, Any]:
         return {**super().get_config(), "depth": object()}
 
 
-def test_incomplete_configurations_are_refused_when_saving(tmp_path: Path) -> None:
+def test_save_rejects_an_invalid_get_config_result(tmp_path: Path) -> None:
     with pytest.raises(
-        ModelError, match=r"Deep.get_config must return the arguments of its constructor.*depth"
+        ModelError, match=r"IncompleteConfig.get_config must return the arguments of its constructor.*depth"
     ):
-        Deep(3, 2, 1).save(tmp_path / "m.pt")
-    with pytest.raises(CheckpointError, match=r"Odd\.config\.depth must consist of numbers.*got object"):
-        Odd(3, 2, 1).save(tmp_path / "m.pt")
+        IncompleteConfig(3, 2, 1).save(tmp_path / "m.pt")
+    with pytest.raises(
+        CheckpointError, match=r"UnsavableConfig\.config\.depth must consist of numbers.*got object"
+    ):
+        UnsavableConfig(3, 2, 1).save(tmp_path / "m.pt")
     assert not list(tmp_path.iterdir())
 
 
@@ -333,7 +339,7 @@ def test_unknown_names_raise_attribute_error() -> None:
         assert getattr(camac_dra.models, name).__name__ == name
 
 
-def test_training_state_is_kept(tmp_path: Path) -> None:
+def test_save_and_load_preserve_the_training_state(tmp_path: Path) -> None:
     agent = DQNAgent(6, 4, hidden_sizes=(8,), seed=0, target_update_freq=7)
     rng = np.random.default_rng(0)
     for _ in range(20):

@@ -7,10 +7,10 @@ import torch
 from camac_dra.models.networks.choice import ChoiceNetwork
 
 
-def rows(choices: int, possible: int) -> torch.Tensor:
-    """Return three observations of ``choices`` actions with 4 features; the first ``possible`` are valid."""
+def rows(choices: int, num_valid: int) -> torch.Tensor:
+    """Return three observations of ``choices`` actions with 4 features; the first ``num_valid`` are valid."""
     x = torch.randn(3, choices, 5, generator=torch.Generator().manual_seed(0))
-    x[..., -1] = (torch.arange(choices) < possible).float()
+    x[..., -1] = (torch.arange(choices) < num_valid).float()
     return x
 
 

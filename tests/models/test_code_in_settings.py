@@ -15,7 +15,7 @@ from camac_dra.utils.schema.catalog import Node, inlined_schema
 # String settings that are never imported. Add a new setting here only if it is never imported either.
 TRACE = ("demand", "price", "capacity", "start", "end")
 DAYS = ("sessions", "price", "start", "end")
-NAMES_FILES_AND_DATES = {
+DATA_SETTINGS = {
     "environment.agent_names",
     "environment.agent_prefix",
     "environment.constraints.access",
@@ -33,23 +33,23 @@ NAMES_FILES_AND_DATES = {
 }
 
 
-def holders(node: Node) -> Iterator[str]:
+def free_text_settings(node: Node) -> Iterator[str]:
     """Yield the path of every setting that accepts free text, directly or inside a list or mapping."""
     for option in node.get("anyOf", ()):
-        yield from holders(option)
+        yield from free_text_settings(option)
     if node.get("type") == "string" and "enum" not in node and "const" not in node:
         yield ""
     for name, child in node.get("properties", {}).items():
-        yield from (f"{name}.{path}".rstrip(".") for path in holders(child))
+        yield from (f"{name}.{path}".rstrip(".") for path in free_text_settings(child))
     others = node.get("additionalProperties")
     inside = [part for part in (node.get("items"), others) if isinstance(part, dict)]
-    if others is True or any(any(True for _ in holders(part)) for part in inside):
+    if others is True or any(any(True for _ in free_text_settings(part)) for part in inside):
         yield ""
 
 
 def test_every_string_setting_is_classified_as_code_or_data() -> None:
     code = {*CODE_SETTINGS, *(options for options in CODE_SETTINGS.values() if options)}
-    assert set(holders(inlined_schema(Config))) == NAMES_FILES_AND_DATES | code
+    assert set(free_text_settings(inlined_schema(Config))) == DATA_SETTINGS | code
 
 
 @pytest.mark.parametrize(

@@ -27,85 +27,85 @@ def network(**options) -> CommunicationNetwork:
 
 def observe(rows: int = 7, seed: int = 1) -> torch.Tensor:
     """Return observations (rows, 1 + M, F + 1), with all neighbours visible."""
-    shown = torch.randn(rows, 1 + M, F + 1, generator=torch.Generator().manual_seed(seed))
-    shown[..., -1] = 1.0
-    return shown
+    observations = torch.randn(rows, 1 + M, F + 1, generator=torch.Generator().manual_seed(seed))
+    observations[..., -1] = 1.0
+    return observations
 
 
 def test_gradients_reach_the_encoder_through_received_messages() -> None:
     net = network()
-    shown = observe()
-    shown[:, 2, -1] = 0.0
-    shown.requires_grad_()
-    net.outputs(shown)[0].square().sum().backward()
+    observations = observe()
+    observations[:, 2, -1] = 0.0
+    observations.requires_grad_()
+    net.outputs(observations)[0].square().sum().backward()
     for parameter in net.encoder.parameters():
         assert parameter.grad is not None
         assert parameter.grad.abs().sum() > 0.0
-    assert shown.grad is not None
-    reached = shown.grad[..., :-1].abs().sum(-1) > 0.0  # (rows, 1 + M)
+    assert observations.grad is not None
+    reached = observations.grad[..., :-1].abs().sum(-1) > 0.0  # (rows, 1 + M)
     assert reached[0].tolist() == [True, True, False, True, True]
     assert not reached[1:].any()
 
 
 def test_the_order_of_messages_does_not_matter() -> None:
     net = network()
-    shown = observe()
-    shown[:, 3, -1] = 0.0
+    observations = observe()
+    observations[:, 3, -1] = 0.0
     for order in ([0, 4, 3, 2, 1], [0, 2, 3, 4, 1]):
-        torch.testing.assert_close(net.outputs(shown[:, order]), net.outputs(shown))
+        torch.testing.assert_close(net.outputs(observations[:, order]), net.outputs(observations))
 
 
 def test_lost_message_affects_only_its_receiver() -> None:
     net = network()
-    shown = observe()
-    before = net.outputs(shown)
-    lost = shown.clone()
+    observations = observe()
+    before = net.outputs(observations)
+    lost = observations.clone()
     lost[2, 3, -1] = 0.0
     lost[2, 3, :-1] = 9.0
     after = net.outputs(lost)
     others = [0, 1, 3, 4, 5, 6]
     torch.testing.assert_close(after[others], before[others], rtol=0, atol=0)
     assert not torch.allclose(after[2], before[2])
-    torch.testing.assert_close(after[2:3], net.outputs(shown[2:3, [0, 1, 2, 4]]))
+    torch.testing.assert_close(after[2:3], net.outputs(observations[2:3, [0, 1, 2, 4]]))
 
 
 def test_agents_share_information_only_through_messages() -> None:
     net = network()
-    shown = observe()
+    observations = observe()
     with torch.no_grad():
         net.encoder[1].weight.zero_()
-    other = shown.clone()
+    other = observations.clone()
     other[:, 1:, :-1] = torch.randn(7, M, F)
-    torch.testing.assert_close(net.outputs(other), net.outputs(shown))
+    torch.testing.assert_close(net.outputs(other), net.outputs(observations))
 
 
-def test_agent_without_messages_uses_only_its_own_row() -> None:
+def test_agent_without_messages_uses_only_its_own_observation() -> None:
     net = network()
-    shown = observe()
-    alone = net.outputs(shown[:, 0, :-1])
-    shown[:, 1:, -1] = 0.0
-    torch.testing.assert_close(net.outputs(shown), alone)
+    observations = observe()
+    alone = net.outputs(observations[:, 0, :-1])
+    observations[:, 1:, -1] = 0.0
+    torch.testing.assert_close(net.outputs(observations), alone)
 
 
 def test_attention_matches_a_loop_implementation() -> None:
     net = network()
-    shown = observe(3)
-    rows = shown[:, 0, :-1]
-    messages = net.encode(shown[:, 1:, :-1])
+    observations = observe(3)
+    rows = observations[:, 0, :-1]
+    messages = net.encode(observations[:, 1:, :-1])
     assert messages.abs().max() < 1.0
     for b in range(3):
-        found = []
+        actual = []
         for head in range(2):
             part = slice(4 * head, 4 * head + 4)
             query = net.query(rows[b])[part]
             keys = net.key(messages[b])[:, part]
             weights = torch.softmax(keys @ query / 2.0, 0)
-            found.append(weights @ net.value(messages[b])[:, part])
-        expected = net.output(net.mixer(torch.cat([rows[b], *found])))
+            actual.append(weights @ net.value(messages[b])[:, part])
+        expected = net.output(net.mixer(torch.cat([rows[b], *actual])))
         torch.testing.assert_close(net(rows, messages, torch.ones(3, M, dtype=torch.bool))[b], expected)
 
 
-def test_listener_actions_match_the_joint_policy() -> None:
+def test_explicit_message_passing_matches_the_joint_policy() -> None:
     torch.manual_seed(0)
     config = Config().with_value("model.type", "communication").with_value("model.message_size", C)
     space = spaces.Box(-1, 1, (2,), np.float32)
@@ -114,18 +114,18 @@ def test_listener_actions_match_the_joint_policy() -> None:
     actor.observation_scaler.mean.uniform_(-1, 1)
     actor.observation_scaler.scale.uniform_(0.5, 2)
     policy = JointPolicy([actor])
-    shown = observe(70)
-    shown[::3, 2, -1] = 0.0
+    observations = observe(70)
+    observations[::3, 2, -1] = 0.0
     listener = Listener.of(policy)
     assert listener is not None
-    neighbours = shown[:, 1:].flatten(0, 1).numpy()
+    neighbours = observations[:, 1:].flatten(0, 1).numpy()
     messages = listener.speak(neighbours).reshape(70, M, C)
     assert messages.dtype == np.float32
-    own = shown[:, 0].numpy()
-    mask = shown[:, 1:, -1].numpy() > 0.5
-    expected = policy.actions(shown[None].numpy())
-    found = listener.act(own, messages, mask)[None]
-    np.testing.assert_allclose(found, expected, rtol=1e-4, atol=1e-5)
+    own = observations[:, 0].numpy()
+    mask = observations[:, 1:, -1].numpy() > 0.5
+    expected = policy.actions(observations[None].numpy())
+    actual = listener.act(own, messages, mask)[None]
+    np.testing.assert_allclose(actual, expected, rtol=1e-4, atol=1e-5)
 
 
 def test_heads_must_divide_the_width() -> None:

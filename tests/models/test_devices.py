@@ -11,7 +11,7 @@ from camac_dra.models.devices import copy_to_cpu, move_to
 from tests.simulated_cuda import SimulatedCuda
 
 
-class Keeping(BaseModel):
+class ModelWithPlainTensors(BaseModel):
     """Stores constants in plain attributes, and caches its last activation with the autograd graph."""
 
     def __init__(self, input_size: int, output_size: int) -> None:
@@ -27,13 +27,13 @@ class Keeping(BaseModel):
 
 
 def test_constants_move_with_their_network(cuda: SimulatedCuda) -> None:
-    network = torch.nn.Sequential(Keeping(3, 2))
+    network = torch.nn.Sequential(ModelWithPlainTensors(3, 2))
     assert cuda.holds(move_to(network, "cuda")(torch.ones(3, device="cuda")))
     assert not cuda.holds(move_to(network, "cpu")(torch.ones(3)))
 
 
 def test_cpu_copy_has_no_gpu_tensors_and_the_original_stays_on_the_gpu(cuda: SimulatedCuda) -> None:
-    network = move_to(Keeping(3, 2), "cuda")
+    network = move_to(ModelWithPlainTensors(3, 2), "cuda")
     scores = network(torch.ones(3, device="cuda"))
     copied = copy_to_cpu(network)
     assert (cuda.count_in(network), cuda.count_in(copied)) == (5, 0)

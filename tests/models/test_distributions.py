@@ -33,7 +33,7 @@ def test_probabilities_of_all_actions_sum_to_one(sizes: list[int]) -> None:
 @pytest.mark.parametrize(
     "space", [spaces.Discrete(4), spaces.MultiDiscrete([2, 5]), spaces.Box(-1, 3, (2,), np.float32)]
 )
-def test_samples_carry_their_own_log_probability(space: spaces.Space) -> None:
+def test_sample_returns_the_same_log_probabilities_as_log_prob(space: spaces.Space) -> None:
     head = make_action_head(space)
     distribution = head.distribution(torch.randn(head.num_outputs + head.num_deviations, 500))
     actions, log_probs = distribution.sample(torch.Generator().manual_seed(1))
@@ -52,8 +52,8 @@ def test_sampling_frequencies_follow_the_logits(sizes: list[int]) -> None:
     drawn, _ = distribution.sample(torch.Generator().manual_seed(2))
     for component, size in enumerate(sizes):
         expected = distribution.log_probabilities[component, :size, 0].exp()
-        seen = torch.bincount(drawn[:, component], minlength=size) / rows
-        torch.testing.assert_close(seen, expected, rtol=0.0, atol=0.015)
+        frequencies = torch.bincount(drawn[:, component], minlength=size) / rows
+        torch.testing.assert_close(frequencies, expected, rtol=0.0, atol=0.015)
 
 
 def test_categories_of_probability_zero_are_never_drawn() -> None:
@@ -66,9 +66,8 @@ def test_categories_of_probability_zero_are_never_drawn() -> None:
 
 def test_mode_is_the_likeliest_action() -> None:
     head = make_action_head(spaces.MultiDiscrete([2, 3]))
-    inputs = torch.tensor([1.0, 0.0, 9.0, 0.0, 0.0, 2.0])[
-        :, None
-    ]  # the 9 belongs to the padding of component 0
+    # The 9 belongs to the padding of component 0.
+    inputs = torch.tensor([1.0, 0.0, 9.0, 0.0, 0.0, 2.0])[:, None]
     assert head.distribution(inputs).mode().tolist() == [[0, 2]]
 
 
@@ -114,7 +113,7 @@ def test_masked_level_falls_back_to_the_nearest_valid_level() -> None:
 
 
 @pytest.mark.parametrize(
-    ("space", "given", "expected"),
+    ("space", "mask", "expected"),
     [
         (spaces.Discrete(3), [0, 1, 1], [0, 1, 1]),
         (spaces.Discrete(3), [0, 1], [0, 1, 0]),  # an agent with fewer actions
@@ -123,21 +122,21 @@ def test_masked_level_falls_back_to_the_nearest_valid_level() -> None:
         (spaces.MultiDiscrete([2, 3]), (([0, 1],), ([1, 0, 1],)), [0, 1, 0, 1, 0, 1]),  # a 2-D space
     ],
 )
-def test_environment_mask_formats_are_accepted(space: spaces.Space, given: Any, expected: list[int]) -> None:
-    assert make_action_head(space).mask_of(given).astype(int).tolist() == expected
+def test_environment_mask_formats_are_accepted(space: spaces.Space, mask: Any, expected: list[int]) -> None:
+    assert make_action_head(space).mask_of(mask).astype(int).tolist() == expected
 
 
 @pytest.mark.parametrize(
-    ("space", "given", "message"),
+    ("space", "mask", "message"),
     [
-        (spaces.Discrete(3), [1, 1, 1, 1], r"an entry for each action, \[3\], got \[4\]"),
-        (spaces.MultiDiscrete([2, 3]), ([1, 1],), r"for each action, \[2, 3\], got \[2\]"),
-        (spaces.MultiDiscrete([2, 3]), ([1, 1], [0, 0, 0]), "at least one action, got none"),
-        (spaces.MultiDiscrete([2, 3]), [1, 1, 1], r"for each action, \[2, 3\], got"),
-        (spaces.MultiDiscrete([2, 3]), 1, r"for each action, \[2, 3\], got \[0\]"),
+        (spaces.Discrete(3), [1, 1, 1, 1], r"one entry per action \(lengths \[3\]\), got lengths \[4\]"),
+        (spaces.MultiDiscrete([2, 3]), ([1, 1],), r"per action \(lengths \[2, 3\]\), got lengths \[2\]"),
+        (spaces.MultiDiscrete([2, 3]), ([1, 1], [0, 0, 0]), "must allow at least one action"),
+        (spaces.MultiDiscrete([2, 3]), [1, 1, 1], r"per action \(lengths \[2, 3\]\), got"),
+        (spaces.MultiDiscrete([2, 3]), 1, r"per action \(lengths \[2, 3\]\), got lengths \[0\]"),
         (spaces.Box(0, 1, (2,)), [1, 1], "needs discrete actions"),
     ],
 )
-def test_invalid_masks_are_rejected(space: spaces.Space, given: Any, message: str) -> None:
+def test_invalid_masks_are_rejected(space: spaces.Space, mask: Any, message: str) -> None:
     with pytest.raises(ActionError, match=message):
-        make_action_head(space).mask_of(given)
+        make_action_head(space).mask_of(mask)

@@ -21,8 +21,8 @@ KINDS = ("attention", "mean")
 
 
 def make(aggregation: str = "attention", **options: Any) -> GraphNeuralNetwork:
-    given = {"output_size": 3, "seed": 0, **options}
-    return GraphNeuralNetwork(F, (8, 4), aggregation=aggregation, num_heads=2, **given)
+    kwargs = {"output_size": 3, "seed": 0, **options}
+    return GraphNeuralNetwork(F, (8, 4), aggregation=aggregation, num_heads=2, **kwargs)
 
 
 def rows(*shape: int, seed: int = 0) -> torch.Tensor:
@@ -31,30 +31,30 @@ def rows(*shape: int, seed: int = 0) -> torch.Tensor:
 
 def random_adjacency(size: int, seed: int) -> torch.Tensor:
     """Return a random adjacency matrix (N, N) without self-loops."""
-    heard = torch.rand(size, size, generator=torch.Generator().manual_seed(seed)) < 0.4
-    return heard & ~torch.eye(size, dtype=torch.bool)
+    adjacency = torch.rand(size, size, generator=torch.Generator().manual_seed(seed)) < 0.4
+    return adjacency & ~torch.eye(size, dtype=torch.bool)
 
 
 def edges_of(adjacency: torch.Tensor) -> torch.Tensor:
     return adjacency.nonzero().t().flip(0)
 
 
-def layer_by_definition(layer: Any, x: torch.Tensor, adjacency: torch.Tensor) -> torch.Tensor:
+def reference_output(layer: Any, x: torch.Tensor, adjacency: torch.Tensor) -> torch.Tensor:
     """Return a layer's reference output (N, H) for nodes (N, F), computed node by node."""
     result = []
     for i in range(len(x)):
-        heard = x[adjacency[i]]
+        neighbors = x[adjacency[i]]
         if isinstance(layer, MeanLayer):
-            mean = heard.mean(0) if len(heard) else torch.zeros(x.shape[1])
+            mean = neighbors.mean(0) if len(neighbors) else torch.zeros(x.shape[1])
             result.append(layer.own(x[i]) + layer.heard(mean))
             continue
         heads = []
         for head in range(len(layer.score)):
             width = layer.score.shape[1]
             part = slice(head * width, (head + 1) * width)
-            messages = layer.source(heard)[:, part]
-            asked = layer.target(x[i])[part]
-            scores = functional.leaky_relu(messages + asked, 0.2) @ layer.score[head]
+            messages = layer.source(neighbors)[:, part]
+            query = layer.target(x[i])[part]
+            scores = functional.leaky_relu(messages + query, 0.2) @ layer.score[head]
             heads.append(scores.softmax(0) @ messages)
         result.append(layer.own(x[i]) + torch.cat(heads))
     return torch.stack(result)
@@ -68,8 +68,8 @@ def test_layers_match_the_reference_implementation(layer: Any) -> None:
     adjacency = random_adjacency(6, 3)
     x = rows(6, seed=3)
     adjacency[2] = False  # no neighbours
-    found = layer(x, x[None].expand(6, -1, -1), adjacency)
-    torch.testing.assert_close(found, layer_by_definition(layer, x, adjacency), rtol=1e-4, atol=1e-5)
+    actual = layer(x, x[None].expand(6, -1, -1), adjacency)
+    torch.testing.assert_close(actual, reference_output(layer, x, adjacency), rtol=1e-4, atol=1e-5)
 
 
 @pytest.mark.slow
@@ -79,8 +79,8 @@ def test_network_is_permutation_equivariant(order: list[int], seed: int, kind: s
     x = rows(2, 7, seed=seed)
     adjacency = random_adjacency(7, seed)
     expected = network(x, edges_of(adjacency))[:, order]
-    turned = network(x[:, order], edges_of(adjacency[order][:, order]))
-    torch.testing.assert_close(turned, expected, rtol=1e-4, atol=1e-5)
+    permuted = network(x[:, order], edges_of(adjacency[order][:, order]))
+    torch.testing.assert_close(permuted, expected, rtol=1e-4, atol=1e-5)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -91,9 +91,9 @@ def test_absent_agents_have_no_influence(kind: str) -> None:
     mask = rows(2, 6, seed=1)[..., 0] > 0
     result = network(x, edges_of(adjacency), mask=mask)
     for b in range(2):
-        there = mask[b]
-        alone = network(x[b, there], edges_of(adjacency[there][:, there]))
-        torch.testing.assert_close(result[b, there], alone, rtol=1e-4, atol=1e-5)
+        present = mask[b]
+        alone = network(x[b, present], edges_of(adjacency[present][:, present]))
+        torch.testing.assert_close(result[b, present], alone, rtol=1e-4, atol=1e-5)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -114,8 +114,8 @@ def test_one_network_serves_any_number_of_agents(kind: str) -> None:
     results = []
     for x in (small, large):
         names = [str(i) for i in range(len(x))]
-        forth = torch.as_tensor(np.array(Topology.generate("ring", names).edges)).t()
-        results.append(network(x, torch.cat([forth, forth.flip(0)], dim=1)))
+        forward_edges = torch.as_tensor(np.array(Topology.generate("ring", names).edges)).t()
+        results.append(network(x, torch.cat([forward_edges, forward_edges.flip(0)], dim=1)))
     torch.testing.assert_close(results[0][:7], results[1][:7], rtol=1e-4, atol=1e-5)
     assert not torch.allclose(results[0][9], results[1][9])
 
@@ -132,13 +132,15 @@ def test_observations_are_treated_as_star_graphs(aggregation: str, entities: int
     observations[0, 1:, -1] = 0.0  # no visible neighbours
     others = torch.arange(1, entities)
     star = torch.stack([others, torch.zeros_like(others)])
-    long = network(observations[..., :-1], star, mask=observations[..., -1] > 0.5)[:, 0]
-    torch.testing.assert_close(network.outputs(observations), long)
+    expected_output = network(observations[..., :-1], star, mask=observations[..., -1] > 0.5)[:, 0]
+    torch.testing.assert_close(network.outputs(observations), expected_output)
     torch.testing.assert_close(network.outputs(observations[:1]), network.outputs(observations[:1, 0, :-1]))
 
 
 def test_invalid_settings_are_rejected() -> None:
-    with pytest.raises(ConfigurationError, match=r"num_heads must divide every hidden size, \[8, 6\], got 4"):
+    with pytest.raises(
+        ConfigurationError, match=r"num_heads must divide every hidden size in \[8, 6\], got 4"
+    ):
         GraphNeuralNetwork(F, (8, 6))
     with pytest.raises(
         ConfigurationError, match=r"aggregation must be one of attention, mean, got 'men'.*'mean'"

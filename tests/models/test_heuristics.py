@@ -37,7 +37,7 @@ from tests.environment.problems import CONSTANT, EVENTFUL, problem, sections
 SEED = 5
 
 
-def begun(
+def reset_env(
     policy: Heuristic, config: EnvironmentConfig, num_envs: int = 2, seed: int = SEED
 ) -> VectorEnvironment:
     """Return a freshly reset environment, with ``policy`` initialized for it."""
@@ -47,11 +47,11 @@ def begun(
     return env
 
 
-def play(
+def run_episodes(
     policy: Heuristic, config: EnvironmentConfig, num_envs: int = 2, seed: int = SEED
 ) -> dict[str, np.ndarray]:
     """Run full episodes and return their metrics (B,)."""
-    env = begun(policy, config, num_envs, seed)
+    env = reset_env(policy, config, num_envs, seed)
     while True:
         result = env.step_requests(policy.requests(env))
         if result.episodes:
@@ -77,8 +77,8 @@ def test_heuristics_are_registered_with_names_and_descriptions() -> None:
         assert policy.description
     assert {name for name, make in HEURISTICS.items() if make().central} == {"myopic", "receding_horizon"}
     assert [name for name, make in HEURISTICS.items() if make().told is not None] == ["myopic"]
-    together = [name for name, make in HEURISTICS.items() if make().agreement is not None]
-    assert together == ["greedy_agreed", "market_planner"]
+    with_agreement = [name for name, make in HEURISTICS.items() if make().agreement is not None]
+    assert with_agreement == ["greedy_agreed", "market_planner"]
 
 
 PROBLEMS = {
@@ -102,7 +102,7 @@ PROBLEMS = {
 def test_requests_are_valid_and_episodes_are_reproducible(name: str, case: str) -> None:
     policy = HEURISTICS[name]()
     config = PROBLEMS[case]
-    env = begun(policy, config)
+    env = reset_env(policy, config)
     efficiency = None
     while efficiency is None:
         requests = policy.requests(env)
@@ -116,9 +116,8 @@ def test_requests_are_valid_and_episodes_are_reproducible(name: str, case: str) 
         result = env.step_requests(requests)
         if result.episodes:
             efficiency = np.array([episode["efficiency"] for episode in result.episodes])
-    np.testing.assert_array_equal(
-        play(policy, config)["efficiency"], efficiency
-    )  # reuses the same policy object
+    # Reuse the same policy object.
+    np.testing.assert_array_equal(run_episodes(policy, config)["efficiency"], efficiency)
 
 
 @pytest.mark.slow
@@ -127,7 +126,7 @@ def test_no_heuristic_beats_the_oracle(case: str) -> None:
     config = PROBLEMS[case]
     best = solve_oracle(record_episodes(config, 2, SEED)).efficiency
     for make in HEURISTICS.values():
-        assert (play(make(), config)["efficiency"] <= best + 1e-6).all()
+        assert (run_episodes(make(), config)["efficiency"] <= best + 1e-6).all()
 
 
 # Stateless ----------------------------------------------------------------------------------------
@@ -136,77 +135,77 @@ def test_no_heuristic_beats_the_oracle(case: str) -> None:
 def test_stateless_baselines_request_the_expected_amounts() -> None:
     config = problem({"load": 2.0}, constraints={"agent_limits": {"cpu": 15.0}})
     for policy in (Greedy(), GreedyAgreed(), FairShare(), RandomRequests()):
-        env = begun(policy, config)
-        asked = policy.requests(env)
-        most = env.state.offer.most
+        env = reset_env(policy, config)
+        requested = policy.requests(env)
+        max_request = env.state.offer.most
         if isinstance(policy, Greedy):
-            np.testing.assert_array_equal(asked, most)
+            np.testing.assert_array_equal(requested, max_request)
         elif isinstance(policy, FairShare):
-            np.testing.assert_array_equal(asked, np.minimum(most, [10.0, 2.0]))
+            np.testing.assert_array_equal(requested, np.minimum(max_request, [10.0, 2.0]))
         else:
-            share = asked / most
+            share = requested / max_request
             assert ((share > 0.0) & (share < 1.0)).all()
             assert len(np.unique(share)) == share.size
 
 
 def test_random_requests_are_uniform() -> None:
     policy = RandomRequests()
-    env = begun(policy, problem(CONSTANT), num_envs=500)
+    env = reset_env(policy, problem(CONSTANT), num_envs=500)
     shares = np.concatenate([(policy.requests(env) / env.state.offer.most).ravel() for _ in range(5)])
     np.testing.assert_allclose(np.histogram(shares, 4, (0.0, 1.0))[0] / shares.size, 0.25, atol=0.015)
 
 
 def test_agreement_eliminates_conflicts_between_greedy_agents() -> None:
     crowded = problem(CONSTANT | {"load": 2.0})
-    assert (play(Greedy(), crowded)["conflict_rate"] > 0.9).all()
-    assert (play(GreedyAgreed(), crowded)["conflict_rate"] == 0.0).all()
+    assert (run_episodes(Greedy(), crowded)["conflict_rate"] > 0.9).all()
+    assert (run_episodes(GreedyAgreed(), crowded)["conflict_rate"] == 0.0).all()
 
 
 # AIMD ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", [AIMD, TunedAIMD])
-def test_windows_grow_by_a_constant_and_shrink_by_a_factor(kind: type[AIMD]) -> None:
+def test_aimd_windows_grow_additively_and_shrink_multiplicatively(kind: type[AIMD]) -> None:
     policy = kind()
     policy.increase = 0.25
     policy.decrease = 0.5
-    policy.most = 1.5
+    policy.max_window = 1.5
     # Two racks: the first is over its capacity at first, the second never.
     config = problem(CONSTANT | {"load": 4.0}, constraints={"num_groups": 2}, backlog_limit=None)
-    env = begun(policy, config, num_envs=1)
+    env = reset_env(policy, config, num_envs=1)
     unit = (lambda: env.state.offer.most) if kind is AIMD else (lambda: env.state.fair_share)
-    asked = policy.requests(env)
-    np.testing.assert_allclose(asked, 1.0 * unit())
+    requested = policy.requests(env)
+    np.testing.assert_allclose(requested, 1.0 * unit())
     overloaded = np.tile([4.0, 0.0], (2, 1)).T[None]  # (1, K, R)
     for over, first, second in ((overloaded, 0.5, 1.25), (overloaded, 0.25, 1.5), (0 * overloaded, 0.5, 1.5)):
-        env.step_requests(asked)
+        env.step_requests(requested)
         env.state.last_overload = over
-        asked = policy.requests(env)
-        expected = np.repeat([first, second], 2)[None, :, None] * np.broadcast_to(unit(), asked.shape)
-        asked = np.minimum(asked, env.state.offer.most)
-        np.testing.assert_allclose(asked, np.minimum(expected, env.state.offer.most))
+        requested = policy.requests(env)
+        expected = np.repeat([first, second], 2)[None, :, None] * np.broadcast_to(unit(), requested.shape)
+        requested = np.minimum(requested, env.state.offer.most)
+        np.testing.assert_allclose(requested, np.minimum(expected, env.state.offer.most))
 
 
 # Price --------------------------------------------------------------------------------------------
 
 
-def test_prices_track_the_load_and_requests_scale_with_agent_value() -> None:
+def test_congestion_price_requests_depend_on_load_and_agent_value() -> None:
     config = problem(
         CONSTANT | {"load": 4.0}, weights=[1.5, 2.0, 2.5, 4.0], holding_cost=0.0, backlog_limit=None
     )
     policy = CongestionPrice()
     policy.step = 0.1
     policy.slope = 0.5
-    env = begun(policy, config, num_envs=1)
+    env = reset_env(policy, config, num_envs=1)
     mean = 2.5
     free = policy.requests(env)[0, :, 0] / 10.0  # in fair shares
     np.testing.assert_allclose(free, (np.array([1.5, 2.0, 2.5, 4.0]) - 1.0) / (0.5 * mean))
     env.step_requests(np.zeros_like(env.state.pending))
     env.state.last_load = np.array([[[3.0, 0.5]]])  # cpu far over its capacity, memory under it
-    asked = policy.requests(env)[0] / [10.0, 2.0]
+    requested = policy.requests(env)[0] / [10.0, 2.0]
     charged = 0.1 * mean * (3.0 - 1.0)
-    np.testing.assert_allclose(asked[:, 0], np.maximum(free - charged / (0.5 * mean), 0.0))
-    np.testing.assert_allclose(asked[:, 1], free)  # prices never fall below zero
+    np.testing.assert_allclose(requested[:, 0], np.maximum(free - charged / (0.5 * mean), 0.0))
+    np.testing.assert_allclose(requested[:, 1], free)  # prices never fall below zero
     policy.begin(env)
     env.state.time = 0
     np.testing.assert_allclose(policy.requests(env)[0, :, 0] / 10.0, free)
@@ -216,7 +215,7 @@ def test_prices_track_the_load_and_requests_scale_with_agent_value() -> None:
 
 
 def step_value(env: VectorEnvironment, requests: np.ndarray) -> np.ndarray:
-    """Return the team's one-step efficiency (B,) for these requests, leaving the environment unchanged."""
+    """Return the total one-step efficiency (B,) for these requests, leaving the environment unchanged."""
     before = env.get_state()
     value = env.step_requests(requests).info["values"].sum(axis=1)
     env.set_state(before)
@@ -233,7 +232,7 @@ def test_myopic_requests_are_optimal_for_the_current_step(
     config = EnvironmentConfig.model_validate(section | costs)
     policy = CentralMyopic()
     rng = np.random.default_rng(seed)
-    env = begun(policy, config, seed=seed)
+    env = reset_env(policy, config, seed=seed)
     for _ in range(lead):  # let queues fill
         env.step_requests(env.state.offer.most * rng.uniform(0.0, 0.4))
     best = policy.requests(env)
@@ -250,14 +249,14 @@ def test_myopic_requests_are_optimal_for_the_current_step(
         assert (step_value(env, other) <= value + 1e-6 * (1.0 + np.abs(value))).all()
 
 
-def show(env: VectorEnvironment, pending: Any, **events: Any) -> None:
+def set_pending(env: VectorEnvironment, pending: Any, **events: Any) -> None:
     """Set the pending work (N,) of a single resource, and override the step's events."""
     draw = replace(env.state.draw, **events)
     world = {"waiting": np.array(pending).reshape(1, -1, 1) - draw.arrivals}
     offer = env.dynamics.offer(world, draw)
     capacity = env.state.capacity if offer.capacity is None else offer.capacity
-    seen = {"pending": offer.pending, "price": offer.price, "capacity": capacity}
-    env.state = replace(env.state, draw=draw, world=world, offer=offer, **seen)
+    fields = {"pending": offer.pending, "price": offer.price, "capacity": capacity}
+    env.state = replace(env.state, draw=draw, world=world, offer=offer, **fields)
 
 
 def test_myopic_serves_the_most_valuable_and_urgent_work_first() -> None:
@@ -265,16 +264,16 @@ def test_myopic_serves_the_most_valuable_and_urgent_work_first() -> None:
         CONSTANT, num_agents=3, num_resources=1, resource_limits={"cpu": 30.0}, weights=[1.0, 2.0, 4.0]
     )
     policy = CentralMyopic()
-    env = begun(policy, config, num_envs=1)
+    env = reset_env(policy, config, num_envs=1)
     pending = [100.0, 15.0, 12.0]
-    show(env, pending, price=np.array([[1.5]]))
+    set_pending(env, pending, price=np.array([[1.5]]))
     # At a price of 1.5, the first agent's demand is unprofitable except for the 20 units that overflow its
     # queue of 80, which cost 1 more if lost. Only 3 of those fit once the other agents are served.
     np.testing.assert_allclose(policy.requests(env).ravel(), [3.0, 15.0, 12.0])
     # With a yield of 0.5, serving those 20 units takes 40 units of capacity; the rest is unprofitable.
     gain = np.array([0.5, 1.0, 1.0]).reshape(1, 3, 1)
     price = np.array([[0.9]])
-    show(env, pending, service_yield=gain, price=price, capacity=np.full((1, 1, 1), 100.0))
+    set_pending(env, pending, service_yield=gain, price=price, capacity=np.full((1, 1, 1), 100.0))
     np.testing.assert_allclose(policy.requests(env).ravel(), [40.0, 15.0, 12.0])
 
 
@@ -286,14 +285,14 @@ def test_receding_horizon_is_optimal_with_exact_forecasts() -> None:
     steady = CONSTANT | {"load": 0.7, "price_amplitude": 0.9, "day_length": 24.0}
     config = problem(steady, max_episode_length=30)
     best = solve_oracle(record_episodes(config, 2, SEED)).efficiency
-    patient = RecedingHorizon()
-    patient.periods = np.ones(30, int)
-    every_step = play(patient, config)["efficiency"] / best
+    full_horizon = RecedingHorizon()
+    full_horizon.periods = np.ones(30, int)
+    every_step = run_episodes(full_horizon, config)["efficiency"] / best
     np.testing.assert_allclose(every_step, 1.0, rtol=1e-6)
-    longer_periods = play(RecedingHorizon(), config)["efficiency"] / best
-    at_once = play(CentralMyopic(), config)["efficiency"] / best
+    longer_periods = run_episodes(RecedingHorizon(), config)["efficiency"] / best
+    myopic = run_episodes(CentralMyopic(), config)["efficiency"] / best
     assert (longer_periods > 0.97).all()
-    assert (at_once < 0.95).all()
+    assert (myopic < 0.95).all()
 
 
 def test_departing_agents_are_served_before_they_leave(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -304,7 +303,7 @@ def test_departing_agents_are_served_before_they_leave(monkeypatch: pytest.Monke
     monkeypatch.setattr(planners, "tariff_or_persistence", lambda env, steps: prices)
     policy = RecedingHorizon()
     policy.periods = np.array([1, 1, 2])
-    env = begun(policy, config, num_envs=1)
+    env = reset_env(policy, config, num_envs=1)
     waiting = policy.requests(env)
     np.testing.assert_allclose(waiting, 0.0, atol=1e-9)  # expensive now, cheap in the next step
     policy.begin(env)
@@ -316,24 +315,24 @@ CHURN = {"load": 1.5, "leave_probability": 0.3, "join_probability": 0.5}
 
 
 @pytest.mark.parametrize("name", HEURISTICS)
-def test_only_privileged_heuristics_use_current_step_departures(name: str) -> None:
-    env = begun(Greedy(), problem(CHURN, num_agents=8), num_envs=4)
+def test_only_the_myopic_planner_sees_which_agents_are_about_to_leave(name: str) -> None:
+    env = reset_env(Greedy(), problem(CHURN, num_agents=8), num_envs=4)
     while env.state.time < 5:
         env.step_requests(env.state.offer.most)
     assert env.state.draw.leaving is not None
     assert env.state.draw.leaving.any()
-    asked = []
+    requested = []
     for leaving in (env.state.draw.leaving, np.zeros_like(env.state.draw.leaving)):
         env.state.draw.leaving = leaving
         policy = HEURISTICS[name]()
         policy.begin(env)
-        asked.append(policy.requests(env))
-    assert np.array_equal(asked[0], asked[1]) == (HEURISTICS[name]().told is None)
+        requested.append(policy.requests(env))
+    assert np.array_equal(requested[0], requested[1]) == (HEURISTICS[name]().told is None)
 
 
 def test_batched_plans_match_per_environment_plans() -> None:
     config = problem(constraints={"num_groups": 2})
-    env = begun(Greedy(), config, num_envs=3)
+    env = reset_env(Greedy(), config, num_envs=3)
     agents = np.arange(4)
     resources = np.array([1])
     rng = np.random.default_rng(0)
@@ -347,18 +346,18 @@ def test_batched_plans_match_per_environment_plans() -> None:
         return Outlook(np.array([1, 2, 3]), *rows, weights=weights[copies].ravel())
 
     constraints = env.constraints
-    together = Planner(config, constraints, agents, resources, 3, copies=3).solve(outlook([0, 1, 2]))
+    batched = Planner(config, constraints, agents, resources, 3, copies=3).solve(outlook([0, 1, 2]))
     alone = [Planner(config, constraints, agents, resources, 3).solve(outlook([b])) for b in range(3)]
-    assert together[1] == pytest.approx(sum(bound for _, bound in alone))
+    assert batched[1] == pytest.approx(sum(bound for _, bound in alone))
     side_by_side = np.concatenate([grants for grants, _ in alone], axis=1)
-    np.testing.assert_allclose(together[0], side_by_side, atol=1e-6)
+    np.testing.assert_allclose(batched[0], side_by_side, atol=1e-6)
 
 
 # Forecasts ----------------------------------------------------------------------------------------
 
 
 def test_tariff_forecast_matches_actual_prices() -> None:
-    env = begun(Greedy(), problem({"price_base": 0.5, "day_length": 7.0}), num_envs=2)
+    env = reset_env(Greedy(), problem({"price_base": 0.5, "day_length": 7.0}), num_envs=2)
     forecasts = []
     prices = []
     for _ in range(9):
@@ -369,30 +368,30 @@ def test_tariff_forecast_matches_actual_prices() -> None:
         np.testing.assert_allclose(forecasts[t], prices[t : t + 3])
 
 
-def expected(config: EnvironmentConfig, steps: int, ahead: int) -> tuple[np.ndarray, np.ndarray]:
+def forecast_and_actual(config: EnvironmentConfig, steps: int, ahead: int) -> tuple[np.ndarray, np.ndarray]:
     """Return the demand forecast (H, B, N, R) after ``steps`` steps, and the actual arrivals."""
-    env = begun(Greedy(), config, num_envs=3)
+    env = reset_env(Greedy(), config, num_envs=3)
     forecast = DailyCurve()
     for _ in range(steps):
         forecast.expect(env, 1)
         env.step_requests(env.state.offer.most)
-    found = forecast.expect(env, ahead)
-    came = []
+    predicted = forecast.expect(env, ahead)
+    actual = []
     for _ in range(ahead):
-        came.append(env.state.draw.arrivals)
+        actual.append(env.state.draw.arrivals)
         env.step_requests(env.state.offer.most)
-    return found, np.stack(came)
+    return predicted, np.stack(actual)
 
 
 def test_constant_demand_is_forecast_exactly_from_the_first_step() -> None:
-    found, came = expected(problem(CONSTANT, max_episode_length=20), steps=0, ahead=10)
-    np.testing.assert_allclose(found, came)
+    predicted, actual = forecast_and_actual(problem(CONSTANT, max_episode_length=20), steps=0, ahead=10)
+    np.testing.assert_allclose(predicted, actual)
 
 
 def test_daily_demand_is_forecast_from_previous_days() -> None:
     daily = CONSTANT | {"day_amplitude": 0.6, "day_length": 12.0}
-    found, came = expected(problem(daily, max_episode_length=80), steps=60, ahead=12)
-    np.testing.assert_allclose(found, came, rtol=0.12)
+    predicted, actual = forecast_and_actual(problem(daily, max_episode_length=80), steps=60, ahead=12)
+    np.testing.assert_allclose(predicted, actual, rtol=0.12)
 
 
 def test_trace_forecast_uses_each_environments_time_of_day(tmp_path: Path) -> None:
@@ -401,13 +400,15 @@ def test_trace_forecast_uses_each_environments_time_of_day(tmp_path: Path) -> No
     (tmp_path / "d.csv").write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
     replay = {"demand": str(tmp_path / "d.csv"), "day_length": 12}
     config = problem(max_episode_length=80, dynamics={"kind": "replay", "replay": replay})
-    found, came = expected(config, steps=60, ahead=12)
-    assert len(np.unique(came[0, :, 0, 0].round(6))) > 1  # environments are at different hours
-    np.testing.assert_allclose(found, came, atol=0.2)
+    predicted, actual = forecast_and_actual(config, steps=60, ahead=12)
+    assert len(np.unique(actual[0, :, 0, 0].round(6))) > 1  # environments are at different hours
+    np.testing.assert_allclose(predicted, actual, atol=0.2)
 
 
 @pytest.mark.slow
-def test_receding_horizon_clearly_beats_myopic() -> None:
+def test_receding_horizon_outperforms_the_myopic_planner() -> None:
     config = problem({"day_length": 20.0}, num_agents=6, max_episode_length=100)
-    ahead, at_once = (play(policy, config)["efficiency"] for policy in (RecedingHorizon(), CentralMyopic()))
-    assert ahead.sum() > 1.03 * at_once.sum()
+    ahead, myopic = (
+        run_episodes(policy, config)["efficiency"] for policy in (RecedingHorizon(), CentralMyopic())
+    )
+    assert ahead.sum() > 1.03 * myopic.sum()

@@ -20,7 +20,7 @@ from camac_dra.utils.schema import Config
 from tests.training.custom_model import CustomModel
 
 
-def test_unknown_activations_are_refused_with_the_nearest_name() -> None:
+def test_unknown_activation_error_suggests_the_closest_name() -> None:
     with pytest.raises(
         ConfigurationError, match=r"activation must be one of relu, elu, tanh, got 'rulu'.*'relu'"
     ):
@@ -36,42 +36,42 @@ def test_mlp_chains_its_layers_and_is_the_identity_when_empty() -> None:
 
 
 @pytest.mark.parametrize("critic", ["local", "centralized"])
-def test_acting_weights_include_everything_but_the_critic(critic: str) -> None:
+def test_inference_weights_include_everything_but_the_critic(critic: str) -> None:
     config = Config().with_value("training.critic", critic)
     team = PolicyMapping(("a", "b", "c"), ("shared",), (0, 0, 0), (6,), spaces.Discrete(4))
 
     def make(seed: int) -> ActorCritic:
         return PPO(config, team).make_policy(torch.Generator().manual_seed(seed))
 
-    one = make(1)
-    same = make(1)
+    policy_a = make(1)
+    policy_same_seed = make(1)
     other = make(2)
     x = torch.randn(4, 6)
-    assert torch.equal(one(x), same(x))
-    assert not torch.equal(one(x), other(x))
-    sent = one.acting_weights()
+    assert torch.equal(policy_a(x), policy_same_seed(x))
+    assert not torch.equal(policy_a(x), other(x))
+    sent = policy_a.acting_weights()
     assert not any(name.startswith(("value", "return_scaler")) for name in sent)
     other.load_acting_weights(sent)
-    torch.testing.assert_close(one(x), other(x))
+    torch.testing.assert_close(policy_a(x), other(x))
     with pytest.raises(CheckpointError, match=r"do not fit the network: output\..* is missing"):
         other.load_acting_weights({name: value for name, value in sent.items() if "output" not in name})
 
 
-OWN = "tests.training.custom_model"
+CUSTOM = "tests.training.custom_model"
 
 
-class Sees(CustomModel):
+class ShapeRecorder(CustomModel):
     """Records the shapes of its inputs and the sizes passed to its constructor."""
 
     shapes: ClassVar[list[tuple[int, ...]]] = []
 
     def __init__(self, input_size: int, output_size: int, observation_shape: tuple[int, ...]) -> None:
         super().__init__(input_size, output_size)
-        self.told = input_size, observation_shape
+        self.constructor_sizes = input_size, observation_shape
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         self.shapes.append(tuple(x.shape))
-        return super().forward(x.flatten(1) if self.told[0] == x[0].numel() else x[:, 0, :-1])
+        return super().forward(x.flatten(1) if self.constructor_sizes[0] == x[0].numel() else x[:, 0, :-1])
 
 
 @pytest.mark.parametrize(
@@ -81,21 +81,21 @@ class Sees(CustomModel):
 def test_custom_network_receives_unflattened_observations(
     rows: bool, shape: tuple[int, ...], size: int
 ) -> None:
-    config = Config().with_value("model.type", f"{__name__}.Sees")
+    config = Config().with_value("model.type", f"{__name__}.ShapeRecorder")
     team = PolicyMapping(("a",), ("shared",), (0,), shape, spaces.Discrete(4), rows=rows)
     policy = PPO(config, team).make_policy(torch.Generator().manual_seed(0))
-    assert policy.torso.model.told == (size, shape)
+    assert policy.torso.model.constructor_sizes == (size, shape)
     x = torch.rand(3, *shape)
     x[..., -1] = 1.0
-    Sees.shapes.clear()
+    ShapeRecorder.shapes.clear()
     with torch.no_grad():  # the first pass with gradients also probes for dropout
         policy(x)
         policy.values(policy.scaled(x))
-    assert Sees.shapes == [(3, *shape)] * 2
+    assert ShapeRecorder.shapes == [(3, *shape)] * 2
 
 
 def test_vector_network_receives_flattened_images() -> None:
-    config = Config().with_value("model.type", f"{OWN}.CustomModel")
+    config = Config().with_value("model.type", f"{CUSTOM}.CustomModel")
     team = PolicyMapping(("a",), ("shared",), (0,), (4, 3, 2), spaces.Discrete(4), rows=False)
     actor = make_actor(config, team)
     x = torch.rand(3, 4, 3, 2)
@@ -116,12 +116,18 @@ def test_entity_networks_respect_the_row_mask_in_any_environment() -> None:
 @pytest.mark.parametrize(
     ("settings", "ignored"),
     [
-        ({"model.type": f"{OWN}.ByRow"}, []),
-        ({"model.type": f"{OWN}.ByRow", "model.hidden_sizes": [9], "model.activation": "elu"}, [[9], "elu"]),
-        ({"model.type": f"{OWN}.CustomModel", "model.hidden_sizes": [9], "model.activation": "elu"}, ["elu"]),
+        ({"model.type": f"{CUSTOM}.ByRow"}, []),
+        (
+            {"model.type": f"{CUSTOM}.ByRow", "model.hidden_sizes": [9], "model.activation": "elu"},
+            [[9], "elu"],
+        ),
+        (
+            {"model.type": f"{CUSTOM}.CustomModel", "model.hidden_sizes": [9], "model.activation": "elu"},
+            ["elu"],
+        ),
         (
             {
-                "model.type": f"{OWN}.CustomModel",
+                "model.type": f"{CUSTOM}.CustomModel",
                 "model.hidden_sizes": [9],
                 "model.options": {"hidden_sizes": [8]},
             },
@@ -129,13 +135,13 @@ def test_entity_networks_respect_the_row_mask_in_any_environment() -> None:
         ),
         (
             {
-                "model.type": f"{OWN}.ByRow",
+                "model.type": f"{CUSTOM}.ByRow",
                 "model.hidden_sizes": [9],
                 "training.critic": "centralized",
             },
             [],
         ),
-        ({"model.type": "market", "model.body": f"{OWN}.ByRow", "model.hidden_sizes": [9]}, []),
+        ({"model.type": "market", "model.body": f"{CUSTOM}.ByRow", "model.hidden_sizes": [9]}, []),
         ({"model.type": "choice", "model.hidden_sizes": [9], "model.activation": "elu"}, []),
         ({"model.type": "gnn", "model.hidden_sizes": [8], "model.activation": "elu"}, []),
     ],

@@ -69,7 +69,7 @@ def save(root: Path, tmp_path: Path) -> Saver:
 
 
 def learner_of(folder: Path) -> Any:
-    """Return an untrained learner for a checkpoint's configuration and team."""
+    """Return an untrained learner for a checkpoint's configuration and policy mapping."""
     policy = load_policy(folder)
     return learner_class(policy.config.model.type)(policy.config, policy.team)
 
@@ -95,9 +95,9 @@ def test_single_agent_actions_match_joint_actions(save: Saver, kind: dict[str, A
     assert policy.team is not None
     observations = observe(policy)
     expected = policy.actions(observations[None])[0]
-    for number, agent_id in enumerate(policy.team.agent_ids):
-        action = policy.act(observations[number], agent_id)
-        np.testing.assert_allclose(action, expected[number], rtol=1e-5)
+    for agent_index, agent_id in enumerate(policy.team.agent_ids):
+        action = policy.act(observations[agent_index], agent_id)
+        np.testing.assert_allclose(action, expected[agent_index], rtol=1e-5)
         assert type(action) is int or not isinstance(policy.team.action_space, spaces.Discrete)
 
 
@@ -168,13 +168,13 @@ def test_loaded_model_outputs_unscaled_values(save: Saver) -> None:
         (
             DQNAgent(64, 10),
             {"model__type": "dqn"},
-            r"got those of one with hidden_sizes=\[16\], action_size=4",
+            r"were trained with hidden_sizes=\[16\], action_size=4",
         ),
-        (DQNAgent(64, 4), {}, "must be of model.type dqn for a DQNAgent, got 'actor_critic'"),
+        (DQNAgent(64, 4), {}, "DQNAgent can only load weights of model.type dqn, got 'actor_critic'"),
         (
             DQNAgent(64, 4),
             {"model__type": "dqn", "training__policies": "per_agent"},
-            "has 3 policies: name one",
+            "contains 3 policies. Select one",
         ),
         (
             DQNAgent(64, 8, hidden_sizes=(16,), dueling=False),
@@ -190,7 +190,7 @@ def test_loaded_model_outputs_unscaled_values(save: Saver) -> None:
         (
             AttentionNetwork(21, 4, output_size=4, width=64, hidden_sizes=(16,), activation="tanh"),
             {"model__type": "attention"},
-            "got some for scaled ones .*; load_policy returns what acts so",
+            "trained on normalised observations .* Use load_policy instead",
         ),
         (
             AttentionNetwork(21, 8, output_size=4, width=64, hidden_sizes=(16,), activation="relu"),
@@ -213,7 +213,7 @@ def test_incompatible_weights_are_rejected(
 def test_weights_file_requires_its_checkpoint_folder(save: Saver, tmp_path: Path) -> None:
     weights = save(model__type="dqn") / "model_weights.pt"
     shutil.copy(weights, tmp_path)
-    with pytest.raises(CheckpointError, match="or weights in the folder of their checkpoint"):
+    with pytest.raises(CheckpointError, match="or a weights file inside its checkpoint folder"):
         DQNAgent(64, 4, hidden_sizes=(16,)).load(tmp_path / weights.name)
     observation = observe(load_policy(weights))[0]
     assert load_policy(weights).act(observation) == load_policy(weights.parent).act(observation)
@@ -250,32 +250,32 @@ def test_run_folder_loads_the_best_checkpoint_or_else_the_latest(save: Saver) ->
     run = first.parent.parent
     observations = observe(load_policy(first))
 
-    def acts(path: Path) -> list[int]:
+    def actions_of(path: Path) -> list[int]:
         return load_policy(path).actions(observations[None])[0].tolist()
 
-    one = acts(first)
-    two = acts(second)
-    assert acts(run) == two != one
+    first_actions = actions_of(first)
+    second_actions = actions_of(second)
+    assert actions_of(run) == second_actions != first_actions
     save(3, score=1.0)
-    three = acts(run)
+    best_actions = actions_of(run)
     save(4)
-    assert acts(run / "checkpoints") == three not in (one, two)
+    assert actions_of(run / "checkpoints") == best_actions not in (first_actions, second_actions)
 
 
 def test_agent_id_is_required_only_for_per_agent_policies(save: Saver) -> None:
     shared = load_policy(save(1))
-    apart = load_policy(save(2, training__policies="per_agent"))
+    per_agent = load_policy(save(2, training__policies="per_agent"))
     observation = observe(shared)[0]
     assert shared.act(observation) == shared.act(observation, "agent_0")
     with pytest.raises(ModelError, match=r"agent_id must be one of the \d+ agents .*got None"):
-        apart.act(observation)
+        per_agent.act(observation)
     with pytest.raises(ModelError, match=r"got 'agent_00'.*Did you mean 'agent_0'"):
         shared.act(observation, "agent_00")
     with pytest.raises(ModelError, match=r"observation must have shape \(\d+,\), got \(3,\)"):
         shared.act(np.zeros(3))
 
 
-def test_damaged_checkpoints_are_refused(save: Saver, tmp_path: Path) -> None:
+def test_damaged_checkpoints_are_rejected(save: Saver, tmp_path: Path) -> None:
     path = save()
     weights = path / "model_weights.pt"
     data = weights.read_bytes()
@@ -326,7 +326,7 @@ def test_model_files_load_as_policies(tmp_path: Path) -> None:
 
 def test_models_without_action_scores_are_rejected(tmp_path: Path) -> None:
     AttentionNetwork(6, 3).save(tmp_path / "model.pt")
-    with pytest.raises(CheckpointError, match=r"must hold a model that scores actions, got a \w+ without"):
+    with pytest.raises(CheckpointError, match=r"\w+ was saved without output_size, so it cannot select"):
         load_policy(tmp_path / "model.pt")
 
 

@@ -29,10 +29,10 @@ def make_policy(kind: str = "discrete", **options: Any) -> PolicyNetwork:
 @pytest.mark.parametrize("kind", SPACES)
 def test_outputs_and_values_support_any_batch_shape(kind: str) -> None:
     policy = make_policy(kind)
-    for lead in ((), (1,), (5,), (2, 3)):
-        states = torch.randn(*lead, 6)
-        assert policy(states).shape == (*lead, policy.output_size)
-        assert policy.values(states).shape == lead
+    for batch_shape in ((), (1,), (5,), (2, 3)):
+        states = torch.randn(*batch_shape, 6)
+        assert policy(states).shape == (*batch_shape, policy.output_size)
+        assert policy.values(states).shape == batch_shape
 
 
 def test_policy_normalizes_observations_and_returns() -> None:
@@ -40,12 +40,12 @@ def test_policy_normalizes_observations_and_returns() -> None:
     plain = make_policy()
     states = torch.randn(5, 6) + 1
     torch.testing.assert_close(policy(states), plain(states))  # the scalers are not fitted yet
-    seen = RunningMoments.of(states)
+    observation_moments = RunningMoments.of(states)
     returns = RunningMoments.of(torch.randn(50, 1) * 9 + 4)
     before = policy.values(states)
     policy.return_scaler.set_moments(returns, [[policy.value.output]])
     torch.testing.assert_close(policy.values(states), before)
-    policy.actor.observation_scaler.set_moments(seen)
+    policy.actor.observation_scaler.set_moments(observation_moments)
     scaled = (states - states.mean(0)) / states.std(0, correction=0)
     torch.testing.assert_close(policy(states), plain(scaled), rtol=1e-3, atol=1e-5)
 
@@ -57,7 +57,7 @@ def test_invalid_settings_are_rejected() -> None:
         PolicyNetwork(6, 8, action_space=spaces.MultiDiscrete([3, 5]))
     with pytest.raises(ConfigurationError, match=r"kind must be one of discrete, .*, got 'graph'"):
         PolicyNetwork(6, 4, action_space={"kind": "graph"})
-    with pytest.raises(ConfigurationError, match=r"size of a layer must be a whole number of at least 1"):
+    with pytest.raises(ConfigurationError, match=r"layer size must be a whole number of at least 1"):
         PolicyNetwork(6, 4, hidden_sizes=(8, 0))
 
 

@@ -30,13 +30,13 @@ VARIANTS: dict[str, dict[str, Any]] = {
 }
 
 
-def use(name: str, config: Config) -> list[float]:
+def usage_per_step(name: str, config: Config) -> list[float]:
     ledger = evaluate(make_heuristic(name, config), config.held_out(), 1, 0).ledger
     assert ledger is not None
     return ledger.use[:, 0].round(6).tolist()
 
 
-def daily(folder: Path, **settings: Any) -> Config:
+def daily_config(folder: Path, **settings: Any) -> Config:
     """Return a config with four agents, random demand for two resources, daily prices and 2-hour steps."""
     prices = 2.0 + np.sin(np.arange(72) * np.pi / 6)
     demand = np.random.default_rng(0).uniform(0.0, 8.0, (72, 4, 2))
@@ -48,7 +48,7 @@ def daily(folder: Path, **settings: Any) -> Config:
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
 def test_work_moves_to_the_cheap_hours(tmp_path: Path, name: str) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 1), 4.0), 48)
-    assert use(name, config) == [0.0, 8.0] * 3
+    assert usage_per_step(name, config) == [0.0, 8.0] * 3
 
 
 @pytest.mark.slow
@@ -63,23 +63,23 @@ def test_work_is_not_deferred_to_hours_without_enough_capacity(tmp_path: Path, n
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
-def test_tuning_never_sees_held_out_time(tmp_path: Path, name: str) -> None:
+def test_tuning_does_not_use_the_held_out_period(tmp_path: Path, name: str) -> None:
     first_steps = []
     settings = []
     for later in ([3.0, 1.0] * 40, [3.0, *[50.0, 90.0, 70.0] * 26, 50.0]):
         config = priced(tmp_path, [3.0, 1.0] * 24 + later, np.full((128, 1), 4.0), 48)
         settings.append(np.ravel(getattr(make_heuristic(name, config), "settings", 0)).tolist())
-        first_steps.append(use(name, config)[0])
+        first_steps.append(usage_per_step(name, config)[0])
     assert settings[0] == settings[1]
     assert first_steps == [0.0, 0.0]
 
 
-def test_the_threshold_follows_the_scale_of_the_prices(tmp_path: Path) -> None:
+def test_tuned_threshold_scales_with_the_prices(tmp_path: Path) -> None:
     config = priced(tmp_path, [300.0, 100.0] * 27, np.full((54, 1), 4.0), 48, weights=[200.0])
-    assert use("cheap_hours", config) == [0.0, 8.0] * 3
+    assert usage_per_step("cheap_hours", config) == [0.0, 8.0] * 3
 
 
-def test_the_rank_limit_falls_with_the_slack() -> None:
+def test_less_urgent_work_waits_for_a_lower_price_rank() -> None:
     window = np.array([1.0, 2.0, 4.0, 3.0])[:, None, None]  # half of the window is cheaper
     settings = np.array([[0, 0.0, 1.0], [0, 0.0, 0.4], [3, 0.0, 0.4], [0, 0.5, 0.5]])
     assert PriceRank().max_slack(settings, window, 5).ravel().tolist() == [2, 0, 3, 4]
@@ -88,7 +88,7 @@ def test_the_rank_limit_falls_with_the_slack() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_grid_search_score_matches_the_environment_objective(tmp_path: Path, variant: str) -> None:
-    config = daily(tmp_path, **VARIANTS[variant])
+    config = daily_config(tmp_path, **VARIANTS[variant])
     rule = CheapHours()
     rule.tune(config.environment)
     rule.settings = np.array([0.0, 1.4, 2.1])
@@ -101,39 +101,41 @@ def test_grid_search_score_matches_the_environment_objective(tmp_path: Path, var
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_planner_scores_between_immediate_service_and_the_optimum(tmp_path: Path, variant: str) -> None:
-    config = daily(tmp_path, **VARIANTS[variant])
+    config = daily_config(tmp_path, **VARIANTS[variant])
     names = ("greedy_agreed", "receding_horizon")
     results = [evaluate(make_heuristic(name, config), config.held_out(), 2, 0) for name in names]
-    ledgers = [one.ledger for one in (*results, reference_points(config.held_out(), 2, 0))]
-    at_once, planner, optimum = (ledger.objective.sum() for ledger in ledgers if ledger)
-    assert 0.6 < (planner - at_once) / (optimum - at_once) <= 1.0 + 1e-9
+    ledgers = [result.ledger for result in (*results, reference_points(config.held_out(), 2, 0))]
+    immediate, planner, optimum = (ledger.objective.sum() for ledger in ledgers if ledger)
+    assert 0.6 < (planner - immediate) / (optimum - immediate) <= 1.0 + 1e-9
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("capacity", [14.0, 40.0])
-def test_pooled_agents_have_the_same_optimum(tmp_path: Path, capacity: float) -> None:
-    config = daily(tmp_path, resource_limits={"cpu": capacity, "gpu": 20.0}, constraints=GROUP).held_out()
+def test_pooling_agents_does_not_change_the_optimum(tmp_path: Path, capacity: float) -> None:
+    config = daily_config(
+        tmp_path, resource_limits={"cpu": capacity, "gpu": 20.0}, constraints=GROUP
+    ).held_out()
     episodes = record_episodes(config, 1, 0)
     dynamics: Any = episodes.dynamics
     waits = most_waiting([draw.arrivals for draw in episodes.draws], dynamics.patience, [None] * 24)
-    apart = best_plan(config.environment, dynamics.constraints, episodes.weights, episodes.draws, waits)
+    unpooled = best_plan(config.environment, dynamics.constraints, episodes.weights, episodes.draws, waits)
     pooled = solve_oracle(episodes)
-    assert pooled.efficiency == pytest.approx(apart.bound)
-    assert pooled.attained == pytest.approx(apart.bound)
+    assert pooled.efficiency == pytest.approx(unpooled.bound)
+    assert pooled.attained == pytest.approx(unpooled.bound)
 
 
-def test_the_planner_keeps_coupled_resources_together(tmp_path: Path) -> None:
+def test_planner_serves_coupled_resources_in_the_same_step(tmp_path: Path) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 2, 2), [6.0, 2.0]), 48, coupling="leontief")
-    assert use("receding_horizon", config)[:4] == [4.0, 20.0] * 2
+    assert usage_per_step("receding_horizon", config)[:4] == [4.0, 20.0] * 2
 
 
-def test_a_cycle_is_found_without_a_clock() -> None:
+def test_price_cycle_is_detected_from_the_prices_alone() -> None:
     assert price_cycle(np.tile([1.0, 1.0, 1.0, 3.0, 3.0, 3.0, 3.0], 10)[:, None]) == 7
     assert price_cycle(np.ones((70, 1))) == 24
 
 
 def test_price_baselines_require_tuning_and_a_price_trace(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="make_heuristic"):
-        evaluate(CheapHours(), daily(tmp_path), 1, 0)
+        evaluate(CheapHours(), daily_config(tmp_path), 1, 0)
     with pytest.raises(ConfigurationError, match="cheap_hours"):
         make_heuristic("cheap_hours", build_config({}))

@@ -61,7 +61,9 @@ def assert_moments_of(values: np.ndarray, moments: RunningMoments) -> None:
 @pytest.mark.parametrize("combine", [added, merged])
 @pytest.mark.parametrize("unit", [1.0, 1e-30, 1e-9, 1e20])
 @pytest.mark.parametrize("kind", ORDINARY)
-def test_data_without_outliers_has_its_plain_moments(kind: str, unit: float, combine: Callable) -> None:
+def test_robust_moments_equal_ordinary_moments_without_outliers(
+    kind: str, unit: float, combine: Callable
+) -> None:
     values = ORDINARY[kind](np.random.default_rng(0), 20_000) * unit
     assert_moments_of(values, combine(np.array_split(values, 20)))
 
@@ -70,31 +72,31 @@ def test_data_without_outliers_has_its_plain_moments(kind: str, unit: float, com
 @pytest.mark.parametrize("combine", [added, merged])
 @pytest.mark.parametrize("outlier", [1e9, -1e30])
 @pytest.mark.parametrize(("size", "fragments"), [(1, 60), (10, 1), (160, 5), (150_000, 2)])
-@pytest.mark.parametrize("place", [0, -1])
+@pytest.mark.parametrize("index", [0, -1])
 @pytest.mark.parametrize("kind", DENSE)
-def test_an_outlier_is_left_out(
-    kind: str, place: int, size: int, fragments: int, outlier: float, combine: Callable
+def test_single_outlier_is_excluded(
+    kind: str, index: int, size: int, fragments: int, outlier: float, combine: Callable
 ) -> None:
     values = DENSE[kind](np.random.default_rng(0), size * fragments)
-    values[place] = outlier
-    assert_moments_of(np.delete(values, place), combine(np.split(values, fragments)))
+    values[index] = outlier
+    assert_moments_of(np.delete(values, index), combine(np.split(values, fragments)))
 
 
 @pytest.mark.parametrize("kind", ["sparse", "heavy_tails", "constant_at_first", "shift_of_level"])
-def test_outliers_of_several_sizes_are_left_out_of_difficult_features(kind: str) -> None:
+def test_outliers_are_excluded_from_sparse_skewed_and_shifting_features(kind: str) -> None:
     values = ORDINARY[kind](np.random.default_rng(1), 20_000)
-    places = [3, 4, 5, 7000, 19_999]
-    values[places] = 1e9, 1e9, 1e9, -1e30, 1e15
-    assert_moments_of(np.delete(values, places), added(np.array_split(values, 20)))
+    indices = [3, 4, 5, 7000, 19_999]
+    values[indices] = 1e9, 1e9, 1e9, -1e30, 1e15
+    assert_moments_of(np.delete(values, indices), added(np.array_split(values, 20)))
 
 
-def test_a_burst_is_left_out_once_it_is_rare() -> None:
+def test_burst_of_outliers_is_excluded_once_enough_normal_data_follows() -> None:
     values = np.random.default_rng(0).normal(size=20_000)
     values[100:164] = 1e9
     assert_moments_of(values[values < 1e9], added(np.array_split(values, 40)))
 
 
-def test_an_outlier_leaves_other_features_alone() -> None:
+def test_outlier_does_not_affect_other_features() -> None:
     rows = torch.rand(100, 2, generator=torch.Generator().manual_seed(0)) * torch.tensor([1.0, 1e9])
     rows[5, 0] = 1e9
     moments = RobustMoments.empty(2).add(rows).without_outliers()
@@ -112,8 +114,8 @@ def test_rounding_errors_are_not_amplified(level: float) -> None:
 
 @pytest.mark.parametrize("offset", [1e3, 1e6, 1e7])
 def test_binary_feature_with_a_large_offset_is_preserved(offset: float) -> None:
-    found = scaled(offset + np.arange(900) % 2)
-    assert found[1] - found[0] >= 1.0
+    normalized = scaled(offset + np.arange(900) % 2)
+    assert normalized[1] - normalized[0] >= 1.0
 
 
 def test_robust_moments_resume_from_running_moments() -> None:
@@ -123,9 +125,9 @@ def test_robust_moments_resume_from_running_moments() -> None:
 
 
 @pytest.mark.parametrize("value", [np.nan, np.inf, -np.inf])
-@pytest.mark.parametrize("place", [0, 999])
-def test_values_that_are_not_finite_are_refused(value: float, place: int) -> None:
+@pytest.mark.parametrize("index", [0, 999])
+def test_non_finite_values_are_rejected(value: float, index: int) -> None:
     rows = torch.zeros(1000, 3)
-    rows[place, 2] = value
+    rows[index, 2] = value
     with pytest.raises(TrainingDivergedError, match="feature 2"):
         RobustMoments.empty(3).add(rows)

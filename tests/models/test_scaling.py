@@ -34,13 +34,13 @@ def test_merging_parts_gives_the_moments_of_the_whole(sizes: list[int], shift: f
 
 def test_merging_does_not_depend_on_the_order() -> None:
     a, b = (RunningMoments.of(torch.randn(n, 2) * n) for n in (10, 30))
-    one = a.merge(b)
-    two = b.merge(a)
-    np.testing.assert_allclose(one.mean, two.mean)
-    np.testing.assert_allclose(one.squares, two.squares)
+    forward = a.merge(b)
+    backward = b.merge(a)
+    np.testing.assert_allclose(forward.mean, backward.mean)
+    np.testing.assert_allclose(forward.squares, backward.squares)
 
 
-def test_old_rows_are_forgotten_beyond_the_limit() -> None:
+def test_max_count_makes_old_data_decay() -> None:
     moments = RunningMoments.of(torch.zeros(10_000, 1))
     for _ in range(30):
         moments = moments.merge(RunningMoments.of(torch.full((100, 1), 5.0)), max_count=200)
@@ -48,7 +48,7 @@ def test_old_rows_are_forgotten_beyond_the_limit() -> None:
     assert moments.mean[0] == pytest.approx(5.0, abs=0.01)
 
 
-def test_features_that_never_vary_are_centred_only() -> None:
+def test_constant_features_are_centred_but_not_scaled() -> None:
     moments = RunningMoments.of(torch.tensor([[1.0, 0.0], [1.0, 2.0]]))
     assert moments.std.tolist() == [1.0, 1.0]
     assert RunningMoments.empty(2).std.tolist() == [1.0, 1.0]
@@ -86,7 +86,7 @@ def test_return_scaling_is_independent_of_units(unit: float) -> None:
 
 
 @pytest.mark.parametrize(("mean", "squares"), [(np.nan, 1.0), (0.0, np.inf), (0.0, np.nan), (1e39, 1.0)])
-def test_scalers_refuse_moments_that_are_not_finite(mean: float, squares: float) -> None:
+def test_scalers_reject_non_finite_moments(mean: float, squares: float) -> None:
     moments = RunningMoments(2.0, np.array([mean]), np.array([squares]))
     with pytest.raises(TrainingDivergedError, match="observations"):
         ObservationScaler(1).set_moments(moments)

@@ -36,13 +36,15 @@ _CLASSES: tuple[type[Heuristic], ...] = (
     RecedingHorizon,
 )
 
-HEURISTICS: Mapping[str, Callable[[], Heuristic]] = MappingProxyType({kind.name: kind for kind in _CLASSES})
+HEURISTICS: Mapping[str, Callable[[], Heuristic]] = MappingProxyType(
+    {heuristic_class.name: heuristic_class for heuristic_class in _CLASSES}
+)
 """The general heuristics by name, from the simplest to the most informed; call a value to create one."""
 
 PRICE_HEURISTICS: Mapping[str, type[Heuristic]] = MappingProxyType(
-    {kind.name: kind for kind in (CheapHours, PriceRank, TracePlanner)}
+    {heuristic_class.name: heuristic_class for heuristic_class in (CheapHours, PriceRank, TracePlanner)}
 )
-"""The heuristics for price traces by name; there they replace a general one of the same name."""
+"""The heuristics for problems with a price trace, by name. Each overrides a general one of the same name."""
 
 
 def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
@@ -50,10 +52,18 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
 
     The general heuristics request amounts, so they do not apply if agents bid or make discrete choices.
     """
-    field = dynamics_class(problem)
-    amounts = field.num_choices is None and problem.mechanism != "highest_bid"
-    known = (*(_CLASSES if amounts else (RandomRequests,)), *field.heuristics, *PRICE_HEURISTICS.values())
-    return {kind.name: kind for kind in known if kind.lacks(problem) is None}
+    dynamics_type = dynamics_class(problem)
+    requests_amounts = dynamics_type.num_choices is None and problem.mechanism != "highest_bid"
+    candidates = (
+        *(_CLASSES if requests_amounts else (RandomRequests,)),
+        *dynamics_type.heuristics,
+        *PRICE_HEURISTICS.values(),
+    )
+    return {
+        heuristic_class.name: heuristic_class
+        for heuristic_class in candidates
+        if heuristic_class.lacks(problem) is None
+    }
 
 
 def make_heuristic(name: str, config: Config) -> Heuristic:
@@ -65,8 +75,8 @@ def make_heuristic(name: str, config: Config) -> Heuristic:
         ConfigurationError: no heuristic of this name supports the problem.
         OutOfTimeError: tuning exceeds the active time limit.
     """
-    known = heuristics_of(config.environment.held_out())
-    heuristic = known[check_one_of("--policy:", name, known, ConfigurationError)]()
+    candidates = heuristics_of(config.environment.held_out())
+    heuristic = candidates[check_one_of("--policy:", name, candidates, ConfigurationError)]()
     heuristic.tune(config.environment)
     return heuristic
 

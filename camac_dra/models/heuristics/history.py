@@ -60,7 +60,7 @@ class History:
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:
-    """Return the rounded number of steps per day, or None if there is no clock or it is below two."""
+    """Return the rounded number of steps per day, or None if that is undefined or less than two."""
     steps = getattr(dynamics, "steps_per_day", None)
     return None if steps is None or steps < 2.0 else round(steps)
 

@@ -30,7 +30,7 @@ class MarketPlanner(Heuristic):
     """
 
     name = "market_planner"
-    description = "each agent forecasts prices, plans on its own, and bids"
+    description = "each agent forecasts prices, plans independently, and bids"
     agreement = PerfectAgreement()  # the market
 
     @classmethod
@@ -39,9 +39,9 @@ class MarketPlanner(Heuristic):
         if problem.dynamics.kind != "synthetic":
             return "needs the daily cycle of dynamics.kind 'synthetic'"
         if problem.patience is not None:
-            return "values queues that can wait for ever: environment.patience null"
+            return "does not support deadlines (environment.patience must be null)"
         if problem.coupling == "leontief":
-            return "needs resources that are of use by themselves: coupling 'additive'"
+            return "needs independent resources (environment.coupling must be 'additive')"
         return None
 
     def begin(self, env: VectorEnvironment) -> None:
@@ -60,34 +60,46 @@ class MarketPlanner(Heuristic):
         length = length[length > 0]  # (T,)
         steps = int(length.sum())
         starts = np.cumsum(length) - length
-        over = length[:, None, None, None]
+        duration = length[:, None, None, None]
         arrivals = np.add.reduceat(self._demand.expect(env, steps) / share, starts)  # (T, B, N, R)
-        each = capacity_per_served_unit(
-            state.offer.most, state.pending
-        )  # (B, N, R), including delivery losses
-        tariff = each * np.add.reduceat(tariff_or_persistence(env, steps), starts)[:, :, None] / over
-        price = each * self._agent_prices(env, np.add.reduceat(self._price[:steps], starts) / over)
-        queue, weight = state.pending / share, state.weights[:, :, None, None]  # (B, N, R), (B, N, 1, 1)
-        gain = weight - tariff[..., None] - self._waiting(env, weight, tariff + price, arrivals, length)
+        # (B, N, R), including delivery losses
+        unit_capacity = capacity_per_served_unit(state.offer.most, state.pending)
+        tariff = (
+            unit_capacity * np.add.reduceat(tariff_or_persistence(env, steps), starts)[:, :, None] / duration
+        )
+        price = unit_capacity * self._agent_prices(
+            env, np.add.reduceat(self._price[:steps], starts) / duration
+        )
+        queue = state.pending / share  # (B, N, R)
+        weight = state.weights[:, :, None, None]  # (B, N, 1, 1)
+        gain = (
+            weight - tariff[..., None] - self._waiting_values(env, weight, tariff + price, arrivals, length)
+        )
         planned = np.zeros((len(length), *queue.shape))
-        left = queue
+        remaining = queue
         for t in range(len(length)):
-            planned[t] = self._served(left, gain[t], price[t])
-            left = np.minimum(left - planned[t], self._lengths) + arrivals[min(t + 1, len(length) - 1)]
-        wanted = np.stack([env.constraints.groups.load(amounts * each * share) for amounts in planned])
-        rise = wanted / over / np.maximum(state.capacity, 1e-9) - 1.0  # (T, B, K, R) relative excess
-        self._price[:steps] += _PRICE_STEP * np.repeat(rise, length, axis=0)
+            planned[t] = self._amount_served(remaining, gain[t], price[t])
+            remaining = (
+                np.minimum(remaining - planned[t], self._lengths) + arrivals[min(t + 1, len(length) - 1)]
+            )
+        planned_load = np.stack(
+            [env.constraints.groups.load(amounts * unit_capacity * share) for amounts in planned]
+        )
+        excess = (
+            planned_load / duration / np.maximum(state.capacity, 1e-9) - 1.0
+        )  # (T, B, K, R) relative excess
+        self._price[:steps] += _PRICE_STEP * np.repeat(excess, length, axis=0)
         np.maximum(self._price, 0.0, out=self._price)
         self._price = np.concatenate([self._price[1:], self._price[-1:]])  # for the next decision
-        prices = PRICES[:, None, None, None] * env.config.mean_weight * each
-        return np.moveaxis(self._served(queue, gain[0], prices) * each * share, 0, 2)
+        prices = PRICES[:, None, None, None] * env.config.mean_weight * unit_capacity
+        return np.moveaxis(self._amount_served(queue, gain[0], prices) * unit_capacity * share, 0, 2)
 
     @staticmethod
     def _agent_prices(env: VectorEnvironment, price: np.ndarray) -> np.ndarray:
         """Map group prices (T, B, K, R) to the highest price among each agent's groups (T, B, N or 1, R)."""
-        return np.stack([env.constraints.groups.highest(now) for now in price])
+        return np.stack([env.constraints.groups.highest(period_price) for period_price in price])
 
-    def _waiting(
+    def _waiting_values(
         self,
         env: VectorEnvironment,
         weight: np.ndarray,
@@ -98,25 +110,29 @@ class MarketPlanner(Heuristic):
         """Return the marginal value of a unit left waiting after each period (T, B, N, R, L)."""
         holding = env.config.holding_cost
         loss = env.config.loss_cost
-        worth = np.empty((*arrivals.shape, self._lengths + 2))
-        worth[-1] = -holding * weight
-        worth[..., -1] = -loss * weight[..., 0]
-        for t in range(len(worth) - 1, 0, -1):
-            better = (weight - price[t][..., None] - worth[t]) / _TEMPERATURE  # advantage of serving over waiting
-            best = worth[t] + _TEMPERATURE * np.logaddexp(0.0, better)
-            length_then = np.arange(self._lengths + 1) + arrivals[t][..., None]
-            worth[t - 1, ..., :-1] = (
-                interpolate_at_length(best, length_then) - holding * length[t - 1] * weight
+        value = np.empty((*arrivals.shape, self._lengths + 2))
+        value[-1] = -holding * weight
+        value[..., -1] = -loss * weight[..., 0]
+        for t in range(len(value) - 1, 0, -1):
+            advantage = (
+                weight - price[t][..., None] - value[t]
+            ) / _TEMPERATURE  # advantage of serving over waiting
+            best = value[t] + _TEMPERATURE * np.logaddexp(0.0, advantage)
+            next_length = np.arange(self._lengths + 1) + arrivals[t][..., None]
+            value[t - 1, ..., :-1] = (
+                interpolate_at_length(best, next_length) - holding * length[t - 1] * weight
             )
-        return worth
+        return value
 
-    def _served(self, queue: np.ndarray, gain: np.ndarray, price: np.ndarray) -> np.ndarray:
+    def _amount_served(self, queue: np.ndarray, gain: np.ndarray, price: np.ndarray) -> np.ndarray:
         """Return the amount served from queues (B, N, R) at a price (..., B, N, R).
 
         ``gain`` (B, N, R, L) is the gain from serving a unit at each queue length.
         """
-        each = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _TEMPERATURE, -50.0, 50.0)))
-        between = np.concatenate([(each[..., :-2] + each[..., 1:-1]) / 2.0, each[..., -1:]], axis=-1)
+        fraction = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _TEMPERATURE, -50.0, 50.0)))
+        between = np.concatenate(
+            [(fraction[..., :-2] + fraction[..., 1:-1]) / 2.0, fraction[..., -1:]], axis=-1
+        )
         beyond = queue[..., None] - np.arange(self._lengths + 1.0)
         beyond[..., :-1] = np.minimum(beyond[..., :-1], 1.0)
         return (between * np.maximum(beyond, 0.0)).sum(axis=-1)

@@ -43,12 +43,12 @@ class DailyCurve:
         """Update the fit with this step's demand and return the forecast (H, B, N, R) from this step on."""
         arrivals = env.state.draw.arrivals
         now = env.state.time
-        ahead = np.stack([_time_of_day(env, now + step) for step in range(steps)])  # (H, B, 3)
-        self._products = _DECAY * self._products + ahead[0, :, :, None] * ahead[0, :, None]
-        seen = ahead[0, :, :, None] * arrivals.reshape(env.num_envs, 1, -1)
-        self._demands = _DECAY * self._demands + seen
+        features = np.stack([_time_of_day(env, now + step) for step in range(steps)])  # (H, B, 3)
+        self._products = _DECAY * self._products + features[0, :, :, None] * features[0, :, None]
+        weighted_demand = features[0, :, :, None] * arrivals.reshape(env.num_envs, 1, -1)
+        self._demands = _DECAY * self._demands + weighted_demand
         curves = np.linalg.solve(self._products + _RIDGE_PENALTY, self._demands)  # (B, 3, N * R)
-        return np.maximum(ahead[:, :, None] @ curves, 0.0).reshape(steps, *arrivals.shape)
+        return np.maximum(features[:, :, None] @ curves, 0.0).reshape(steps, *arrivals.shape)
 
 
 def _time_of_day(env: VectorEnvironment, time: int) -> np.ndarray:
@@ -79,7 +79,7 @@ class RecedingHorizon(Heuristic):
     """
 
     name = "receding_horizon"
-    description = "central: replans 40 steps ahead at every step, from the daily curve seen so far"
+    description = "centrally replans the next 40 steps at every step, using the daily demand seen so far"
     central = True
     periods = np.array([1, 1, 2, 4, 4, 4, 8, 8, 8])  # period lengths in steps; the first must be 1
 
@@ -88,7 +88,7 @@ class RecedingHorizon(Heuristic):
         """Return the reason the problem is unsupported if its dynamics have no queues, else None."""
         if issubclass(dynamics_class(problem), Queues):
             return None
-        return f"plans queues, which environment.dynamics.kind {problem.dynamics.kind!r} does not have"
+        return f"needs queues, but environment.dynamics.kind {problem.dynamics.kind!r} has none"
 
     def begin(self, env: VectorEnvironment) -> None:
         """Reset the demand forecast and the planning periods."""
@@ -103,15 +103,15 @@ class RecedingHorizon(Heuristic):
         arrivals = np.add.reduceat(expected, self._starts)  # (T, B, N, R)
         arrivals[0] = state.pending
         price = self._mean_prices(env)  # (T, B, R)
-        leaving = self._leaving(env)
-        waits = self._max_backlog(env, expected)
+        leaving = self._departures(env)
+        max_backlog = self._max_backlog(env, expected)
         requests = np.zeros_like(state.pending)
         for first, planner in self._planners:
-            copies = np.arange(first, first + planner.copies)
-            outlook = self._outlook(env, planner, copies, arrivals, price, leaving, waits)
-            grants = planner.solve(outlook)[0][0]  # (copies * N, R)
-            rows = np.ix_(copies, planner.agents, planner.resources)
-            requests[rows] = grants.reshape(len(copies), len(planner.agents), -1)
+            envs = np.arange(first, first + planner.copies)
+            outlook = self._make_outlook(env, planner, envs, arrivals, price, leaving, max_backlog)
+            grants = planner.solve(outlook)[0][0]  # (envs * N, R)
+            rows = np.ix_(envs, planner.agents, planner.resources)
+            requests[rows] = grants.reshape(len(envs), len(planner.agents), -1)
         return requests
 
     def _update_periods(self, env: VectorEnvironment) -> None:
@@ -121,7 +121,8 @@ class RecedingHorizon(Heuristic):
         lengths = lengths[lengths > 0]
         if len(lengths) != len(self._lengths):
             self._planners = list(self._make_planners(env, len(lengths)))
-        self._lengths, self._starts = lengths, starts[: len(lengths)]
+        self._lengths = lengths
+        self._starts = starts[: len(lengths)]
 
     def _make_planners(self, env: VectorEnvironment, num_periods: int) -> Iterator[tuple[int, Planner]]:
         """Yield (first environment index, planner) pairs covering all environments, agents and resources."""
@@ -129,59 +130,62 @@ class RecedingHorizon(Heuristic):
         constraints = env.constraints
         binds = np.isfinite(constraints.capacity)  # (K, R)
         for agents, resources in independent_parts(config, constraints, binds, num_periods):
-            together = max(1, CALL_CELLS // (num_periods * len(agents) * len(resources)))
+            envs_per_call = max(1, CALL_CELLS // (num_periods * len(agents) * len(resources)))
             planners: dict[int, Planner] = {}
-            for first in range(0, env.num_envs, together):
-                copies = min(together, env.num_envs - first)
-                if copies not in planners:
-                    planners[copies] = Planner(config, constraints, agents, resources, num_periods, copies)
-                yield first, planners[copies]
+            for first in range(0, env.num_envs, envs_per_call):
+                batch_size = min(envs_per_call, env.num_envs - first)
+                if batch_size not in planners:
+                    planners[batch_size] = Planner(
+                        config, constraints, agents, resources, num_periods, batch_size
+                    )
+                yield first, planners[batch_size]
 
-    def _outlook(
+    def _make_outlook(
         self,
         env: VectorEnvironment,
         planner: Planner,
-        copies: np.ndarray,
+        envs: np.ndarray,
         arrivals: np.ndarray,
         price: np.ndarray,
         leaving: np.ndarray | None,
-        waits: np.ndarray | None,
+        max_backlog: np.ndarray | None,
     ) -> Outlook:
         """Return the forecast for one planner's subproblem."""
         draw = env.state.draw
         periods = len(self._lengths)
         resources = len(planner.resources)
         capacity = np.broadcast_to(env.state.capacity, (env.num_envs, *env.state.capacity.shape[1:]))
-        capacity = capacity[np.ix_(copies, planner.groups, planner.resources)].reshape(-1, resources)
-        rows = np.ix_(copies, planner.agents, planner.resources)
+        capacity = capacity[np.ix_(envs, planner.groups, planner.resources)].reshape(-1, resources)
+        rows = np.ix_(envs, planner.agents, planner.resources)
         service_yield = None
         if draw.service_yield is not None:
             service_yield = np.tile(draw.service_yield[rows].reshape(-1, resources), (periods, 1, 1))
         most_waiting = None
-        if waits is not None:
-            most_waiting = np.stack([period[rows].reshape(-1, resources) for period in waits])
-        gone = None if leaving is None else leaving[:, copies][:, :, planner.agents].reshape(periods, -1)
+        if max_backlog is not None:
+            most_waiting = np.stack([period[rows].reshape(-1, resources) for period in max_backlog])
+        departures = None if leaving is None else leaving[:, envs][:, :, planner.agents].reshape(periods, -1)
         return Outlook(
             lengths=self._lengths,
             arrivals=np.stack([period[rows].reshape(-1, resources) for period in arrivals]),
             capacity=capacity * self._lengths[:, None, None],
-            price=np.repeat(price[:, copies][:, :, planner.resources], len(planner.agents), axis=1),
-            weights=env.state.weights[np.ix_(copies, planner.agents)].ravel(),
-            leaving=gone,
+            price=np.repeat(price[:, envs][:, :, planner.resources], len(planner.agents), axis=1),
+            weights=env.state.weights[np.ix_(envs, planner.agents)].ravel(),
+            leaving=departures,
             service_yield=service_yield,
             most_waiting=most_waiting,
         )
 
     def _max_backlog(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
         """Return the maximum unexpired backlog after each period (T, B, N, R), or None without deadlines."""
-        recent, patience = env.state.offer.recent, env.dynamics.patience  # type: ignore[attr-defined]  # queues
+        recent = env.state.offer.recent
+        patience = env.dynamics.patience  # type: ignore[attr-defined]  # the dynamics are queues
         if recent is None:
             return None
-        found = [deferrable_backlog(recent, patience)]
+        backlogs = [deferrable_backlog(recent, patience)]
         for arrivals in expected[1:]:
             recent = add_arrivals(recent, arrivals)
-            found.append(deferrable_backlog(recent, patience))
-        return np.stack(found)[self._starts + self._lengths - 1]
+            backlogs.append(deferrable_backlog(recent, patience))
+        return np.stack(backlogs)[self._starts + self._lengths - 1]
 
     def _mean_prices(self, env: VectorEnvironment) -> np.ndarray:
         """Return the mean price (T, B, R) expected in each period."""
@@ -189,14 +193,14 @@ class RecedingHorizon(Heuristic):
         mean = np.add.reduceat(price, self._starts) / self._lengths[:, None, None]
         return np.broadcast_to(mean, (len(mean), env.num_envs, env.num_resources))
 
-    def _leaving(self, env: VectorEnvironment) -> np.ndarray | None:
+    def _departures(self, env: VectorEnvironment) -> np.ndarray | None:
         """Return the announced departures at the end of each period (T, B, N), or None without churn."""
         announced = env.state.draw.announced
         if announced is None:
             return None
         ends = np.cumsum(self._lengths)[:, None, None]  # (T, 1, 1)
-        left = np.maximum(announced, 1.0)  # an overdue agent may leave at any time
-        return (left <= ends) & (left > ends - self._lengths[:, None, None])
+        steps_left = np.maximum(announced, 1.0)  # an overdue agent may leave at any time
+        return (steps_left <= ends) & (steps_left > ends - self._lengths[:, None, None])
 
 
 class CentralMyopic(RecedingHorizon):
@@ -206,15 +210,15 @@ class CentralMyopic(RecedingHorizon):
     """
 
     name = "myopic"
-    description = "central: the best grants for this step alone"
-    told = "who leaves with this step"
+    description = "centrally optimises the grants for the current step only"
+    told = "which agents leave in the current step"
     periods = np.array([1])
 
     def _mean_prices(self, env: VectorEnvironment) -> np.ndarray:
         """Return the price of this step (1, B, R)."""
         return np.broadcast_to(env.state.draw.price, (1, env.num_envs, env.num_resources))
 
-    def _leaving(self, env: VectorEnvironment) -> np.ndarray | None:
+    def _departures(self, env: VectorEnvironment) -> np.ndarray | None:
         """Return the mask (1, B, N) of agents that leave in this step, or None without churn."""
         leaving = env.state.draw.leaving
         return None if leaving is None else leaving[None]

@@ -23,7 +23,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import check_time_left
 
-NEEDS_PRICE = "needs a price trace: environment.dynamics.replay.price"
+NEEDS_PRICE = "needs a price trace (set environment.dynamics.replay.price)"
 _WINDOW_DAYS = 2
 _QUANTILES = np.linspace(0.05, 1.0, 20)  # quantiles of the training prices, tried as thresholds
 _RELAXED_RANKS = (0.0, 0.15, 0.3, 0.45, 0.6, 1.0)
@@ -32,7 +32,9 @@ _TIE = 1e-9  # relative tolerance within which two scores are tied
 
 
 class PriceRule(Heuristic):
-    """Serves work up to a price-dependent slack, most urgent first. Call `tune` before use.
+    """Base class for rules that serve urgent work first and defer the rest depending on the price.
+
+    Slack is the number of steps left until a deadline. Call `tune` before use.
 
     Attributes:
         settings: the chosen row of the grid; None before tuning.
@@ -52,7 +54,7 @@ class PriceRule(Heuristic):
 
     @abstractmethod
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the maximum slack (G or B, R) of work that is served in this step.
+        """Return the slack threshold (G or B, R): work with at most this much slack is served in this step.
 
         ``settings`` are (G or 1, ...); the ``window`` (W, B or 1, R) ends with the current price.
         """
@@ -60,7 +62,7 @@ class PriceRule(Heuristic):
     def tune(self, training: EnvironmentConfig) -> None:
         """Select the best-scoring settings on the training period, and store its most recent prices."""
         history = History.of(training)
-        price = _signal(history.price, training)
+        price = _price_signal(history.price, training)
         self._window_length = _WINDOW_DAYS * history.day
         self._last_prices = price[-self._window_length :]
         dynamics = history.dynamics
@@ -74,7 +76,7 @@ class PriceRule(Heuristic):
         problem = history.dynamics.problem
         classes = AgentClasses.of(problem, dynamics.constraints, dynamics.patience, history.weights)
         service = UrgentFirst(problem, classes.constraints, classes.patience)
-        signal = _signal(history.price, problem)[:, None]  # (T, 1, R)
+        signal = _price_signal(history.price, problem)[:, None]  # (T, 1, R)
         arrivals = classes.pooled(history.arrivals)  # (T, C, R)
         waiting, served, paid, waited = np.zeros((4, len(grid), *arrivals.shape[1:]))  # (G, C, R)
         recent = np.zeros((1, *arrivals.shape[1:], service.num_slacks + 1))
@@ -105,7 +107,7 @@ class PriceRule(Heuristic):
             ConfigurationError: the rule has not been tuned.
         """
         if self.settings is None:
-            raise ConfigurationError(f"{self.name}: must be tuned first; create it with make_heuristic")
+            raise ConfigurationError(f"{self.name}: has not been tuned. Create it with make_heuristic")
         self._service = UrgentFirst(env.config, env.constraints, getattr(env.dynamics, "patience", None))
         self._window = np.repeat(self._last_prices[:, None], env.num_envs, axis=1)  # (W, B, R)
 
@@ -113,7 +115,7 @@ class PriceRule(Heuristic):
         """Return feasible requests (B, N, R)."""
         assert self.settings is not None  # see `begin`
         state = env.state
-        price = np.broadcast_to(_signal(state.price[:, 0], env.config), self._window.shape[1:])
+        price = np.broadcast_to(_price_signal(state.price[:, 0], env.config), self._window.shape[1:])
         self._window = np.concatenate([self._window, price[None]])[-self._window_length :]
         slack = self.max_slack(self.settings[None], self._window, self._service.num_slacks)
         due = self._service.due(state.pending, state.offer.recent)
@@ -132,12 +134,12 @@ class CheapHours(PriceRule):
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return a grid (G, 1 + R) of slacks, taken as fractions of the deadline, and price quantiles."""
         thresholds = np.quantile(price, _QUANTILES, axis=0)
-        slacks = _slacks(num_slacks, (0.0, 1 / 12, 1 / 6, 1 / 3, 2 / 3))
-        at_once = [num_slacks - 1, *thresholds[-1]]
-        return np.array([*([slack, *row] for slack, row in product(slacks, thresholds)), at_once])
+        slacks = _slacks_at(num_slacks, (0.0, 1 / 12, 1 / 6, 1 / 3, 2 / 3))
+        serve_immediately = [num_slacks - 1, *thresholds[-1]]
+        return np.array([*([slack, *row] for slack, row in product(slacks, thresholds)), serve_immediately])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the full slack if the price is at most the threshold, else the always-served slack."""
+        """Serve all work if the price is at most the threshold, and otherwise only urgent work."""
         return np.where(window[-1] <= settings[:, 1:], num_slacks - 1, settings[:, :1]).astype(int)
 
 
@@ -149,28 +151,31 @@ class PriceRank(PriceRule):
     """
 
     name = "price_rank"
-    description = "waits for a price that ranks low in the last two days, less so as a deadline nears"
+    description = "waits for a low price relative to the last two days; accepts more as a deadline nears"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return a grid (G, 3) of slacks, taken as fractions of the deadline, and pairs of rank limits."""
-        rows = product(_slacks(num_slacks, (0.0, 1 / 6, 1 / 3)), _RELAXED_RANKS, _URGENT_RANKS)
-        return np.array([(slack, patient, urgent) for slack, patient, urgent in rows if patient <= urgent])
+        rows = product(_slacks_at(num_slacks, (0.0, 1 / 6, 1 / 3)), _RELAXED_RANKS, _URGENT_RANKS)
+        return np.array([(slack, relaxed, urgent) for slack, relaxed, urgent in rows if relaxed <= urgent])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the largest slack whose rank limit admits the current price; limits are linear in slack."""
+        """Return the largest slack at which the current price's rank is acceptable.
+
+        The acceptable rank falls linearly as the slack grows.
+        """
         rank = (window < window[-1]).mean(axis=0)  # (B or 1, R)
-        short, patient, urgent = settings.T[..., None]  # (G or 1, 1) each
-        limits = urgent + (patient - urgent) * np.linspace(0.0, 1.0, num_slacks)  # (G or 1, P)
+        min_slack, relaxed, urgent = settings.T[..., None]  # (G or 1, 1) each
+        limits = urgent + (relaxed - urgent) * np.linspace(0.0, 1.0, num_slacks)  # (G or 1, P)
         admitted = (rank[..., None] <= limits[:, None]).sum(axis=2)
-        return np.maximum(admitted - 1, short).astype(int)
+        return np.maximum(admitted - 1, min_slack).astype(int)
 
 
-def _slacks(num_slacks: int, parts: tuple[float, ...]) -> list[int]:
+def _slacks_at(num_slacks: int, parts: tuple[float, ...]) -> list[int]:
     """Return the distinct integer slacks at the given fractions of the deadline."""
     return sorted({min(round(part * num_slacks), num_slacks - 1) for part in parts})
 
 
-def _signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
+def _price_signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
     """Return the price signal (..., R): the prices, or their mean if resources are coupled."""
     if problem.coupling != "leontief":
         return price

@@ -13,19 +13,19 @@ class RandomRequests(Heuristic):
     """Each agent requests a uniformly random fraction of its maximum, drawn per resource and step."""
 
     name = "random"
-    description = "a random share of what is pending"
+    description = "requests a random fraction of the pending work"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
-        askable = env.state.offer.most
-        return askable * self._rng.random(askable.shape)
+        max_request = env.state.offer.most
+        return max_request * self._rng.random(max_request.shape)
 
 
 class Greedy(Heuristic):
     """Every agent requests its maximum."""
 
     name = "greedy"
-    description = "everything that is pending"
+    description = "requests all pending work"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
@@ -36,7 +36,7 @@ class FairShare(Heuristic):
     """Each agent requests at most an equal share of its tightest group, so requests are always feasible."""
 
     name = "fair_share"
-    description = "at most an equal part of the capacity"
+    description = "requests at most an equal share of the capacity"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
@@ -50,7 +50,7 @@ class GreedyAgreed(Greedy):
     """
 
     name = "greedy_agreed"
-    description = "everything, cut in proportion until it fits"
+    description = "requests all pending work, scaled down proportionally to fit the capacity"
     agreement = PerfectAgreement()
 
 
@@ -58,16 +58,18 @@ class AIMD(Heuristic):
     """Additive increase, multiplicative decrease (AIMD) of a per-resource window, as in TCP.
 
     An agent's only feedback is whether one of its groups was overloaded in the previous step. The window is
-    the fraction of pending work that it requests. It starts at 1, grows by ``increase`` up to ``most``, and
-    is multiplied by ``decrease`` on overload. Source: Chiu and Jain, "Analysis of the increase and decrease
-    algorithms for congestion avoidance in computer networks", Computer Networks and ISDN Systems 17, 1989.
+    the fraction of pending work that it requests. It starts at 1, grows by ``increase`` up to ``max_window``,
+    and is multiplied by ``decrease`` on overload.
+
+    Source: Chiu and Jain, "Analysis of the increase and decrease algorithms for congestion avoidance in
+    computer networks", Computer Networks and ISDN Systems 17, 1989.
     """
 
     name = "aimd"
-    description = "a share of what is pending: +0.1 a step, halved on overload"
+    description = "requests a fraction of the pending work that grows by 0.1 per step and halves on overload"
     increase = 0.1
     decrease = 0.5
-    most = 1.0
+    max_window = 1.0
 
     def begin(self, env: VectorEnvironment) -> None:
         """Reset all windows to 1."""
@@ -77,7 +79,7 @@ class AIMD(Heuristic):
         """Return requests (B, N, R)."""
         if env.state.time > 0:
             overload = -env.constraints.groups.least_over_groups(-env.state.last_overload)  # (B, N or 1, R)
-            grown = np.minimum(self._window + self.increase, self.most)
+            grown = np.minimum(self._window + self.increase, self.max_window)
             self._window = np.where(overload > 0.0, self._window * self.decrease, grown)
         return self._within_window(env)
 
@@ -93,10 +95,10 @@ class TunedAIMD(AIMD):
     """
 
     name = "aimd_tuned"
-    description = "a window in fair shares, up to 3: +0.2 a step, times 0.7 on overload"
+    description = "requests up to 3 fair shares; the limit grows by 0.2 per step and drops 30 % on overload"
     increase = 0.2
     decrease = 0.7
-    most = 3.0
+    max_window = 3.0
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
         """Return the requests (B, N, R) that the windows allow."""
@@ -113,7 +115,7 @@ class CongestionPrice(Heuristic):
     """
 
     name = "price"
-    description = "dual ascent: a price follows the load, and agents respond according to their value"
+    description = "raises a congestion price under overload; agents with more valuable work request more"
     # Both are in units of the mean weight. `step` is the price change per unit of relative excess load;
     # `slope` is the per-unit surplus at which an agent requests one fair share.
     step = 0.4
@@ -130,10 +132,10 @@ class CongestionPrice(Heuristic):
         if state.time > 0:
             change = self.step * self._unit * (state.last_load - 1.0)
             self._prices = np.maximum(self._prices + change, 0.0)
-        worth = state.weights[..., None] * (1.0 + env.config.holding_cost)  # (B, N, 1)
+        value = state.weights[..., None] * (1.0 + env.config.holding_cost)  # (B, N, 1)
         useful = env.dynamics.useful(state.draw, np.ones_like(state.pending))  # (B, N, R) per granted unit
         if useful is not None:
-            worth = worth * useful
+            value = value * useful
         charged = env.constraints.groups.sum_over_groups(self._prices)  # (B, N, R)
-        surplus = np.maximum(worth - state.price - charged, 0.0)
+        surplus = np.maximum(value - state.price - charged, 0.0)
         return np.minimum(env.state.offer.most, surplus / (self.slope * self._unit) * state.fair_share)

@@ -44,7 +44,7 @@ class DailyProfile:
         self._counts[self._envs, slots] += 1
 
     def forecast(self, slots: np.ndarray, steps: int) -> np.ndarray:
-        """Return the means (H, B, ...) from ``slots`` on; the overall mean for steps not yet seen."""
+        """Return the forecast (H, B, ...) starting at ``slots``; unobserved slots get the overall mean."""
         sums = self._values.sum(axis=2)  # (B, D, ...)
         counts = np.minimum(self._counts, _DAYS).reshape(*self._counts.shape, *(1,) * (sums.ndim - 2))
         overall = sums.sum(axis=1, keepdims=True) / np.maximum(counts.sum(axis=1, keepdims=True), 1)
@@ -61,7 +61,7 @@ class TracePlanner(Heuristic):
     """
 
     name = "receding_horizon"
-    description = "central: replans at every step, from last week's daily profile of price and demand"
+    description = "centrally replans at every step, using last week's daily profile of price and demand"
     central = True
     _history: History | None = None
 
@@ -82,8 +82,8 @@ class TracePlanner(Heuristic):
         problem = env.config
         patience = getattr(env.dynamics, "patience", None)
         self._day = history.day if history else steps_per_day(env.dynamics) or DEFAULT_STEPS_PER_DAY
-        apart = problem.with_value("coupling", "additive")  # coupled resources are planned one by one
-        self._classes = classes = AgentClasses.of(apart, env.constraints, patience, env.state.weights)
+        uncoupled = problem.with_value("coupling", "additive")  # coupled resources are planned one by one
+        self._classes = classes = AgentClasses.of(uncoupled, env.constraints, patience, env.state.weights)
         self._service = UrgentFirst(problem, env.constraints, patience)
         self._objective = Objective.of(classes.weights, classes.constraints, problem)
         self._prices = DailyProfile(self._day, env.num_envs, (1, env.num_resources))
@@ -119,24 +119,24 @@ class TracePlanner(Heuristic):
         """Return the rows ``served + waiting - waiting before <= arrivals`` and ``load <= capacity``."""
         membership = self._classes.constraints.membership  # (K, C)
         queues = env.num_envs * membership.shape[1] * env.num_resources
-        same = sparse.eye_array(len(self._starts) * queues)
-        before = sparse.eye_array(len(self._starts) * queues, k=-queues)
+        identity = sparse.eye_array(len(self._starts) * queues)
+        previous = sparse.eye_array(len(self._starts) * queues, k=-queues)
         load = sparse.kron(membership, sparse.eye_array(env.num_resources))
         loads = sparse.kron(sparse.eye_array(len(self._starts) * env.num_envs), load)
-        return sparse.csc_array(sparse.block_array([[same, same - before], [loads, None]]))
+        return sparse.csc_array(sparse.block_array([[identity, identity - previous], [loads, None]]))
 
     def _max_waiting(self, arrivals: np.ndarray, due: np.ndarray) -> np.ndarray:
         """Return the maximum backlog (T, B, C, R) allowed after each period."""
         classes = self._classes
         limit = self._service.backlog_limit[classes.members.argmax(axis=1)]  # (C, R) finite only if unpooled
         ends = self._starts + self._lengths.ravel() - 1  # (T,)
-        came = arrivals.cumsum(axis=0)  # (H, B, C, R)
+        cumulative = arrivals.cumsum(axis=0)  # (H, B, C, R)
         if classes.patience is None:
-            return np.minimum(came[ends], limit)
+            return np.minimum(cumulative[ends], limit)
         expired = classes.pooled(np.moveaxis(due, 3, 0))[np.minimum(ends, due.shape[3] - 1)]
         oldest = (ends[:, None] + 1 - classes.patience)[:, None, :, None]  # step whose arrivals are due
-        later = np.take_along_axis(came, np.maximum(oldest, 0), axis=0)
-        return np.clip(came[ends] - np.where(oldest > 0, later, expired), 0.0, limit)
+        later = np.take_along_axis(cumulative, np.maximum(oldest, 0), axis=0)
+        return np.clip(cumulative[ends] - np.where(oldest > 0, later, expired), 0.0, limit)
 
     def _solve(
         self, price: np.ndarray, arrivals: np.ndarray, max_waiting: np.ndarray, capacity: np.ndarray
@@ -157,15 +157,15 @@ class TracePlanner(Heuristic):
         waiting = -objective.waiting * lengths - _DELAY_PENALTY * scale
         waiting[-1] += saved - objective.price * price.mean(axis=0)
         max_served = np.broadcast_to(self._classes.constraints.agent_limit * lengths, serving.shape)
-        room = np.broadcast_to(capacity, (serving.shape[1], *capacity.shape[1:])) * lengths
-        limits = np.concatenate([np.add.reduceat(arrivals, self._starts).ravel(), room.ravel()])
-        found = milp(
+        period_capacity = np.broadcast_to(capacity, (serving.shape[1], *capacity.shape[1:])) * lengths
+        limits = np.concatenate([np.add.reduceat(arrivals, self._starts).ravel(), period_capacity.ravel()])
+        result = milp(
             np.concatenate([serving.ravel(), waiting.ravel()]) / -scale,
             constraints=LinearConstraint(self._matrix, ub=limits),
             bounds=Bounds(0.0, np.concatenate([max_served.ravel(), max_waiting.ravel()])),
             options={"presolve": False, "time_limit": min(max(seconds_left(), 0.0), 1e9)},
         )
         check_time_left()
-        if found.x is None:
-            raise OracleError(f"{self.name}: the linear programme must have a solution, got: {found.message}")
-        return np.maximum(found.x[: serving[0].size], 0.0).reshape(serving.shape[1:])
+        if result.x is None:
+            raise OracleError(f"{self.name}: the LP solver found no solution: {result.message}")
+        return np.maximum(result.x[: serving[0].size], 0.0).reshape(serving.shape[1:])

@@ -65,9 +65,9 @@ class UrgentFirst:
 
     def _serve_within_capacity(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
         """Return the amounts served (B, N) of one resource's work (B, N, P) within capacities (B, K)."""
-        first = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
-        copies, agents = np.ogrid[: due.shape[0], : due.shape[1]]
-        return self._pools.served(lambda place: first[copies, agents, place], due.shape[2], units)[0]
+        cumulative = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
+        envs, agents = np.ogrid[: due.shape[0], : due.shape[1]]
+        return self._pools.served(lambda index: cumulative[envs, agents, index], due.shape[2], units)[0]
 
 
 def split_by_slack(due: np.ndarray, amounts: np.ndarray, members: np.ndarray) -> np.ndarray:

@@ -9,7 +9,7 @@ import torch
 
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import IMPOSSIBLE
-from camac_dra.models.layers import MLP, Seed, make_generator, linear, split_entities
+from camac_dra.models.layers import MLP, Seed, linear, make_generator, split_entities
 from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
 
 
@@ -50,7 +50,7 @@ class AttentionNetwork(EntityModel):
         self.width = width or input_dim
         if self.width % num_heads:
             raise ConfigurationError(
-                f"num_heads must divide the width {self.width}, got {num_heads}; another width can be given"
+                f"num_heads must divide the width {self.width}, got {num_heads}. Change num_heads or width"
             )
         generator = make_generator(seed)
         self.query, self.key, self.value = (linear(input_dim, self.width, 1.0, generator) for _ in range(3))
@@ -81,9 +81,11 @@ class AttentionNetwork(EntityModel):
         """
         keys = queries if keys is None else keys
         values = keys if values is None else values
-        found, weights = attend(self.query(queries), self.key(keys), self.value(values), self.num_heads, mask)
+        context, weights = attend(
+            self.query(queries), self.key(keys), self.value(values), self.num_heads, mask
+        )
         self._weights = weights.detach()
-        result = self.attended(found)
+        result = self.attended(context)
         if self.mixer is not None:
             result = self.mixer(torch.cat([queries, result], dim=-1))
         return result if self.output is None else self.output(result)
@@ -97,7 +99,7 @@ class AttentionNetwork(EntityModel):
             ModelError: there has been no forward pass yet.
         """
         if self._weights is None:
-            raise ModelError("get_attention_weights needs a forward pass before it, got none")
+            raise ModelError("call forward() before get_attention_weights()")
         return self._weights
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
@@ -122,6 +124,6 @@ def attend(
     if mask is None:
         weights = logits.softmax(-1)
     else:
-        seen = mask[..., None, None, :]
-        weights = logits.masked_fill(~seen, IMPOSSIBLE).softmax(-1) * seen
+        visible = mask[..., None, None, :]
+        weights = logits.masked_fill(~visible, IMPOSSIBLE).softmax(-1) * visible
     return (weights @ value).transpose(-3, -2).flatten(-2), weights

@@ -72,9 +72,9 @@ class BiddingNetwork(nn.Module):
         super().__init__()
         self.num_resources = num_resources
         others = observation_size - PARTIAL_PER_RESOURCE * num_resources
-        remembered = len(_AVERAGED_COLUMNS) * len(_TIME_SCALES)
-        size = len(_INPUT_COLUMNS) + 2 * remembered + others + 1 + len(_END_DECAY_RATES)
-        self.memory_size = num_resources * remembered + 1  # the last one counts steps
+        num_averages = len(_AVERAGED_COLUMNS) * len(_TIME_SCALES)
+        size = len(_INPUT_COLUMNS) + 2 * num_averages + others + 1 + len(_END_DECAY_RATES)
+        self.memory_size = num_resources * num_averages + 1  # the last one counts steps
         self.output_size = len(PRICES) * num_resources
         self.scaler = ObservationScaler(size)
         self.body = make_body(size)
@@ -90,8 +90,8 @@ class BiddingNetwork(nn.Module):
 
     def remember(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return bids (n, P * R) for observations (n, F), and the updated hidden state (n, M)."""
-        seen, memory = self.look(x, memory)
-        return self.bids(x, self.gain(x, self.waiting(seen))), memory
+        features, memory = self.look(x, memory)
+        return self.bids(x, self.gain(x, self.waiting(features))), memory
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return bids (n, P * R) computed from an empty hidden state."""
@@ -101,31 +101,33 @@ class BiddingNetwork(nn.Module):
         """Return the per-resource input features (n, R, S) and the updated hidden state (n, M)."""
         resources = self._by_resource(x)[:, :, _INPUT_COLUMNS]  # (n, R, C)
         count = memory[:, -1:] + 1.0
-        rate = 1.0 / torch.minimum(count[:, :, None, None], x.new_tensor(_TIME_SCALES))  # (n, 1, 1, memories)
+        rate = 1.0 / torch.minimum(
+            count[:, :, None, None], x.new_tensor(_TIME_SCALES)
+        )  # (n, 1, 1, time scales)
         past = memory[:, :-1].reshape(len(x), self.num_resources, len(_AVERAGED_COLUMNS), len(_TIME_SCALES))
         past = past + rate * (resources[:, :, _AVERAGED_COLUMNS, None] - past)
-        remembered = past.flatten(2)  # (n, R, C * memories)
+        averages = past.flatten(2)  # (n, R, C * time scales)
         rest = x[:, PARTIAL_PER_RESOURCE * self.num_resources :]
-        over = rest[:, ELAPSED, None]
+        elapsed = rest[:, ELAPSED, None]
         weight = rest[:, WEIGHT, None]
-        ends = torch.exp((over - 1.0) * x.new_tensor(_END_DECAY_RATES))
-        own = torch.cat([rest, 1.0 / weight.clamp(min=1e-3), ends], 1)
+        ends = torch.exp((elapsed - 1.0) * x.new_tensor(_END_DECAY_RATES))
+        agent_features = torch.cat([rest, 1.0 / weight.clamp(min=1e-3), ends], 1)
         parts = [
             resources,
-            remembered,
-            remembered.mean(1, keepdim=True).expand_as(remembered),
-            own[:, None].expand(-1, self.num_resources, -1),
+            averages,
+            averages.mean(1, keepdim=True).expand_as(averages),
+            agent_features[:, None].expand(-1, self.num_resources, -1),
         ]
         return torch.cat(parts, 2), torch.cat([past.flatten(1), count], 1)
 
-    def waiting(self, seen: torch.Tensor) -> torch.Tensor:
+    def waiting(self, features: torch.Tensor) -> torch.Tensor:
         """Return the marginal value of a waiting unit at each queue length (..., R, L + 1).
 
         Values are relative to the agent's weight and decrease with the length. The last entry covers all
         longer queues.
         """
-        first, falls = self.output(self.body(self.scaler(seen))).split([1, LENGTHS], -1)
-        drops = nn.functional.softplus(falls - _SOFTPLUS_OFFSET).cumsum(-1)
+        first, raw_drops = self.output(self.body(self.scaler(features))).split([1, LENGTHS], -1)
+        drops = nn.functional.softplus(raw_drops - _SOFTPLUS_OFFSET).cumsum(-1)
         return torch.cat([first, first - drops], -1)
 
     def gain(self, x: torch.Tensor, waiting: torch.Tensor) -> torch.Tensor:
@@ -147,7 +149,7 @@ class BiddingNetwork(nn.Module):
 
 
 class CrossResourceTorso(nn.Module):
-    """Adapts an entity network so that each resource is encoded in the context of the agent's others."""
+    """Adapts an entity network so that each resource is encoded in the context of all other resources."""
 
     def __init__(self, torso: Any) -> None:
         """Wrap ``torso``, which maps entity rows (n, R, S + 1), query row first, to features (n, H)."""
@@ -155,12 +157,12 @@ class CrossResourceTorso(nn.Module):
         self.torso = torso
         self.output_size = torso.output_size
 
-    def forward(self, seen: torch.Tensor) -> torch.Tensor:
+    def forward(self, features: torch.Tensor) -> torch.Tensor:
         """Map per-resource inputs (..., R, S) to per-resource features (..., R, H)."""
-        resources = torch.arange(seen.shape[-2], device=seen.device)
+        resources = torch.arange(features.shape[-2], device=features.device)
         order = (resources[:, None] + resources) % len(resources)  # row r starts with resource r
-        entities = nn.functional.pad(seen[..., order, :], (0, 1), value=1.0)  # (..., R, R, S + 1)
-        return self.torso(entities.flatten(0, -3)).unflatten(0, seen.shape[:-1])
+        entities = nn.functional.pad(features[..., order, :], (0, 1), value=1.0)  # (..., R, R, S + 1)
+        return self.torso(entities.flatten(0, -3)).unflatten(0, features.shape[:-1])
 
 
 def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> torch.Tensor:
@@ -175,8 +177,8 @@ def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> to
     between = torch.cat([(share[..., :-2] + share[..., 1:-1]) / 2.0, share[..., -1:]], -1)  # (..., L)
     steps = torch.arange(LENGTHS, dtype=pending.dtype, device=pending.device)
     beyond = pending[..., None] - steps
-    each = torch.cat([beyond[..., :-1].clamp(0.0, 1.0), beyond[..., -1:].clamp(min=0.0)], -1)
-    return (between * each).sum(-1)
+    amounts = torch.cat([beyond[..., :-1].clamp(0.0, 1.0), beyond[..., -1:].clamp(min=0.0)], -1)
+    return (between * amounts).sum(-1)
 
 
 BesideOthers = CrossResourceTorso  # former name, still referenced by pickles of released versions

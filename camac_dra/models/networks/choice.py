@@ -12,7 +12,7 @@ import torch
 
 from camac_dra.models.base import BaseModel
 from camac_dra.models.distributions import IMPOSSIBLE
-from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, make_generator, linear
+from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, linear, make_generator
 
 
 class ChoiceNetwork(BaseModel):
@@ -42,10 +42,10 @@ class ChoiceNetwork(BaseModel):
         The last input column is the action mask.
         """
         rows = state[..., :-1]
-        possible = state[..., -1:] > 0.5
-        number = possible.sum(dim=-2, keepdim=True).clamp(min=1)
-        usual = (rows * possible).sum(dim=-2, keepdim=True) / number  # (..., 1, F)
-        scores = self.score(self.mlp(torch.cat([rows, usual.expand_as(rows)], dim=-1)))  # (..., L, 1)
+        valid = state[..., -1:] > 0.5
+        num_valid = valid.sum(dim=-2, keepdim=True).clamp(min=1)
+        mean_row = (rows * valid).sum(dim=-2, keepdim=True) / num_valid  # (..., 1, F)
+        scores = self.score(self.mlp(torch.cat([rows, mean_row.expand_as(rows)], dim=-1)))  # (..., L, 1)
         if self.output_size == 1:
-            return (scores * possible).sum(dim=-2) / number[..., 0]
-        return scores.masked_fill(~possible, IMPOSSIBLE)[..., 0]
+            return (scores * valid).sum(dim=-2) / num_valid[..., 0]
+        return scores.masked_fill(~valid, IMPOSSIBLE)[..., 0]

@@ -16,8 +16,8 @@ from camac_dra.models.layers import (
     HIDDEN_GAIN,
     MLP,
     Seed,
-    make_generator,
     linear,
+    make_generator,
     split_entities,
 )
 from camac_dra.models.networks.attention import attend
@@ -104,8 +104,8 @@ class CommunicationNetwork(EntityModel):
         """
         messages = messages.masked_fill(~mask[..., None], 0.0)  # empty slots may hold NaN
         query = self.query(rows)[:, None]
-        found, _ = attend(query, self.key(messages), self.value(messages), self.num_heads, mask)
-        result = self.mixer(torch.cat([rows, found[:, 0]], dim=-1))
+        context, _ = attend(query, self.key(messages), self.value(messages), self.num_heads, mask)
+        result = self.mixer(torch.cat([rows, context[:, 0]], dim=-1))
         return result if self.output is None else self.output(result)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
@@ -125,7 +125,7 @@ class Listener:
     """
 
     def __init__(self, policy: JointPolicy) -> None:
-        """Wrap a policy that uses a `CommunicationNetwork`; see `of`."""
+        """Wrap a policy that uses a `CommunicationNetwork`. Use `of` if the network type is unknown."""
         self._policy = policy
         self._actor = policy.actors[0]
         self._network = self._actor.torso.model
@@ -146,7 +146,7 @@ class Listener:
         messages = int((neighbors >= 0).sum())
         return messages, messages * self.message_size * np.float32().itemsize
 
-    def _own(self, rows: np.ndarray) -> torch.Tensor:
+    def _normalize(self, rows: np.ndarray) -> torch.Tensor:
         features = torch.from_numpy(np.ascontiguousarray(rows[:, :-1], np.float32)).to(self._actor.device)
         scaler = self._actor.observation_scaler
         return features if scaler is None else scaler.features(features)
@@ -154,7 +154,7 @@ class Listener:
     @torch.no_grad()
     def speak(self, rows: np.ndarray) -> np.ndarray:
         """Encode the agents' own rows (n, F + 1) as outgoing messages (n, C)."""
-        return self._network.encode(self._own(rows)).cpu().numpy()
+        return self._network.encode(self._normalize(rows)).cpu().numpy()
 
     @torch.no_grad()
     def act(
@@ -163,12 +163,12 @@ class Listener:
         """Return environment actions (n, *action_shape) from the agents' own rows and received messages.
 
         Args:
-            rows: (n, F + 1) float32, the first rows of their observations.
+            rows: (n, F + 1) float32, the first row of each agent's observation.
             messages: (n, M, C) received messages, as produced by `speak`.
             mask: (n, M) false for slots without a message.
             agents: (n,) agent indices, or None for all N agents in order.
         """
         received = (torch.from_numpy(array).to(self._actor.device) for array in (messages, mask))
-        features = self._network(self._own(rows), *received)
+        features = self._network(self._normalize(rows), *received)
         inputs = self._actor.from_features(features).t()[None].cpu()  # (1, n, O)
         return self._policy.choose(inputs, agents, None, self._policy.action_mode)[0]

@@ -11,7 +11,7 @@ from torch.nn import functional
 
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import IMPOSSIBLE
-from camac_dra.models.layers import HIDDEN_GAIN, Seed, make_activation, make_generator, linear, split_entities
+from camac_dra.models.layers import HIDDEN_GAIN, Seed, linear, make_activation, make_generator, split_entities
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 
 SLOPE = 0.2  # negative slope of the leaky ReLU in the attention scores, as in the GATv2 paper
@@ -25,11 +25,11 @@ class MeanLayer(nn.Module):
         self.own = linear(input_size, output_size, HIDDEN_GAIN, generator)
         self.heard = linear(input_size, output_size, HIDDEN_GAIN, generator)
 
-    def forward(self, own: torch.Tensor, others: torch.Tensor, heard: torch.Tensor) -> torch.Tensor:
-        """Map nodes (..., F) to (..., H), given neighbours (..., M, F) and the mask ``heard`` (..., M)."""
-        count = heard.to(others.dtype)
-        mean = (others * count[..., None]).sum(-2) / count.sum(-1, keepdim=True).clamp_min(1.0)
-        return self.own(own) + self.heard(mean)
+    def forward(self, nodes: torch.Tensor, neighbors: torch.Tensor, mask: torch.Tensor) -> torch.Tensor:
+        """Map nodes (..., F) to (..., H), given neighbours (..., M, F) and a neighbour mask (..., M)."""
+        count = mask.to(neighbors.dtype)
+        mean = (neighbors * count[..., None]).sum(-2) / count.sum(-1, keepdim=True).clamp_min(1.0)
+        return self.own(nodes) + self.heard(mean)
 
 
 class AttentionLayer(nn.Module):
@@ -45,15 +45,15 @@ class AttentionLayer(nn.Module):
         self.score = nn.Parameter(torch.empty(num_heads, output_size // num_heads))  # (heads, D)
         nn.init.xavier_uniform_(self.score, generator=generator)
 
-    def forward(self, own: torch.Tensor, others: torch.Tensor, heard: torch.Tensor) -> torch.Tensor:
-        """Map nodes (..., F) to (..., H), given neighbours (..., M, F) and the mask ``heard`` (..., M)."""
-        messages = self.source(others).unflatten(-1, self.score.shape)  # (..., M, heads, D)
-        asked = self.target(own).unflatten(-1, self.score.shape)[..., None, :, :]
-        scores = (functional.leaky_relu(messages + asked, SLOPE) * self.score).sum(-1)  # (..., M, heads)
-        seen = heard[..., None]
-        weights = scores.masked_fill(~seen, IMPOSSIBLE).softmax(-2) * seen
-        found = (messages * weights[..., None]).sum(-3)  # (..., heads, D)
-        return self.own(own) + found.flatten(-2)
+    def forward(self, nodes: torch.Tensor, neighbors: torch.Tensor, mask: torch.Tensor) -> torch.Tensor:
+        """Map nodes (..., F) to (..., H), given neighbours (..., M, F) and a neighbour mask (..., M)."""
+        messages = self.source(neighbors).unflatten(-1, self.score.shape)  # (..., M, heads, D)
+        query = self.target(nodes).unflatten(-1, self.score.shape)[..., None, :, :]
+        scores = (functional.leaky_relu(messages + query, SLOPE) * self.score).sum(-1)  # (..., M, heads)
+        visible = mask[..., None]
+        weights = scores.masked_fill(~visible, IMPOSSIBLE).softmax(-2) * visible
+        aggregated = (messages * weights[..., None]).sum(-3)  # (..., heads, D)
+        return self.own(nodes) + aggregated.flatten(-2)
 
 
 class GraphNeuralNetwork(EntityModel):
@@ -88,7 +88,7 @@ class GraphNeuralNetwork(EntityModel):
         check_one_of("aggregation", aggregation, ("attention", "mean"), ConfigurationError)
         if aggregation == "attention" and any(size % num_heads for size in hidden_sizes):
             raise ConfigurationError(
-                f"num_heads must divide every hidden size, {list(hidden_sizes)}, got {num_heads}"
+                f"num_heads must divide every hidden size in {list(hidden_sizes)}, got {num_heads}"
             )
         self._activated = make_activation(activation)
         generator = make_generator(seed)
@@ -109,12 +109,12 @@ class GraphNeuralNetwork(EntityModel):
             edges: (2, E) source and target indices, shared by all graphs in the batch; None for no edges.
             mask: (..., N), false for absent agents, which send no messages.
         """
-        heard = torch.zeros(nodes.shape[-2], nodes.shape[-2], dtype=torch.bool, device=nodes.device)
+        adjacency = torch.zeros(nodes.shape[-2], nodes.shape[-2], dtype=torch.bool, device=nodes.device)
         if edges is not None:
-            heard[edges[1], edges[0]] = True
-        seen = heard if mask is None else heard & mask[..., None, :]  # (..., N, N)
+            adjacency[edges[1], edges[0]] = True
+        visible = adjacency if mask is None else adjacency & mask[..., None, :]  # (..., N, N)
         for layer in self.layers:
-            nodes = self._activated(layer(nodes, nodes[..., None, :, :], seen))
+            nodes = self._activated(layer(nodes, nodes[..., None, :, :], visible))
         return nodes if self.output is None else self.output(nodes)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
@@ -123,13 +123,13 @@ class GraphNeuralNetwork(EntityModel):
         ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """
         entities, mask = split_entities(observations, self.input_size)
-        own = entities[:, 0]
-        others = entities[:, 1:]
-        seen = mask[:, 1:]
+        observer = entities[:, 0]
+        neighbors = entities[:, 1:]
+        visible = mask[:, 1:]
         *first, last = cast(Sequence[Any], self.layers)
         for layer in first:  # only the observer receives messages
-            nobody = others[:, :, None][:, :, :0], seen[:, :, None][:, :, :0]
-            own = self._activated(layer(own, others, seen))
-            others = self._activated(layer(others, *nobody))
-        own = self._activated(last(own, others, seen))
-        return own if self.output is None else self.output(own)
+            no_neighbors = neighbors[:, :, None][:, :, :0], visible[:, :, None][:, :, :0]
+            observer = self._activated(layer(observer, neighbors, visible))
+            neighbors = self._activated(layer(neighbors, *no_neighbors))
+        observer = self._activated(last(observer, neighbors, visible))
+        return observer if self.output is None else self.output(observer)

@@ -102,8 +102,8 @@ class SlackNetwork(nn.Module):
         # If the price is unknown, no work is held back for it.
         tariff = columns[..., Column.TARIFF, None] * columns[..., Column.PRICE_KNOWN, None]
         due = columns[..., Column.LATE_COST, None] - tariff
-        patient = torch.minimum(waiting - tariff, _MAX_PREMIUM * due)
-        premiums = torch.cat([due, patient], -1)  # (n, rows, S) maximum bid above the tariff
+        deferrable = torch.minimum(waiting - tariff, _MAX_PREMIUM * due)
+        premiums = torch.cat([due, deferrable], -1)  # (n, rows, S) maximum bid above the tariff
         softness = SOFTNESS * self.price_scale[:, None, None, None]
         taken = torch.sigmoid((premiums[:, :, None] - self.prices[:, None]) / softness)  # (n, rows, P, S)
         bids = (taken * queue[:, :, None]).sum(-1).clamp(0.0, 1.0)
