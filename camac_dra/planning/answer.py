@@ -24,7 +24,7 @@ _HOURS_A_YEAR = 8_760
 _MORE = 10.0  # default demand growth, in per cent
 _HARDLY = 0.99  # fraction of the required capacity
 _TRIED = 100  # capacities evaluated in the search for the cheapest
-# Patience values, in seconds, to simulate if the user gave none.
+# Deadlines, in seconds, to simulate if the user did not pass --patience.
 _WAITS = {"if it cannot wait": 0.0, "if it can wait an hour": HOUR, "if it can wait a day": DAY}
 
 
@@ -33,7 +33,7 @@ class Question:
     """The service level, costs and growth rate that a plan is computed for."""
 
     in_time: float = 99.0  # per cent of the work
-    cost: float | None = None  # per unit-hour of a held resource, or per unit of a consumed one
+    cost: float | None = None  # per unit-hour of a reusable resource, or per unit of a consumable one
     growth: float | None = None  # per cent a year
     late_cost: float | None = None  # of late work, in the same unit
 
@@ -42,13 +42,14 @@ class Question:
         for fits, rule in (
             (
                 1.0 < self.in_time <= 100.0,
-                f"--in_time: must be per cent, above 1 and at most 100, got {self.in_time:g}",
+                f"--in_time: must be a percentage above 1 and at most 100, got {self.in_time:g}",
             ),
             (self.cost is None or 0.0 <= self.cost < math.inf, f"--cost: must be 0 or more, got {self.cost}"),
             (
-                self.late_cost is None or (0.0 <= self.late_cost < math.inf and self.cost is not None),
-                f"--late_cost: must be 0 or more, and needs --cost, got {self.late_cost}",
+                self.late_cost is None or 0.0 <= self.late_cost < math.inf,
+                f"--late_cost: must be 0 or more, got {self.late_cost}",
             ),
+            (self.late_cost is None or self.cost is not None, "--late_cost: requires --cost"),
             (
                 self.growth is None or -100.0 < self.growth < math.inf,
                 f"--growth: must be above -100, got {self.growth}",
@@ -104,24 +105,27 @@ class Answer:
 
     @property
     def hardly_enough(self) -> float:
-        """A pool capacity slightly below the required one."""
+        """A pool capacity slightly below the required one, used to show which target is missed first."""
         return _hardly(self.simulator, self.needs[self.simulator.pool])
 
     @property
     def compared_weeks(self) -> int:
-        """Weeks compared at each end of the table for the trend: a quarter of it, or 0 if too short."""
+        """Number of weeks at each end of the table that the trend compares.
+
+        This is a quarter of the table but at least one week, or 0 if the table is shorter than two weeks.
+        """
         weeks = len(self._totals) // self.work.steps_in_week
         return max(weeks // 4, int(weeks >= 2))
 
     @property
     def grew(self) -> float:
-        """Relative growth in demand from the first `compared_weeks` to the last."""
+        """Relative change in demand between the first and the last `compared_weeks` weeks of the table."""
         steps = self.compared_weeks * self.work.steps_in_week
         return float(self._totals[-steps:].sum() / self._totals[:steps].sum() - 1.0) if steps else 0.0
 
     @cached_property
     def _totals(self) -> np.ndarray:
-        """Demand per step, starting at the first nonzero step; jobs count at their submission time."""
+        """Total demand per step, starting at the first nonzero step; jobs count at their submission time."""
         if isinstance(self.simulator, WholeJobs):
             jobs = self.simulator.jobs
             return np.bincount((jobs.submit // jobs.step).astype(int), jobs.work)
@@ -134,7 +138,9 @@ def stages(case: Case, patient: bool) -> int:
 
 
 def answer(case: Case, resource: str, question: Question, patient: bool, progress: Progress) -> Answer:
-    """Compute the capacity that a resource needs; ``patient`` is true if the user set a patience.
+    """Compute the required capacity, waiting times and savings for one resource.
+
+    ``patient`` is true if the user passed ``--patience``; otherwise a few typical deadlines are compared.
 
     Raises:
         ConfigurationError: a cost is given that does not apply to the resource.
@@ -172,21 +178,21 @@ def answer(case: Case, resource: str, question: Question, patient: bool, progres
 
 
 def _priced_periods(case: Case, resource: str, question: Question) -> float:
-    """Return the billing periods per year: hours for a held resource, steps for a consumed one."""
+    """Return the billing periods per year: hours for a reusable resource, steps for a consumable one."""
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
         return _HOURS_A_YEAR
     if unit.measure is Measure.MONEY:
         raise ConfigurationError(
-            f"--cost: must be left out, since {unit.name!r} is money already; --amount COLUMN plans "
-            "another column"
+            f"--cost: does not apply, because {unit.name!r} is money already. Omit --cost, or plan another "
+            "column with --amount COLUMN"
         )
     if unit.period is not None:
         return YEAR / unit.period
     if case.steps_a_year is None:
         raise ConfigurationError(
-            f"--cost: needs the length of a step, since {unit.name!r} is used up: give it with --step, "
-            "as in --step 1h"
+            f"--cost: needs the length of a step, because {unit.name!r} is a consumable resource. Set the "
+            "length with --step, such as --step 1h"
         )
     return case.steps_a_year
 
@@ -194,7 +200,10 @@ def _priced_periods(case: Case, resource: str, question: Question) -> float:
 def _pausable_needs(
     pausable: PausableWork, question: Question, progress: Progress
 ) -> tuple[dict[str, Need], dict[str, float]]:
-    """Return each rule's required capacity, and its on-time share of recent value under a shortage."""
+    """Return two mappings by sharing rule: the required capacity, and a score under a capacity shortage.
+
+    The score is the share of the held-out work's value that is done on time if capacity equals mean demand.
+    """
     recent = _recent(pausable.work)
     worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
     by_identity = dict[Hashable, tuple[Need, float]]()
@@ -212,17 +221,17 @@ def _pausable_needs(
 
 
 def _recent(work: Work) -> Work:
-    """Return the held-out part of the work, which is not used to learn bids."""
+    """Return the last third of the workload, which is held out from bid learning."""
     return replace(work, amounts=work.amounts[round(PAST * len(work.amounts)) :])
 
 
 def _by_patience(
     simulator: Simulator, enough: float, question: Question, progress: Progress
 ) -> dict[str, float]:
-    """Return the recommended capacity for each of a few typical patience values."""
+    """Return the recommended capacity for a few typical deadlines: no wait, one hour and one day."""
     found = {}
     for name, seconds in _WAITS.items():
-        progress.begin(f"simulating the work {name}")
+        progress.begin(f"computing the capacity that the work needs {name}")
         other = simulator.with_patience(seconds)
         if other is simulator:
             found[name] = enough
@@ -233,7 +242,7 @@ def _by_patience(
 
 
 def _with_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
-    """Return the capacity scaled by the growth in demand; it must still fit the same whole jobs."""
+    """Return the recommended capacity scaled by demand growth, but no smaller than any job that fits now."""
     units = (need.enough or math.inf) * (1.0 + percent / 100.0)
     if isinstance(simulator, WholeJobs):
         sizes = simulator.jobs.size

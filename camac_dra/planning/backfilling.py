@@ -105,7 +105,7 @@ class Scheduler:
 
     @cached_property
     def _records(self) -> np.ndarray:
-        """The unscheduled job records; sizes are left unset, since the grain depends on the capacity."""
+        """The job records before scheduling. Sizes are unset, since their unit depends on the capacity."""
         order = np.lexsort((self._limit, self._size))
         size = self._size[order]
         limit = self._limit[order]
@@ -121,9 +121,9 @@ class Scheduler:
 
 
 def _leaves(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
-    """Return each shape's node (S,) in a tree that splits by size and by limit in turn.
+    """Build the k-d tree of (size, limit) pairs, and return the leaf index of each pair, (S,).
 
-    The root is node 1, and the children of node n are 2 n and 2 n + 1.
+    The tree splits by size and by limit in turn. The root is node 1, and node n has children 2 n and 2 n + 1.
     """
     depth = (len(size) - 1).bit_length()
     positions = np.arange(len(size))
@@ -143,9 +143,10 @@ def _schedule(
     before: np.ndarray,
     after: np.ndarray,
 ) -> None:
-    """Compute the jobs' start times. Each iteration ends, admits or starts a job, or advances the clock.
+    """Compute the jobs' start times. Each iteration handles one event: an end, an arrival or a start.
 
-    ``running`` is a heap of jobs by their true ends; ``before`` and ``after`` are the profile.
+    If no event is due, the clock advances. ``running`` is a heap of jobs by actual end time; ``before`` and
+    ``after`` are the two heaps of the profile.
     """
     pool = state["free"]
     now = 0.0
@@ -183,7 +184,7 @@ def _schedule(
 
 @compiled
 def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
-    """Record the oldest waiting job of ``job``'s shape, in its leaf and in the nodes above."""
+    """Record the oldest waiting job that has ``job``'s size and limit, and update the leaf's ancestors."""
     node = job["leaf"]
     size = _NONE if oldest == _NONE else job["size"]
     limit = np.inf if oldest == _NONE else job["limit"]
@@ -203,7 +204,10 @@ def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
 
 @compiled
 def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window: float) -> int:
-    """Return the oldest job that fits, and either ends within ``window`` or needs only ``spare`` grains."""
+    """Return the oldest waiting job that can start now without delaying the head of the queue.
+
+    The job must fit into ``free`` grains, and either end within ``window`` or need at most ``spare`` grains.
+    """
     found = _NONE
     node = 1
     pending = 0  # a bit for each level down to the node: whether the sibling there is still to be searched
@@ -229,7 +233,7 @@ def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window
 
 @compiled
 def _hold(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
-    """Reserve ``grains`` until time ``until`` at the latest; a negative number releases them.
+    """Allocate ``grains`` of capacity until time ``until`` at the latest; a negative amount frees capacity.
 
     An entry cannot be removed from a heap, so a finished job pushes a negative entry that cancels its own.
     """
@@ -248,7 +252,7 @@ def _hold(state: np.void, before: np.ndarray, after: np.ndarray, until: float, g
 def _reserve(
     jobs: np.ndarray, state: np.void, running: np.ndarray, before: np.ndarray, after: np.ndarray, size: int
 ) -> int:
-    """Move the reservation to the earliest time with ``size`` free grains; return the grains left over.
+    """Move the reservation to the earliest time at which ``size`` fits; return the capacity left over then.
 
     The keys of ``before`` are negated times, so both heaps have the times nearest the reservation on top.
     """
@@ -271,7 +275,7 @@ def _reserve(
 
 @compiled
 def _move_top(source: np.ndarray, target: np.ndarray) -> int:
-    """Merge the entries with the top key and move them to the other heap; return their total grains."""
+    """Move all entries with the top key to the other heap as one entry, and return that entry's value."""
     key = source[1]["key"]
     grains = 0
     while source[0]["value"] and source[1]["key"] == key:

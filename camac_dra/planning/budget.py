@@ -1,4 +1,4 @@
-"""Report text for plans whose resource is money, which is spent rather than queued for."""
+"""Report text for plans whose resource is money. Such a plan recommends a budget instead of a capacity."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ def is_money(case: Case, resource: str) -> bool:
 def budget_headline(case: Case, found: Answer) -> tuple[list[str], str]:
     """Return the budget headline (one or two lines) and the clause that completes its sentence."""
     alone = len(case.teams) == 1
-    goes_on = "for this spending" if alone else "if all teams share it"
+    goes_on = "to cover this spending" if alone else "if all teams share it"
     if not case.guessed:
         have = f"Your budgets add up to {amount(case, found.resource, found.today)}."
         need = "You need {}" if found.enough > found.today else "{} is enough"
         return [have, need.format(number(found.enough))], goes_on
     if not alone:
-        goes_on += f". A budget for each team's own peak would take {number(found.today)}"
+        goes_on += f". Separate budgets that cover each team's peak would total {number(found.today)}"
     return [f"A budget of {amount(case, found.resource, found.enough)} is enough"], goes_on
 
 
@@ -30,6 +30,6 @@ def budget_cautions(case: Case, found: Answer, question: Question) -> list[str]:
     """Return the sentence that defines a sufficient budget."""
     spending = "each week's spending" if case.step_seconds else "the spending"
     return [
-        f"Enough means: it covers at least {question.in_time:g} % of {spending}, with nothing saved up from "
-        f"earlier steps. Spending averages {number(found.work.wanted)} and peaks at {number(found.peak)}."
+        f"A budget is enough if it covers at least {question.in_time:g} % of {spending}. Unspent money does "
+        f"not carry over. Spending averages {number(found.work.wanted)} and peaks at {number(found.peak)}."
     ]

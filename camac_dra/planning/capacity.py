@@ -11,14 +11,15 @@ import numpy as np
 
 from camac_dra.planning.queues import TINY, Outcome, Rule, Work, play, share_in_time
 
-_TRIED, _FINER = 70, 16  # points in the coarse grid, and in the refinement between two points
+_TRIED = 70  # points in the coarse grid
+_FINER = 16  # points in the refinement between two coarse points
 _FURTHER = 4.0  # factor by which the grid is extended if no capacity in it is enough
 _MOST = 1e4  # multiple of peak demand at which the search gives up
 
 
 @dataclass(frozen=True)
 class Need:
-    """The capacity that a rule requires; a field is None if no capacity meets its target."""
+    """The capacities that a sharing rule requires for two targets; None if no capacity meets the target."""
 
     needed: float | None  # meets the on-time target overall
     enough: float | None  # meets it in every week, with no team waiting noticeably longer than today
@@ -46,9 +47,9 @@ class Standard:
 
 
 def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
-    """Return the minimum capacities at which a rule meets the standard, to within a few thousandths.
+    """Return the minimum capacities at which a rule meets the service level, to within a few tenths of 1 %.
 
-    A capacity below the busiest week's mean demand is never enough, whatever the patience: the queue would
+    A capacity below the busiest week's mean demand is never enough, whatever the deadline: the queue would
     grow without bound if every week were that busy.
     """
 
@@ -80,7 +81,10 @@ def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
 
 
 def _least(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> float | None:
-    """Return the start of the final run of passing capacities, refined between grid points, or None."""
+    """Return the smallest capacity from which all larger ones pass, or None if the largest one fails.
+
+    The result is refined on a finer grid between two neighbouring points of ``grid``.
+    """
     index = _first(grid, good, monotone)
     if index == len(grid):
         return None

@@ -23,9 +23,9 @@ def compiled(function: Function) -> Function:
 
 
 def inlined(function: Function) -> Function:
-    """Compile a helper into the compiled functions that call it; Python cannot call it.
+    """Compile a helper for inlining into other compiled functions. The result cannot be called from Python.
 
-    The helper must not allocate arrays: reference counting is off, as it costs more than a small loop's step.
+    The helper must not allocate arrays, because reference counting is disabled to keep tight loops fast.
     """
     options: dict[str, Any] = {"no_cpython_wrapper": True, "no_cfunc_wrapper": True, "_nrt": False}
     return cast(Function, numba.njit(function, error_model="numpy", forceinline=True, **options))

@@ -1,6 +1,6 @@
-"""Settings derived from the patience and prices, so that a generated configuration needs no editing.
+"""Settings derived from the deadlines and prices, so that a generated configuration needs no editing.
 
-N agents, R resources with a price.
+Axes: N agents, R resources with a price.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from camac_dra.tables.prices.alignment import Prices
 from camac_dra.tables.prices.tariffs import WEEK
 from camac_dra.utils.errors import TraceError
 
-_MAX_EPISODE = 700  # steps, unless patience needs more
-_PATIENCES = 4  # minimum episode length, in patiences, so that truncation affects few deadlines
+_MAX_EPISODE = 700  # steps, unless the deadlines need longer episodes
+_PATIENCES = 4  # minimum episode length over the longest deadline, so truncation affects little work
 _TRAINING_STEPS = 13_000
 _MIN_EPISODES = 40
 _LOSS_COST = 9  # including the forgone value, late work costs ten times the mean price
@@ -24,7 +24,7 @@ _LATE_PRICES = 2.0  # minimum cost of late work, as a multiple of the highest pr
 
 
 def schedule_for(demand: Demand, patience: int) -> Schedule:
-    """Return the training schedule for agents that bid by slack; ``patience`` is the maximum, in steps."""
+    """Return the training schedule for a demand table; ``patience`` is the longest deadline, in steps."""
     training = demand.first_held_out
     length = demand.episode_length
     if demand.step_seconds is not None and training * demand.step_seconds >= 2 * WEEK:
@@ -43,8 +43,8 @@ def costs_for(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
     mean = float(f"{training.mean():.4g}")
     if mean <= 0.0:
         raise TraceError(
-            f"--price: must have a price above 0 in the training time, {demand.times[0]} to "
-            f"{demand.times[len(training) - 1]}, got only zero or negative prices"
+            f"--price: the training period, {demand.times[0]} to {demand.times[len(training) - 1]}, has only "
+            "zero or negative prices. Training needs prices above 0"
         )
     weights = [float(f"{weight:.6g}") for weight in mean * worth / worth.min()]
     return Costs(weights, max(_LOSS_COST, math.ceil(_LATE_PRICES * training.max() / mean - 1.0)), mean)

@@ -1,6 +1,6 @@
 """Convert a demand table and the user's options into workloads for the simulators.
 
-T steps, N agents, R resources, K teams. An agent is a team, or one kind of work within a team.
+Axes: T steps, N agents, R resources, K teams. An agent is a team, or one kind of work within a team.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Source:
     worth: str | None = None  # such as research=1,web=4
 
     def said(self) -> list[str]:
-        """Return the command-line arguments for the quotas, patience and worth."""
+        """Return the ``--quotas``, ``--patience`` and ``--worth`` options as command-line arguments."""
         given = {"--quotas": self.quotas, "--patience": self.patience, "--worth": self.worth}
         return [word for option, text in given.items() if text is not None for word in (option, text)]
 
@@ -54,7 +54,7 @@ EXAMPLES = {
         "large=12h,small=1h",
     )
 }
-EXAMPLE_ZONES = {"gpu_teams": "America/Los_Angeles"}  # assumed: that of the carbon data in the package
+EXAMPLE_ZONES = {"gpu_teams": "America/Los_Angeles"}  # assumed to match the bundled carbon data
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,10 @@ class Case:
 
 
 def example_or_file(source: Source) -> Source:
-    """Resolve an example's name to its source, or return ``source``; explicit options take precedence."""
+    """Expand the name of a built-in example into its files and options; return other sources unchanged.
+
+    Options that the user set take precedence over the example's options.
+    """
     if source.file not in EXAMPLES or Path(source.file).exists():
         return source
     example = EXAMPLES[source.file]
@@ -95,7 +98,7 @@ def example_or_file(source: Source) -> Source:
 
 @dataclass(frozen=True)
 class Known:
-    """Per-agent teams, patience and worth, and per-team quotas, parsed from the user's options."""
+    """The parsed workload options: each agent's team, deadline and value, and each team's quota."""
 
     teams: Sequence[str]
     team: np.ndarray  # (N,) index of each agent's team
@@ -113,17 +116,17 @@ def columns_of(source: Source) -> Columns:
 
 
 def deadlines_of(source: Source) -> list[float]:
-    """Return the patience values that are given as durations, in seconds."""
+    """Return the ``--patience`` values that have a time unit, in seconds."""
     times = (in_seconds(part.rpartition("=")[2].strip()) for part in (source.patience or "").split(","))
     return [seconds for seconds in times if seconds]
 
 
 def known_of(demand: Demand, source: Source) -> Known:
-    """Parse the quotas, patience and worth for the agents in a table.
+    """Parse ``--quotas``, ``--patience`` and ``--worth`` for the agents in a demand table.
 
     Raises:
         TraceError: the quotas cannot be read, or do not fit the demand.
-        ConfigurationError: the patience or worth is invalid.
+        ConfigurationError: ``--patience`` or ``--worth`` is invalid.
     """
     parts = [demand.parts.get(name, (name, "")) for name in demand.agents]  # (N,) team and kind
     teams = list(dict.fromkeys(team for team, _ in parts))
@@ -141,7 +144,7 @@ def known_of(demand: Demand, source: Source) -> Known:
 
 
 def settings_of(demand: Demand, source: Source, known: Known) -> dict[str, Any]:
-    """Return the ``environment`` settings for the patience, worth and quotas from `known_of`."""
+    """Convert the parsed deadlines, values and quotas to settings for the ``environment`` section."""
     found = dict[str, Any]()
     if source.patience is not None:
         alike = len(set(known.patience)) == 1
@@ -173,7 +176,7 @@ def read_case(source: Source) -> Case:
 
 
 def demand_of(source: Source) -> Demand:
-    """Read a demand table, choosing a step length that suits its sessions and the patience.
+    """Read a demand table, choosing a step that is short enough for its sessions and for the deadlines.
 
     Raises:
         TraceError: the table cannot be read.
@@ -184,11 +187,11 @@ def demand_of(source: Source) -> Demand:
 
 
 def case_of(demand: Demand, source: Source) -> Case:
-    """Return the work and the jobs of each resource.
+    """Convert a demand table into simulator inputs: the workload and, for a job log, the jobs, by resource.
 
     Raises:
         TraceError: the quotas cannot be read, or do not fit the demand.
-        ConfigurationError: the patience or worth is invalid.
+        ConfigurationError: ``--patience`` or ``--worth`` is invalid.
     """
     known = known_of(demand, _with_step(source))
     teams = list(dict.fromkeys([*known.teams, *known.quotas]))
@@ -230,38 +233,38 @@ def case_of(demand: Demand, source: Source) -> Case:
 
 
 def _with_step(source: Source) -> Source:
-    """Return a source whose step is automatic, unless the user gave one."""
+    """Return the source with its step length set to ``auto``, unless the user set a step length."""
     return replace(source, columns=replace(source.columns, step=source.columns.step or AUTO))
 
 
 def _about_patience(
     demand: Demand, text: str | None, deadline: np.ndarray, steps: np.ndarray
 ) -> Iterator[str]:
-    """Yield notes on how the step length affects the patience; ``steps`` (N,) is ``deadline`` rounded."""
+    """Yield notes on how the step length affects ``--patience``; ``steps`` (N,) is ``deadline`` rounded."""
     if text is None or not demand.irregular or demand.step_seconds is None:
         return
     step = format_step(demand.step_seconds)
     if any(in_seconds(part.rpartition("=")[2].strip()) is None for part in text.split(",")):
-        yield f"A patience without a unit counts steps, and there is one every {step}."
+        yield f"A --patience without a time unit is a number of steps. There is one step every {step}."
     if (np.abs(deadline - steps) >= 1.0).any() or (deadline < 1.0).any():
-        yield f"For pausable work, a patience is at least one step ({step}), and at most the whole table."
+        yield f"For pausable work, --patience is clipped to between one step ({step}) and the table's length."
 
 
 def _reading_notes(demand: Demand) -> Iterator[str]:
-    """Yield the notes on the table's interpretation that apply only to planning."""
+    """Yield planning-specific notes on how the table was interpreted."""
     if demand.jobs is not None:
-        yield "Jobs are replayed at their own times; the steps only serve the figures for pausable work."
+        yield "Jobs are replayed at their exact times. The step length only matters for pausable work."
     if demand.sessions:
-        yield f"Each session's energy is spread evenly over its time, and planned as power in {POWER}."
+        yield f"Each session's energy is spread evenly over its duration and planned as power in {POWER}."
     if demand.step_seconds is None and demand.first_month is None:
         yield (
-            "The length of a step is unknown. To plan in hours and weeks, give it with --step, "
-            "as in --step 1h."
+            "The length of a step is unknown. To plan in hours and weeks, set it with --step, "
+            "such as --step 1h."
         )
     for role, columns in demand.close.items():
-        yield f"A close call: {role} may be {' or '.join(map(repr, columns))}. Say it with --{role}."
+        yield f"The {role} column could be {' or '.join(map(repr, columns))}. Choose one with --{role}."
     if demand.has_gaps:
-        yield "Steps without rows are left out: in a table where nearly all have some, they are gaps."
+        yield "Nearly every step has rows, so the few steps without rows are skipped as missing data."
 
 
 def _scales(demand: Demand) -> np.ndarray:
@@ -272,7 +275,10 @@ def _scales(demand: Demand) -> np.ndarray:
 
 
 def _work_of(wanted: np.ndarray, known: Known, quotas: np.ndarray | None, week: int) -> Work:
-    """Return the work of the agents with nonzero demand in ``wanted`` (T, N); quotas default to peaks."""
+    """Return the workload of the agents with nonzero demand in ``wanted`` (T, N).
+
+    If ``quotas`` is None, each team's quota is its peak demand.
+    """
     if quotas is None:
         quotas = np.array(
             [wanted[:, known.team == team].sum(axis=1).max() for team in range(len(known.teams))]
@@ -283,7 +289,10 @@ def _work_of(wanted: np.ndarray, known: Known, quotas: np.ndarray | None, week: 
 
 
 def _jobs_of(log: JobLog, resource: int, known: Known, quotas: np.ndarray | None, *, timed: bool) -> Jobs:
-    """Return a resource's jobs; quotas default to team peaks. With ``timed``, times are in seconds."""
+    """Return the jobs that use one resource.
+
+    If ``quotas`` is None, each team's quota is its peak usage. ``timed`` is true if times are in seconds.
+    """
     own = np.flatnonzero(log.resource == resource)
     own = own[np.argsort(log.submit[own], kind="stable")]
     jobs = Jobs(
@@ -327,9 +336,10 @@ def _said(
         except ConfigurationError as error:
             raise ConfigurationError(f"{option}: {error}") from None
     if missing.any():
-        left = " and ".join(sorted(names[int(missing.argmax())], key=len)[:1])
+        unset = " and ".join(sorted(names[int(missing.argmax())], key=len)[:1])
         raise ConfigurationError(
-            f"{option}: must say something of {left!r} too, or of all others, as in {text},1"
+            f"{option}: has no value for {unset!r}. Add one, or append a default for all other names, "
+            f"such as {text},1"
         )
     return found
 
@@ -345,7 +355,10 @@ def _positive(text: str) -> float:
 
 
 def _steps(demand: Demand, text: str, *, exact: bool) -> float:
-    """Convert a duration to whole steps; with ``exact``, keep the fraction and allow any length."""
+    """Convert a duration to a whole number of steps, which must not exceed the table's length.
+
+    With ``exact``, a duration with a time unit is neither rounded nor limited.
+    """
     seconds = in_seconds(text)
     if exact and demand.step_seconds is not None and seconds is not None:
         return seconds / demand.step_seconds
@@ -355,7 +368,8 @@ def _steps(demand: Demand, text: str, *, exact: bool) -> float:
         settable = seconds and (
             demand.irregular or (demand.step_seconds is None and demand.first_month is None)
         )
-        raise ConfigurationError(f"{error}{'. --step sets its length' * bool(settable)}") from None
+        hint = ". Set the step length with --step" if settable else ""
+        raise ConfigurationError(f"{error}{hint}") from None
     if steps > len(demand.times):
         raise ConfigurationError(
             f"must be no longer than the table ({len(demand.times)} steps), got {text!r}"
@@ -367,6 +381,6 @@ def _check_units(resource: str, quota: float, peak: float) -> None:
     """Raise if the total quota is so far from peak demand that it is probably in another unit."""
     if not peak / _OTHER_UNITS <= quota <= peak * _OTHER_UNITS:
         raise TraceError(
-            f"--quotas: must be in the units of the demand, got {quota:g} {resource} for all teams "
-            f"together, which ask for up to {peak:g} at a time"
+            f"--quotas: the quotas add up to {quota:g} {resource}, but peak demand is {peak:g}. Check that "
+            "the quotas are in the same unit as the demand"
         )

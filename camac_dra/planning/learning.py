@@ -1,11 +1,11 @@
-"""Bids learned in hindsight, from the value of waiting at each slack.
+"""Bidding for capacity, with bids learned from how much waiting work gained in hindsight.
 
 A unit of work bids its value minus its expected gain from waiting. The highest bids are served first, and all
 pay the lowest served bid. The gain of a waiting unit is therefore known in hindsight: its value minus the
 price at the first step at which its bid reached the price, or zero if it became overdue. The next round of
 bids uses the mean of these gains. An agent observes only its own queue and one broadcast signal, the load.
 
-Axes: X load levels, V distinct values, P slack values, T steps, B capacities, C classes.
+Axes: X load levels, V distinct values of work, P slack values, T steps, B capacities, C classes.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from camac_dra.environment.allocation.deadlines import Order
 from camac_dra.planning.compilation import compiled
 from camac_dra.planning.queues import Rule, Work, play
 
-_LOADS = np.array([0.09, 0.125, 0.21, 0.33, 0.5, 0.67, 0.83])  # backlog / capacity, per longest patience
+_LOADS = np.array([0.09, 0.125, 0.21, 0.33, 0.5, 0.67, 0.83])  # backlog / capacity / longest deadline
 _CAPACITIES = np.geomspace(0.6, 1.7, 12)  # multiples of mean demand, simulated together
 _TURNS = 8
 _MAX_GAINS = 1e8  # largest T x V x P learned at full resolution; run time grows with this product
-_COARSE_PATIENCE = 48  # longest patience after coarsening, in steps
+_COARSE_PATIENCE = 48  # longest deadline after coarsening, in steps
 PAST = 2.0 / 3.0  # fraction of the table used for learning; the rest is held out
 
 
 def learned(work: Work) -> Rule:
     """Return the rule that orders work by bids learned from the first two thirds of the table.
 
-    If both the table and the patience are long, bids are learned on coarser steps and held for one such step.
+    If both the table and the deadlines are long, bids are learned and updated on coarser time steps.
     """
     longest = int(work.patience.max())
     size = len(work.amounts) * len(np.unique(work.worth)) * longest
@@ -41,14 +41,14 @@ def learned(work: Work) -> Rule:
 
 
 def _coarser(work: Work, steps: int) -> Work:
-    """Return the same work in steps that are ``steps`` times as long."""
+    """Return the workload resampled to a step that is ``steps`` times as long."""
     amounts = np.add.reduceat(work.amounts, np.arange(0, len(work.amounts), steps), axis=0) / steps
     patience = np.ceil(work.patience / steps).astype(int)
     return replace(work, amounts=amounts, patience=patience, steps_in_week=len(amounts))
 
 
 def _learned_gains(past: Work) -> np.ndarray:
-    """Return the expected gain of a unit from waiting one step, (X, V, P)."""
+    """Learn the expected gain from delaying work by one step, for each load, value and slack (X, V, P)."""
     worths = np.unique(past.worth)  # (V,)
     longest = int(past.patience.max())
     capacities = past.wanted * _CAPACITIES
@@ -76,13 +76,16 @@ def _order(work: Work, gains: np.ndarray) -> Order:
 def _looked_back(
     worths: np.ndarray, gains: np.ndarray, load: np.ndarray, prices: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return a mask of the loads that occurred (X,), and the mean hindsight gain of waiting (X, V, P).
+    """Compute the mean gain from waiting that a simulation realized.
 
     Args:
-        worths: (V,).
+        worths: (V,) the distinct values of a unit of work.
         gains: (X, V, P) the estimates that the bids were based on.
-        load: (T, B) in each step.
-        prices: (T, B) in each step.
+        load: (T, B) the load level in each step.
+        prices: (T, B) the clearing price in each step.
+
+    Returns:
+        A mask (X,) of the load levels that occurred, and the mean gains (X, V, P).
     """
     steps, capacities = load.shape
     total = np.zeros_like(gains)
@@ -105,9 +108,10 @@ def _add_gains(
     by_deadline: np.ndarray,
     sums: np.ndarray,
 ) -> None:
-    """Iterate backwards over the steps, adding the gains of waiting units of one value to ``sums`` (X, P).
+    """Add the realized gains from waiting to ``sums`` (X, P), for work whose value is ``worth``.
 
-    ``by_deadline`` (B, T + P) holds the gain of a unit that still waits after the present step.
+    The steps are visited in reverse. ``by_deadline`` (B, T + P) holds the gain of a unit that is still
+    waiting after the current step.
     """
     for step in range(len(load) - 1, -1, -1):
         for capacity in range(load.shape[1]):

@@ -40,7 +40,7 @@ def _facts(case: Case, found: Answer, question: Question) -> Iterator[tuple[str,
     saved = found.today - found.enough
     if is_money(case, found.resource):
         yield number(found.enough), f"{name} is enough"
-        yield number(found.with_more), f"with {found.more:g} % more spending"
+        yield number(found.with_more), f"is enough with {found.more:g} % more spending"
         return
     if case.guessed or saved <= 0.0:
         yield number(found.enough), f"{name} are enough{' in one pool' * (len(case.teams) > 1)}"
@@ -48,7 +48,7 @@ def _facts(case: Case, found: Answer, question: Question) -> Iterator[tuple[str,
         yield number(saved), f"fewer {name}, {100.0 * saved / found.today:.0f} % of what you have"
         if found.saved is not None:
             period = "" if case.units[found.resource].measure is Measure.USED_UP else " an hour"
-            yield money(found.saved), f"less a year, if one costs {question.cost:g}{period}"
+            yield money(found.saved), f"saved a year, if a unit costs {question.cost:g}{period}"
     yield number(found.with_more), f"are enough with {found.more:g} % more work"
 
 
@@ -57,11 +57,11 @@ def _sections(case: Case, found: Answer, question: Question, picture: str) -> It
     alone = len(case.teams) == 1
     pool = found.needs[found.simulator.pool].needed or np.inf
     today = found.needs[found.simulator.fixed].needed or np.inf
-    order = "jobs start in order of arrival, or earlier in a gap" if case.jobs else "urgent work goes first"
+    order = "jobs start in order of arrival, with backfilling" if case.jobs else "urgent work goes first"
     heading = f"One pool needs fewer {name}"
     words = (
-        f"In one pool, any team can use any unit, and {order}. With fixed shares, nobody uses what a "
-        "team leaves idle."
+        f"In one pool, any team can use any unit, and {order}. With fixed shares, a team's idle "
+        "units go unused."
     )
     if alone:
         heading = f"How many {name} are needed"
@@ -69,7 +69,7 @@ def _sections(case: Case, found: Answer, question: Question, picture: str) -> It
     elif pool > _HARDLY * today:
         heading = f"One pool needs almost as many {name}"
         words = "All teams peak at about the same times."
-    headings = ("how they share", *headings_of(case, found, question))
+    headings = ("sharing rule", *headings_of(case, found, question))
     table = Table(f"{name} needed", headings, rows_of(found), TITLES[found.simulator.pool])
     yield Section(heading, [words], _curves(case, found, picture), table)
     if not (case.guessed or alone):
@@ -97,10 +97,10 @@ def _curves(case: Case, found: Answer, picture: str) -> Curves:
     shares = {name: 100.0 * simulator.in_time(name, units) for name in drawn}
     pool, *fixed = (f"{share[at]:.{int(99.0 < share[at] < 99.95)}f} %" for share in shares.values())
     enough = number(found.enough)
-    beside = f"fixed shares do {fixed[0]}, one pool {pool}" if fixed else f"it is {pool}"
+    shares_text = f"{pool} in one pool, {fixed[0]} with fixed shares" if fixed else pool
     return Curves(
         picture,
-        f"Work on time. With {enough} {unit_name(case, found.resource)}, {beside}.",
+        f"Work on time with {enough} {unit_name(case, found.resource)}: {shares_text}.",
         [Line(TITLES[name], share, units) for name, share in shares.items()],
         down="{:g} %",
         marks=marks,
@@ -113,9 +113,9 @@ def _waits(case: Case, found: Answer) -> Section:
     waits = steps * (1.0 if case.step_seconds is None else case.step_seconds / 3_600.0)
     order = np.argsort(waits[1] - waits[0], kind="stable")
     longer = int((waits[1] - waits[0] > 1.0 / 60.0).sum())
-    heading = f"{longer} of {len(order)} teams wait a little longer" if longer else "Nobody waits longer"
+    heading = f"{longer} of {len(order)} teams wait a little longer" if longer else "No team waits longer"
     return Section(
-        heading if waits.any() else "Nobody waits",
+        heading if waits.any() else "No team waits",
         ["This is the average wait per unit of work, so large jobs count more than small ones."],
         table=Table(
             f"Average wait: ○ today, ● in one pool of {number(found.enough)}",

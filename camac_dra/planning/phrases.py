@@ -43,13 +43,13 @@ def period(case: Case) -> str:
 
 
 def unit_name(case: Case, resource: str) -> str:
-    """Return a resource's unit, with its period unless it is held: "gpus", "kWh a day"."""
+    """Return a resource's unit name, with the period appended for a consumable: "gpus", "kWh a day"."""
     unit = case.units[resource]
     return unit.name if unit.measure is Measure.HELD or unit.period else f"{unit.name} {period(case)}"
 
 
 def amount(case: Case, resource: str, units: float) -> str:
-    """Format an amount with its unit, period and equivalent level: "48 kWh a day (2 kW ...)"."""
+    """Format an amount with its unit, period and equivalent rate: "48 kWh a day (2 kW on average)"."""
     unit = case.units[resource]
     name = unit_name(case, resource)
     if units == 1.0 and unit.name in (UNITS, ROWS):  # other names come from the user's table
@@ -58,7 +58,7 @@ def amount(case: Case, resource: str, units: float) -> str:
 
 
 def level(case: Case, resource: str, units: float) -> str:
-    """Format the kW or GPUs equivalent to an amount per step, in parentheses; empty if there are none."""
+    """Format the kW or GPUs that an amount per step equals, such as " (2 kW)"; empty for other units."""
     unit = case.units[resource]
     seconds = unit.period or case.step_seconds
     if not unit.level or seconds is None:

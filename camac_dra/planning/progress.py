@@ -12,7 +12,8 @@ from typing import TextIO
 from camac_dra.utils.streams import TolerantStream
 
 _DELAY = 2.0  # seconds before the bar appears
-_REDRAW, _NEW_LINE = 0.5, 5.0  # seconds between updates in a terminal, and in a log
+_REDRAW = 0.5  # seconds between updates in a terminal
+_NEW_LINE = 5.0  # seconds between updates in a log
 _BAR = 20  # characters
 
 
@@ -50,7 +51,10 @@ class Screen:
 
     @contextmanager
     def working(self, stages: int = 1) -> Iterator[Progress]:
-        """Show a bar during the block: redrawn and then erased in a terminal, line by line in a log."""
+        """Show a progress bar while the ``with`` block runs.
+
+        In a terminal, the bar is redrawn in place and erased at the end. In a log, each update is a new line.
+        """
         progress = Progress(stages)
         if self.progress is None:
             yield progress

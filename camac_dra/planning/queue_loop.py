@@ -4,8 +4,10 @@ Only agents with a backlog are visited, steps in which nothing waits and all arr
 span of steps with constant service rates is simulated at once. Indices are unsigned where possible, so that
 Numba omits its check for negative ones.
 
+The marginal position is the first position in the service order whose work is not fully served.
+
 Axes: N agents, K teams, W weeks, C classes of agents, E steps with arrivals, H steps until all work is
-done or overdue, P steps of the longest patience, X loads, L positions in the service order.
+done or overdue, P steps of the longest deadline, X loads, L positions in the service order.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ class Policy(NamedTuple):
 
 
 class Cursor(NamedTuple):
-    """The position at which the loop resumes."""
+    """The loop's state between two calls, from which the simulation resumes."""
 
     step: int  # the next step to simulate
     row: int  # of the next arrivals
@@ -125,7 +127,7 @@ def play_steps(
         week = step // arrivals.steps_in_week
         span = min(arrivals.steps[row] - step, (week + 1) * arrivals.steps_in_week - step, policy.max_span)
         if span > 1:
-            drifts = policy.lent and borrowers > 1  # their shares drift as their quotas serve unequal parts
+            drifts = policy.lent and borrowers > 1  # unequal quotas shift the borrowers' shares each step
             span = 1 if drifts else _steady_span(queues, busy, ago, arrivals.cumulative, span)
         step += span
         ago = arrivals.rows_until[horizon - step :]
@@ -141,7 +143,7 @@ def _fits(work: float, units: float) -> bool:
 
 @inlined
 def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived: np.ndarray) -> int:
-    """Add a step's arrivals to the queues, list those with a backlog in ``active``, and count them."""
+    """Add a step's arrivals to the queues; list the non-empty queues in ``active`` and return their count."""
     count = 0
     for index in range(len(queues)):
         queue = queues[index]
@@ -204,14 +206,17 @@ def _serve(
     units: float,
     guess: int,
 ) -> tuple[int, int]:
-    """Serve waiting work in order, then overdue work; return the marginal position and its number of queues.
+    """Serve waiting work in priority order, then serve overdue work from any capacity that is left.
 
-    All work at the marginal position is cut by the same fraction. That position seldom moves far in a step,
-    so exponential search starts from ``guess``. ``ago[n]`` is the row of ``cumulative`` ``n`` steps ago.
+    Returns the first position in the order that is not fully served, and the number of queues with work at
+    that position. All of that work is cut by the same fraction. The position seldom moves far in a step, so
+    exponential search starts from ``guess``. ``ago[n]`` is the row of ``cumulative`` ``n`` steps ago.
     """
     low = 0  # this many positions fit
     high = len(newest) - 1  # this many do not
-    at_low, at_high, at_trial = np.uint32(0), np.uint32(1), np.uint32(2)  # in `first`
+    at_low = np.uint32(0)  # this index and the next two are slots in `first`
+    at_high = np.uint32(1)
+    at_trial = np.uint32(2)
     work_low = work_high = undone = 0.0
     for at in range(len(busy)):
         queue = queues[busy[at]]
@@ -310,7 +315,7 @@ def _advance(
     overdue: np.ndarray,
     waits: np.ndarray,
 ) -> int:
-    """Apply the allocation for ``span`` steps; keep queues with a backlog in ``busy``, and count them.
+    """Apply the allocation for ``span`` steps; keep the non-empty queues in ``busy`` and return their count.
 
     ``ago`` counts from the last of these steps.
     """

@@ -32,7 +32,7 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True)
 class Classes:
-    """Agents grouped by patience and worth, the only attributes that a service order depends on."""
+    """Agents grouped by deadline and value, the only attributes that a service order depends on."""
 
     patience: np.ndarray  # (C,)
     worth: np.ndarray  # (C,)
@@ -41,7 +41,7 @@ class Classes:
 
 @dataclass(frozen=True)
 class Work:
-    """The agents' demand for one resource, with their patience and their teams' current quotas."""
+    """The workload for one resource: each agent's demand, deadline and value, and each team's quota."""
 
     amounts: np.ndarray  # (T, N) units for one step
     patience: np.ndarray  # (N,) deadline in steps, including the step of arrival
@@ -59,7 +59,7 @@ class Work:
 
     @cached_property
     def classes(self) -> Classes:
-        """The classes of the agents."""
+        """The agents, grouped by deadline and value."""
         pairs, of_agent = np.unique(np.stack([self.patience, self.worth]), axis=1, return_inverse=True)
         return Classes(pairs[0].astype(int), pairs[1], of_agent.ravel())
 
@@ -134,7 +134,7 @@ class Work:
 
     @cached_property
     def _by_class(self) -> Work:
-        """The same work merged into a single team with one agent per class."""
+        """The same workload as a single team, in which agents with equal deadline and value are merged."""
         classes = self.classes
         return replace(
             self,
@@ -165,7 +165,7 @@ class Rule:
 
     @property
     def ignores_teams(self) -> bool:
-        """Whether all agents of a class have the same share of their work served, step by step."""
+        """Whether teams have no effect, so that agents with equal deadline and value can be merged."""
         return self.static and not (self.fixed or self.lent)
 
     @property
@@ -199,7 +199,7 @@ class Outcome:
 
     @property
     def total_in_time(self) -> np.ndarray:
-        """Share of all work that was done on time, (B,)."""
+        """Share of all work that was done on time, over all weeks, (B,)."""
         return 1.0 - self.overdue.sum(axis=(1, 2)) / max(self.demanded.sum(), TINY)
 
     @property
@@ -231,7 +231,7 @@ class Outcome:
 def play(
     work: Work, rule: Rule, capacities: np.ndarray, seen: list[tuple[np.ndarray, np.ndarray]] | None = None
 ) -> Outcome:
-    """Simulate the work at each capacity (B,), continuing until all of it is done or overdue.
+    """Simulate the workload at each capacity (B,), until all work is done or overdue.
 
     If ``seen`` is given, one pair per step is appended to it: the load index (B,), and the first position in
     the service order that was not fully served (B,).
@@ -263,7 +263,7 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
 
 
 def _map(function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray) -> list[Result]:
-    """Return the function's result at each capacity, from several threads if the work is large.
+    """Call ``function`` for each capacity, using a thread pool if the workload is large.
 
     The event passed to the function is set after an error or Ctrl-C, so that the threads end soon.
     """
@@ -281,7 +281,11 @@ def _map(function: Callable[[float, Event], Result], work: Work, capacities: np.
 def _play_at(
     work: Work, rule: Rule, capacity: float, stop: Event, record: bool = False
 ) -> tuple[Outcome, np.ndarray]:
-    """Return the outcome at one capacity and, if recorded, the loads and marginal positions (steps, 2)."""
+    """Simulate one capacity, and return the outcome and a per-step record (steps, 2).
+
+    The record holds the load level and the first position in the service order that was not fully served. It
+    is empty unless ``record`` is true.
+    """
     quotas = work.quotas * (capacity / max(work.today, TINY))  # (K,)
     queues = work._queues.copy()
     queues["quota"] = quotas[queues["team"]]
@@ -308,7 +312,7 @@ def _play_at(
 
 
 def _margins_if_all_fits(work: Work, order: Order, capacity: float) -> np.ndarray:
-    """Return the load and marginal position (steps, 2) for the steps that the loop skips."""
+    """Return the default per-step record (steps, 2), which holds for steps in which all arrivals fit."""
     margins = np.zeros((work._arrivals.steps[-1], 2), int)
     margins[: len(work.totals), 0] = np.searchsorted(order.loads, work.totals / max(capacity, TINY))
     margins[:, 1] = order.newest.shape[1] - 1

@@ -18,7 +18,8 @@ from camac_dra.tables.cells.texts import abridge
 from camac_dra.utils.errors import TraceError, did_you_mean
 
 _OTHER_RESOURCES = (
-    ". If {resource!r} is a kind of work, name its column with --kind; --amount COLUMN plans only that column"
+    " If {resource!r} is a kind of work rather than a resource, select its column with --kind. To plan a "
+    "single column, use --amount COLUMN."
 )
 _NEXT_PREFIX = 30.0  # quota-to-demand ratio beyond which the next prefix (Mi or Gi) fits better
 
@@ -35,7 +36,9 @@ class _Selection:
 def read_rows(
     sheet: QuotaSheet, demand: Demand, teams: Sequence[str], remarks: list[str]
 ) -> tuple[list[QuotaRow], list[str]]:
-    """Return the file's rows, including totals, and each resource's heading; append to ``remarks``.
+    """Return the file's rows, including totals, and the heading of each resource's quotas.
+
+    Notes for the user are appended to ``remarks``.
 
     Raises:
         TraceError: a team or a resource has no quota or several, or a cell is not a valid amount.
@@ -63,8 +66,9 @@ def _check_teams(sheet: QuotaSheet, teams: Sequence[str], names: Sequence[str]) 
     known = set(names)
     if missing := [team for team in teams if team not in known]:
         raise TraceError(
-            f"{sheet.path}: must have a row for each team that asks, with 0 if it has no units, got none for "
-            f"{missing[0]!r}.{did_you_mean(missing[0], sorted(known - {*teams}))}"
+            f"{sheet.path}: has no row for team {missing[0]!r}."
+            f"{did_you_mean(missing[0], sorted(known - {*teams}))} Every team in the demand table needs a "
+            "quota, even if it is 0."
         )
 
 
@@ -83,27 +87,38 @@ def _select(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Sele
     resource = demand.resources[named.index([])]
     match = match_resource(numeric[0][0], resource, demand.step_seconds) if numeric else Match.OTHER
     if len(numeric) > 1 or len(demand.resources) > 1 or match is Match.OTHER:
-        got = ", ".join(heading for heading, _ in numeric) or "no numbers"
         hint = _OTHER_RESOURCES.format(resource=resource) * (len(named) > 1)
-        rule = f"must have a {sheet.axis} {resource!r} with the units of each team"
-        raise TraceError(f"{sheet.path}: {rule}, got {got}{hint}")
+        raise TraceError(
+            f"{sheet.path}: needs a {sheet.axis} {resource!r} with each team's quota. "
+            f"{_describe_numeric(sheet, numeric)}{hint}"
+        )
     if match is Match.UNKNOWN:
-        remarks.append(f"{numeric[0][0]!r} is assumed to count {resource}.")
+        remarks.append(f"{numeric[0][0]!r} is assumed to be the quota for {resource}.")
     return [_Selection(*numeric[0], every_row)]
 
 
+def _describe_numeric(sheet: QuotaSheet, numeric: Fields) -> str:
+    """Return a sentence for an error message that lists the file's numeric columns."""
+    if not numeric:
+        return "The file contains no numbers."
+    return f"Found these numeric {sheet.axis}s: {', '.join(heading for heading, _ in numeric)}."
+
+
 def _check_no_rival(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
-    """Reject a "quota" column next to one named after the only resource, which may hold its usage."""
+    """Reject a file that has both a "quota" column and a column named after the only resource.
+
+    Either one could be the quota, since the column named after the resource may hold current usage.
+    """
     rivals = [name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading]
     if rivals and len(demand.resources) == 1:
         raise TraceError(
-            f"{sheet.path}: must have only one {sheet.axis} that may be the quota, got {heading!r} and "
-            f"{rivals[0]!r}: remove the other"
+            f"{sheet.path}: both {heading!r} and {rivals[0]!r} could be the quota. Remove the {sheet.axis} "
+            "that is not the quota"
         )
 
 
 def _best_names(names: Sequence[str], resource: str, demand: Demand) -> set[str]:
-    """Return the names that fit a resource best, if any fit."""
+    """Return the names that best match a resource; the set is empty if none is similar enough."""
     matches = {name: match_resource(name, resource, demand.step_seconds) for name in set(names) if name}
     best = max([Match.SIMILAR, *matches.values()])
     others = set(demand.resources) - {resource}
@@ -117,8 +132,10 @@ def _named(sheet: QuotaSheet, resource: str, demand: Demand) -> Fields:
     if len(fields) > 1:  # of "GPU" with models and "GPUs" with counts, only one has numbers
         fields = [field for field in fields if has_numbers(field[1])]
     if len(fields) > 1:
-        got = ", ".join(heading for heading, _ in fields)
-        raise TraceError(f"{sheet.path}: must have only one {sheet.axis} for {resource!r}, got {got}")
+        headings = ", ".join(heading for heading, _ in fields)
+        raise TraceError(
+            f"{sheet.path}: has several {sheet.axis}s for {resource!r}: {headings}. Keep only one"
+        )
     return fields
 
 
@@ -146,8 +163,10 @@ def _amounts(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[str, l
     best = max([Match.UNKNOWN, *matches])
     fields = [field for field, match in zip(numeric, matches, strict=True) if match is best]
     if len(fields) != 1:
-        got = ", ".join(heading for heading, _ in numeric) or "no numbers"
-        raise TraceError(f"{sheet.path}: must have one {sheet.axis} of units, such as 'quota', got {got}")
+        raise TraceError(
+            f"{sheet.path}: needs exactly one {sheet.axis} of quotas, with a heading such as 'quota'. "
+            f"{_describe_numeric(sheet, numeric)}"
+        )
     return fields[0]
 
 
@@ -160,21 +179,21 @@ def _select_rows(
     for resource in demand.resources:
         names = _best_names(kinds, resource, demand)
         if not names:
-            got = abridge(dict.fromkeys(filter(None, kinds)))
-            raise TraceError(f"{sheet.path}: must have rows for {resource!r}, got {got}")
+            listed = abridge(dict.fromkeys(filter(None, kinds)))
+            raise TraceError(f"{sheet.path}: has no rows for {resource!r}, only for {listed}")
         selections.append(_Selection(*amounts, [row for row, kind in enumerate(kinds) if kind in names]))
         unused = {kind: None for kind in unused if kind not in names}
     if unused:
-        remarks.append(f"The demand has no {abridge(unused)}: these rows are left out.")
+        remarks.append(f"Quotas for {abridge(unused)} are ignored, because the table has no such demand.")
     if blank := [row for row, kind in enumerate(kinds) if not kind and amounts[1][row]]:
-        remarks.append(f"Rows without a resource, such as {sheet.place_of(blank[0])}, are left out.")
+        remarks.append(f"Rows without a resource, such as {sheet.place_of(blank[0])}, are ignored.")
     return selections
 
 
 def _values(
     sheet: QuotaSheet, selection: _Selection, demand: Demand, number: int, remarks: list[str]
 ) -> np.ndarray:
-    """Return the quotas of a resource in the selected rows; a unit in a cell must fit the demand."""
+    """Parse a resource's quotas from the selected rows. A unit suffix in a cell must match the demand."""
     resource = demand.resources[number]
     texts = [selection.cells[row] for row in selection.rows]
     scaled = ""
@@ -184,7 +203,7 @@ def _values(
             continue
         match = match_resource(unit, resource, demand.step_seconds)
         if match is Match.OTHER:
-            raise sheet.error(selection.rows[n], f"must have a number of {resource}, got {text!r}")
+            raise sheet.error(selection.rows[n], f"must have a quota in {resource}, got {text!r}")
         if match >= Match.SIMILAR:
             texts[n] = text.replace(unit, "").strip()
         else:
@@ -194,15 +213,15 @@ def _values(
         peak = demand.amounts[:, :, number].sum(axis=1).max()
         if peak and not peak / _NEXT_PREFIX <= np.nansum(values) <= peak * _NEXT_PREFIX:
             raise TraceError(
-                f"{sheet.path}: must have plain numbers in the unit of the demand, whose {resource} peaks at "
-                f"{peak:g}, got {scaled!r}"
+                f"{sheet.path}: the quota {scaled!r} is out of scale with the demand for {resource}, which "
+                f"peaks at {peak:g}. Write the quotas as plain numbers in the unit of the demand"
             )
         remarks.append(f"{scaled!r} is read as {values[texts.index(scaled)]:g} {resource}.")
     return values
 
 
 def _labels(sheet: QuotaSheet, used: Sequence[str]) -> list[tuple[str, ...]]:
-    """Return each row's remaining cells (J,) in lower case, excluding dates."""
+    """Return the lower-case text of each row's other cells (J,), such as a department; dates are omitted."""
     columns = [
         cells
         for heading, cells in sheet.fields
@@ -233,15 +252,19 @@ def _without_repeats(
         name = sheet.names[row]
         if np.isnan(value):
             if name in teams:
-                raise sheet.error(row, "must have 0 units or more, got none")
+                raise sheet.error(row, "has no quota. Enter 0 or more")
             if name:
-                remarks.append(f"{name!r} has no number in {selection.heading!r}: it counts for nothing.")
+                remarks.append(f"{name!r} is ignored, because it has no number in {selection.heading!r}.")
         elif name not in first or (name not in teams and is_named_total(name)):
             first[name] = row, value
             found.append((row, value))
         elif (value, labels[row]) == (first[name][1], labels[first[name][0]]):
-            remarks.append(f"{name!r} has the same quota in several rows: it counts once.")
+            remarks.append(f"{name!r} has the same quota in several rows. The quota is counted once.")
         else:
-            got = f"{first[name][1]:g} in {sheet.place_of(first[name][0])} and {value:g} here"
-            raise sheet.error(row, f"must have one row with its whole current quota, got {got}")
+            first_row, first_value = first[name]
+            raise sheet.error(
+                row,
+                f"is listed twice, with {first_value:g} in {sheet.place_of(first_row)} and {value:g} here. "
+                "List each team once, with its total current quota",
+            )
     return found

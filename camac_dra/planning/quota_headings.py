@@ -1,4 +1,4 @@
-"""Match the headings of quotas to the resources of the demand."""
+"""Match the column headings in a quotas file to the resources in the demand table."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Match(IntEnum):
 
 
 def match_resource(heading: str, resource: str, step_seconds: float | None) -> Match:
-    """Return how well a heading, or a cell in a column of resources, names a resource."""
+    """Return how well a heading (or a cell in a resource column) matches a resource's name."""
     if _spelling(heading) == _spelling(resource):
         return Match.SAME
     step = {_STEPS.get(round(step_seconds or 0), "")}  # "per day" adds nothing to daily steps
@@ -85,7 +85,7 @@ def _conflict(one: set[str], other: set[str]) -> bool:
 
 
 def _things(words: set[str]) -> set[str]:
-    """Return the words that are known to name a resource."""
+    """Return the resource types, such as gpu, memory or money, that a set of words refers to."""
     things = {
         word for word in words if word in _SIZED or has_topic(word, "held") or has_topic(f"{word}s", "held")
     }

@@ -1,4 +1,4 @@
-"""The cells of a quotas file, arranged with one team per row, and their parsing. Axes: J rows."""
+"""Parse the cells of a quotas file and arrange them with one team per row. Axes: J rows."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Fields = list[tuple[str, list[str]]]  # the heading and the cells (J,) of each c
 
 @dataclass(frozen=True)
 class QuotaSheet:
-    """A column of team names, and the columns beside it."""
+    """The contents of a quotas file: a column of team names and the remaining columns."""
 
     path: Path
     names: list[str]  # (J,) spelt as in the demand table, if they occur there
@@ -39,7 +39,7 @@ class QuotaSheet:
         return parse_columns(Cells([heading], [cells], self.separator), self.decimal or None)[0]
 
     def numbers(self, heading: str, texts: Sequence[str], rows: Sequence[int]) -> np.ndarray:
-        """Return the numbers in the cells of some ``rows``, NaN for empty ones.
+        """Parse the cells of the given ``rows`` as numbers; empty cells become NaN.
 
         Raises:
             TraceError: a cell is non-numeric, negative or ambiguous.
@@ -52,8 +52,10 @@ class QuotaSheet:
             got = f"{values[n]:g}" if values[n] < 0.0 else repr(texts[n])
             raise self.error(rows[n], f"must have 0 units or more, got {got}")
         if column.unclear:
-            rule = "must have a number that cannot mean both thousands and decimals"
-            raise self.error(rows[texts.index(column.unclear)], f"{rule}, got {column.unclear!r}")
+            raise self.error(
+                rows[texts.index(column.unclear)],
+                f"has the ambiguous quota {column.unclear!r}: its separator could mark thousands or decimals",
+            )
         return values
 
     def error(self, row: int, text: str) -> TraceError:
@@ -67,7 +69,7 @@ def has_numbers(cells: Sequence[str]) -> bool:
 
 
 def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
-    """Return the cells of a file by team, whether the teams are in any column or across the top."""
+    """Arrange a file's cells with one team per row. Team names may be in any column or in the top row."""
     spelling = _Spelling(teams)
     columns = parse_columns(cells)
     fields = [(_heading(column.name, cells.names), _texts(column)) for column in columns]
@@ -84,8 +86,9 @@ def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
         got = ", ".join(repr(heading) for heading in headings if heading != best[0])
         raise TraceError(f"{path}: {best[0]!r} must have 0 units or more, got {got}")
     if not spelling.count(best[1]):
-        got = f"got {abridge(headings)}"
-        raise TraceError(f"{path}: must have a column with the teams, such as {teams[0]!r}, {got}")
+        raise TraceError(
+            f"{path}: has no column with team names such as {teams[0]!r}. The columns are {abridge(headings)}"
+        )
     others = [field for field in fields if field is not best]
     return replace(sheet, names=[spelling.of(name) for name in best[1]], fields=others)
 

@@ -1,4 +1,7 @@
-"""Distinguish totals and subtotals from teams with a quota but no demand. Axes: Q rows, R resources."""
+"""Detect total and subtotal rows in a quotas file, and distinguish them from teams that have no demand.
+
+Axes: Q rows, R resources.
+"""
 
 from __future__ import annotations
 
@@ -36,14 +39,16 @@ class QuotaRow:
 
 
 def is_named_total(name: str) -> bool:
-    """Whether a name is empty or has a word for a total."""
+    """Whether a row's name is empty or contains a word such as "total" or "sum"."""
     return not name or is_total_label(name) or has_topic(name, "total") or _TOTAL.search(name) is not None
 
 
 def without_totals(
     source: str, rows: Sequence[QuotaRow], teams: Collection[str]
 ) -> tuple[list[QuotaRow], list[str]]:
-    """Return the team rows, including teams without demand, and remarks about the other rows.
+    """Drop total and subtotal rows; return the remaining rows and notes on the rows that were dropped.
+
+    Teams that have a quota but no demand are kept.
 
     Raises:
         TraceError: a total differs from the sum of its rows.
@@ -52,14 +57,14 @@ def without_totals(
     extras = [row for row in rows if row.name not in teams]
     named = [row for row in extras if is_named_total(row.name) or row.name.casefold() in labels]
     unnamed = _unnamed_totals(_except(rows, named), named, teams)
-    remarks = [f"{total} is a total: left out." for total in named]
+    remarks = [f"{total} is ignored, because it is a total." for total in named]
     kept = _except(rows, [*named, *unnamed])
     if unnamed and _units(unnamed).sum() < _COVERED * _units(kept).sum():
         kept = _except(rows, named)
         remarks += [f"{row} counts as a team. If it is a subtotal, remove it." for row in unnamed]
     else:
         advice = "If it is a team, add a row 'Total' that includes it."
-        remarks += [f"{row} equals the sum of other rows: left out. {advice}" for row in unnamed]
+        remarks += [f"{row} is ignored, because it equals the sum of other rows. {advice}" for row in unnamed]
     for total in named:
         _check_total(source, total, rows, kept, named)
     if not named:
@@ -73,17 +78,17 @@ def _except(rows: Sequence[QuotaRow], others: Collection[QuotaRow]) -> list[Quot
 
 
 def _units(rows: Sequence[QuotaRow]) -> np.ndarray:
-    """Return the units (Q, R) of at least one row, with 0 where none are given."""
+    """Stack the quotas of one or more rows into an array (Q, R), with 0 for missing values."""
     return np.nan_to_num([row.units for row in rows])
 
 
 def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
-    """Return which sums (..., R) equal a total in all resources that it gives."""
+    """Return a mask of the ``sums`` (..., R) that equal a total row, ignoring resources the row omits."""
     return np.asarray((np.isclose(sums, total.units, _ROUNDING) | np.isnan(total.units)).all(axis=-1))
 
 
 def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], least: int = 1) -> bool:
-    """Whether a row equals the sum of ``parts``, of which ``least`` or more must be nonzero."""
+    """Whether a row equals the sum of ``parts``, and at least ``least`` of the parts are nonzero."""
     if not parts:
         return False
     units = _units(parts)
@@ -91,7 +96,10 @@ def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], least: int = 1) -> bo
 
 
 def _sums_neighbours(total: QuotaRow, place: int, units: np.ndarray, least: int) -> bool:
-    """Whether a row is the sum of ``least`` or more rows (Q, R) directly above or below index ``place``."""
+    """Whether a row equals the sum of at least ``least`` consecutive rows directly above or below it.
+
+    ``units`` (Q, R) holds the quotas of all rows, and ``place`` is the row's index.
+    """
     return any(
         (_equals(total, side.cumsum(axis=0)) & (side.any(axis=1).cumsum() >= least)).any()
         for side in (units[:place][::-1], units[place + 1 :])
@@ -106,7 +114,7 @@ def _add_up_alike(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool
 def _unnamed_totals(
     rows: Sequence[QuotaRow], named: Sequence[QuotaRow], teams: Collection[str]
 ) -> list[QuotaRow]:
-    """Return the totals detectable only by value; matching a single other row counts as coincidence."""
+    """Return the rows that are not labelled as totals but equal the sum of two or more other rows."""
     extras = [row for row in rows if row.name not in teams and np.nansum(row.units)]
     if not extras or any(_is_sum_of(total, rows) for total in named):
         return []
@@ -148,25 +156,28 @@ def _check_total(
     expected = _units(members or kept).sum(axis=0)
     wrong = int(np.nanargmax(np.abs(total.units - expected)))
     raise TraceError(
-        f"{source}: {total} looks like a total, so it must be {expected[wrong]:g}, the sum of the teams, got "
-        f"{total.units[wrong]:g}. Correct or remove it; give spare units a row of their own, such as 'spare'"
+        f"{source}: {total} looks like a total, but it is {total.units[wrong]:g} and the teams add up to "
+        f"{expected[wrong]:g}. Correct or remove the row. List unassigned units in a row named 'spare'"
     )
 
 
 def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]) -> None:
-    """Reject a total listed as a team in the demand, and an idle row larger than all others combined."""
+    """Reject the largest row if it is probably a total.
+
+    That applies to a row that is named like a total and equals the sum of the others, and to a row without
+    demand that exceeds all others combined.
+    """
     largest = max(rows, key=lambda row: np.nansum(row.units))
     others = _except(rows, [largest])
     if is_named_total(largest.name) and _is_sum_of(largest, others, least=2):
         raise TraceError(
-            f"{source}: must have quotas of teams only, got {largest}, the sum of the others: "
-            "remove it from the demand too"
+            f"{source}: {largest} is the sum of the other rows, not a team. Remove it from both the quotas "
+            "and the demand table"
         )
     if largest.name in teams or len(others) < 2 or np.nansum(largest.units) <= _units(others).sum():
         return
     if not has_topic(largest.name, "spare"):
         raise TraceError(
-            f"{source}: {largest} asks for nothing and has more than all other rows together. If "
-            "it is a total "
-            "or a parent, remove it; if these are units beside the others, call the row 'spare'"
+            f"{source}: {largest} has no demand, but its quota exceeds all other rows combined. If the row "
+            "is a total or a parent group, remove it. If it lists unassigned units, rename it to 'spare'"
         )

@@ -1,4 +1,4 @@
-"""The unit and period of quotas, which may differ from those of the demand's steps. R resources."""
+"""Infer the unit and period of quotas, which may differ from those of the demand. Axes: R resources."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _POWER = re.compile(r"(?i)(?<![a-z])(power|kva)(?![a-z])")
 
 @dataclass(frozen=True)
 class QuotaUnit:
-    """The demand restated in the unit of the quotas, so that their headings match it."""
+    """The unit of the quotas, together with the demand converted to that unit."""
 
     demand: Demand
     scales: np.ndarray  # (R,) factor from the original demand per step to the unit of the quotas
@@ -48,8 +48,8 @@ class QuotaUnit:
 def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUnit:
     """Infer the unit of the quotas from their headings.
 
-    Quotas of consumed resources apply per the period in their heading, or else per step of the table. A
-    heading may name a level instead, such as kW for kWh. Quotas for sessions and jobs are always levels.
+    A quota for a consumable resource covers the period in its heading, or one step of the table by default. A
+    heading may name a rate instead, such as kW for kWh. Quotas for sessions and jobs are always rates.
 
     Raises:
         TraceError: a heading names an unknown period, or names a period while the step length is unknown.
@@ -73,17 +73,18 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
             place, found = named
             if period is None:
                 raise TraceError(
-                    f"{source}: {headings[place]!r} needs the length of a step: give it with --step"
+                    f"{source}: cannot convert {headings[place]!r}, because the demand table's step length "
+                    "is unknown. Set it with --step"
                 )
             bare[place] = _without(found)
             name = quantity
             scale = _seconds(found) / period
-            notes.append(f"The quotas are given as {headings[place]!r}.")
+            notes.append(f"The quotas are read in the unit {headings[place]!r}.")
         elif unit.adds_up and step and (demand.irregular or demand.own_step):
             scale = (demand.own_step or step) / step
             notes.append(
-                f"Quotas of {resource} are taken to be per {format_step(demand.own_step or step)}. "
-                f"A heading such as '{resource} per week' gives another period."
+                f"Quotas of {resource} are assumed to be per {format_step(demand.own_step or step)}. "
+                f"For a different period, use a heading such as '{resource} per week'."
             )
         names.append(name)
         scales.append(scale)
@@ -91,7 +92,10 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
 
 
 def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
-    """Reject quotas of consumed resources if a separate column gives a period other than the demand's."""
+    """Reject a quotas file with a period column that differs from the demand's period.
+
+    Only consumable resources are checked, since other quotas have no period.
+    """
     if not any(unit.is_consumed for unit in demand.units):
         return
     step = _MONTH if demand.first_month is not None else demand.own_step or demand.step_seconds
@@ -101,8 +105,8 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
         periods = [_PERIOD.search(text if _PERIOD.search(text) else f"per {text}") for text in texts]
         if periods and all(periods) and any(found and {_seconds(found)} != own for found in periods):
             raise TraceError(
-                f"{source}: must name the period in the heading of the quotas, as in "
-                f"'{demand.resources[0]} per week', and not in a column, got {heading!r}"
+                f"{source}: periods in a separate column ({heading!r}) are not supported. Put the period in "
+                f"the heading of the quota column, such as '{demand.resources[0]} per week'"
             )
 
 
@@ -117,13 +121,13 @@ def _check_known_periods(source: str, headings: Sequence[str]) -> None:
             and not has_topic(heading, "money")
         ):
             raise TraceError(
-                f"{source}: must count per hour, day, week, month, quarter or year, or name no period, "
-                f"got {heading!r}"
+                f"{source}: the heading {heading!r} has an unknown period. Use per hour, day, week, month, "
+                "quarter or year, or omit the period"
             )
 
 
 def _seconds(period: re.Match[str]) -> float:
-    """Return the length of a period in a heading."""
+    """Return the length in seconds of a period that was matched in a heading."""
     unit = next(seconds for word, seconds in _SECONDS.items() if re.fullmatch(word, period["word"].lower()))
     return unit * int(period["count"] or 1)
 
@@ -142,7 +146,7 @@ def _restated(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
 
 
 def _name_level(headings: Sequence[str], demand: Demand) -> bool:
-    """Whether the headings name the level of the only resource, and not the resource itself."""
+    """Whether the headings name the only resource's rate (such as kW) rather than its amount (kWh)."""
     as_level, as_amount = (
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
         for name in (demand.units[0].level, demand.resources[0])
@@ -152,7 +156,10 @@ def _name_level(headings: Sequence[str], demand: Demand) -> bool:
 
 
 def _named_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[str]] | None:
-    """Return the index of the heading that gives a resource's quota per some period, and that period."""
+    """Find the heading that states a resource's quota per period, such as "kWh per day".
+
+    Returns the heading's index and the matched period, or None if there is no such heading.
+    """
     periods = [_PERIOD.search(heading) for heading in headings]
     matches = [
         match_resource(_without(found) if found else heading, resource, None)

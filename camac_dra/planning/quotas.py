@@ -1,4 +1,4 @@
-"""Each team's current quota, from a file or from a column of the demand table. R resources."""
+"""Read each team's current quota from a file or from a column of the demand table. Axes: R resources."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from camac_dra.utils.errors import TraceError
 
 _LISTED = 5  # teams in a line
 _MAX_REMARKS = 8
-_EXPECTED = "Quotas need a number for each team, as in research,20, and no words such as 'unlimited'"
+_EXPECTED = (
+    "Each team needs a numeric quota, such as 'research,20'. Words such as 'unlimited' are not allowed"
+)
 
 
 @dataclass(frozen=True)
@@ -32,7 +34,7 @@ class Quotas:
 
 
 def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
-    """Return the quotas in a file, or else in the demand's column of that name.
+    """Read the quotas from the file ``source`` or, if there is no such file, from that demand column.
 
     Totals and other resources are left out, and rows are never added up.
 
@@ -75,10 +77,10 @@ def _from_file(path: Path, cells: Cells, demand: Demand, teams: list[str]) -> Qu
 
 def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
     if missing := [name for name in teams if name not in demand.quotas]:
-        raise TraceError(f"--quotas: must have units of each team that asks, got none for {missing[0]!r}")
+        raise TraceError(f"--quotas: the column has no quota for team {missing[0]!r}")
     if all(match_resource(heading, one, demand.step_seconds) is Match.OTHER for one in demand.resources):
         raise TraceError(
-            f"--quotas: must be a column with quotas of {abridge(demand.resources)}, got {heading!r}"
+            f"--quotas: the column {heading!r} does not appear to hold quotas for {abridge(demand.resources)}"
         )
     rows = [
         QuotaRow(team, np.array([has.get(resource, np.nan) for resource in demand.resources]))
@@ -103,14 +105,12 @@ def _described(
             f"{label:10}{origin}{subject}: {_listed({name: has[number] for name, has in units.items()})}"
         )
         if missing := [row.name for row in rows if row.name in active and np.isnan(row.units[number])]:
-            gaps.append(f"No quota of {resource} is given for {abridge(missing)}: 0 is assumed.")
+            gaps.append(f"The {resource} quota is missing for {abridge(missing)}, so 0 is assumed.")
     remarks = list(dict.fromkeys([*remarks, *gaps]))
     if len(remarks) > _MAX_REMARKS + 1:
-        remarks[_MAX_REMARKS:] = [
-            f"{len(remarks) - _MAX_REMARKS:,} more remarks on the quotas are not shown."
-        ]
+        remarks[_MAX_REMARKS:] = [f"{len(remarks) - _MAX_REMARKS:,} more notes on the quotas are not shown."]
     if idle := [name for name, has in units.items() if name not in active and has.any()]:
-        remarks.append(f"These have units and ask for nothing: {abridge(idle)}.")
+        remarks.append(f"These teams have a quota but no demand: {abridge(idle)}.")
     return Quotas(units, [*lines, *remarks])
 
 
@@ -118,4 +118,4 @@ def _listed(units: Mapping[str, float]) -> str:
     """Format the largest quotas and the total."""
     largest = sorted(units, key=lambda name: -units[name])
     listed = abridge((f"{name} {units[name]:,.10g}" for name in largest), most=_LISTED)
-    return f"{listed}; {sum(units.values()):,.10g} in all"
+    return f"{listed}; {sum(units.values()):,.10g} in total"

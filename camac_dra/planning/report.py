@@ -29,7 +29,7 @@ from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 from camac_dra.utils.reporting.page import Page
 
 _WIDTH = 100  # console line width, in characters
-_NEXT = "Next, compare one pool with equal shares on the last part of the table. This only simulates:"
+_NEXT = "Next, simulate one pool and equal shares on the last part of the table (no real system is changed):"
 
 
 @dataclass(frozen=True)
@@ -96,17 +96,21 @@ class Plan:
         if reading:
             lines += [*self.case.notes, *_corrections(self.source), ""]
         assumed = assumptions(self.case, self.source, self.question)
-        lines += ["Assumed:", *(fill(f"- {line}", _WIDTH, subsequent_indent="  ") for line in assumed), ""]
+        lines += [
+            "Assumptions:",
+            *(fill(f"- {line}", _WIDTH, subsequent_indent="  ") for line in assumed),
+            "",
+        ]
         for purpose, commands in self._next_steps().items():
             lines += [purpose, *commands]
         if self.source in EXAMPLES.values():
             own = module_command("camac_dra.run", "plan", "demand.csv")
             train = module_command("camac_dra.run", "--config", "market")
-            lines += ["", f"With a table of your own:   {own}", f"To train agents that trade: {train}", ""]
+            lines += ["", f"To plan your own table:     {own}", f"To train agents that trade: {train}", ""]
         return "\n".join(lines)
 
     def _table(self, found: Answer) -> Iterator[str]:
-        """Yield the lines of the table of rules."""
+        """Yield the lines of the table that compares the sharing rules."""
         name = f"{unit_name(self.case, found.resource)} needed for"
         table = [[name, *headings_of(self.case, found, self.question)], *rows_of(found)]
         widths = [max(map(len, column)) for column in zip(*table, strict=True)]
@@ -145,7 +149,7 @@ class Plan:
         ]
 
     def to_dict(self) -> dict[str, Any]:
-        """Return all results as a dictionary; only ``enough`` is rounded."""
+        """Return all results as a dictionary. Only the recommended capacity, ``enough``, is rounded."""
         return {"resources": {one.resource: _figures(self.case, one) for one in self.answers}}
 
     def write(self, folder: str | None, figures: str | None, command: str) -> Path:
@@ -159,7 +163,7 @@ class Plan:
         if figures is not None:
             atomic_write_bytes(figures, json_bytes(self.to_dict()))
         found = [finding(self.case, one, self.question, n) for n, one in enumerate(self.answers)]
-        commands = {**self._next_steps(), "Make this page again:": [command]}
+        commands = {**self._next_steps(), "Regenerate this report:": [command]}
         page = Page(found, [_in_line(line) for line in self.assumptions()], commands)
         return page.write(Path(folder or f"runs/plan_{self.name}") / "report.html")
 
@@ -185,11 +189,11 @@ def make_plan(
         patience: how long work can wait, such as ``4h`` or ``large=12h,small=1h``; None allows no wait.
         worth: the relative value of work, such as ``research=1,web=4``.
         in_time: the percentage of the work that must be done on time.
-        cost: the cost per unit-hour if held, or per unit (such as a kWh) if consumed; idle units cost too.
+        cost: the cost per unit-hour of capacity (GPUs), or per unit of a consumable (kWh), even if unused.
         growth: the growth in demand, in per cent a year.
         late_cost: the cost of late work, in the same unit; requires ``cost``.
         columns: column names for ``time``, ``agent``, ``resource``, ``amount`` or ``kind``, if ambiguous.
-        step: the step length, such as ``15min``; None picks one short enough for sessions and the patience.
+        step: the step length, such as ``15min``; None picks one short enough for sessions and deadlines.
 
     Raises:
         TraceError: a table cannot be read, or the quotas do not match it.
@@ -200,12 +204,12 @@ def make_plan(
 
 
 def _corrections(source: Source) -> list[str]:
-    """Return the hint on options that override the table's interpretation; examples need none."""
+    """Return the hint that lists the options for overriding column detection; empty for built-in examples."""
     return [] if source in EXAMPLES.values() else [CORRECTIONS]
 
 
 def _in_line(line: str) -> str:
-    """Convert a column-aligned line to running text."""
+    """Convert a line of space-aligned columns to the form "first: second, third"."""
     first, *others = re.split(r" {2,}", line.strip())
     return f"{first}: {', '.join(others)}" if others else first
 

@@ -1,4 +1,4 @@
-"""The two models of work behind one interface: pausable amounts per step, and whole jobs."""
+"""Two simulators with a common interface: one for pausable work, and one for jobs that cannot be split."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class PausableWork:
 
     @cached_property
     def now(self) -> Outcome:
-        """The outcome of today's quotas."""
+        """The simulation result with the current quotas."""
         return self.outcome(self.fixed, np.array([self.today]))
 
     def rule(self, name: str) -> Rule:
@@ -65,7 +65,7 @@ class PausableWork:
         return share_in_time(self.work, self.rule(rule), capacities)
 
     def standard(self, in_time: float) -> Standard:
-        """Return the target: ``in_time`` per cent on time, and no team waits noticeably longer than today."""
+        """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
         return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: Standard) -> Need:
@@ -73,7 +73,7 @@ class PausableWork:
         return need_of(self.work, self.rule(rule), standard)
 
     def rounded(self, units: float | None) -> float:
-        """Return units rounded up; to a whole number if the quotas are whole."""
+        """Round a capacity up; the result is an integer if all quotas are integers."""
         return rounded_up(units, whole=_are_whole(self.work.quotas))
 
     def recommended(self, need: Need, standard: Standard) -> float:
@@ -81,7 +81,10 @@ class PausableWork:
         return self.rounded(need.enough)
 
     def with_patience(self, seconds: float) -> PausableWork | None:
-        """Return the work with a uniform patience, or None if the table is too coarse or short for it."""
+        """Return a simulator with one deadline for all work, or None if the table cannot represent it.
+
+        The table cannot represent a nonzero deadline under two steps, or one longer than the table itself.
+        """
         if self.step_seconds is None:
             return None
         steps = max(1, int(seconds / self.step_seconds))
@@ -126,7 +129,7 @@ class WholeJobs:
 
     @cached_property
     def now(self) -> Outcome:
-        """The outcome of today's quotas."""
+        """The simulation result with the current quotas."""
         return self.outcome(self.fixed, np.array([self.today]))
 
     def outcome(self, rule: str, capacities: np.ndarray) -> Outcome:
@@ -138,7 +141,7 @@ class WholeJobs:
         return self.outcome(rule, capacities).total_in_time
 
     def standard(self, in_time: float) -> Standard:
-        """Return the target: ``in_time`` per cent on time, and no team waits noticeably longer than today."""
+        """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
         return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: Standard) -> Need:
@@ -146,7 +149,7 @@ class WholeJobs:
         return whole_job_need(self.jobs, standard, fixed=rule == self.fixed)
 
     def rounded(self, units: float | None) -> float:
-        """Return units rounded up; to a whole number if the jobs' sizes are whole."""
+        """Round a capacity up; the result is an integer if all job sizes are integers."""
         return rounded_up(units, self.whole)
 
     def recommended(self, need: Need, standard: Standard) -> float:
@@ -154,7 +157,7 @@ class WholeJobs:
         return rounded_enough(self.jobs, standard, need.enough or self.peak, self.rounded)
 
     def with_patience(self, seconds: float) -> WholeJobs | None:
-        """Return the jobs with a uniform patience, or None if the log is too short or has no time unit."""
+        """Return a simulator with one deadline for all jobs, or None if the log is too short or unitless."""
         if math.isinf(self.jobs.week) or seconds > self.jobs.length:
             return None
         if (self.jobs.deadline == seconds).all():

@@ -25,8 +25,8 @@ _ROUNDING = 5e-7  # seconds: the scheduler counts whole microseconds
 class Jobs:
     """A non-empty log of jobs on one resource, in order of submission. Sizes and runtimes are positive.
 
-    Times are in seconds since the first submission. Weeks count from there too, so shifting a log changes
-    nothing. Less than half a week at the end belongs to the week before.
+    Times are in seconds since the first submission. Weeks are counted from that time too, so shifting a log
+    changes nothing. A remainder of less than half a week is merged into the last full week.
     """
 
     submit: np.ndarray  # (J,)
@@ -138,7 +138,9 @@ def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> Outcom
 
 
 def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Need:
-    """Return the capacities at which the jobs meet the standard, to three digits; integers if all sizes are.
+    """Return the minimum capacities at which the jobs meet the service level.
+
+    Results have three significant digits, and are integers if all job sizes are integers.
 
     Each result is verified by a replay, as are ten capacities up to 5 % above it. A capacity below the
     busiest week's mean usage is never enough: the queue would grow without bound if every week were as busy.
@@ -160,7 +162,7 @@ def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Ne
 
 
 def rounded_enough(jobs: Jobs, standard: Standard, units: float, round_up: Callable[[float], float]) -> float:
-    """Return the smallest rounded capacity, ``units`` or more, that meets the standard in a pool replay."""
+    """Round ``units`` up, then increase it until a replay in one pool meets the service level."""
     figure = round_up(units)
     while figure < jobs.peak and not standard.is_enough(replay(jobs, np.array([figure])))[0]:
         figure = round_up(max(1.001 * figure, float(jobs.size.min())))
@@ -186,7 +188,10 @@ def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
 
 
 def _least_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -> float | None:
-    """Return a candidate that passes along with its neighbours above, and whose predecessor does not."""
+    """Bisect for a passing capacity such that capacities up to 5 % above it pass too; None if none does.
+
+    The candidate just below the result fails.
+    """
     last = len(candidates) - 1
     if not passes(candidates[last]):
         return None

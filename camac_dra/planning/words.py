@@ -22,8 +22,8 @@ _MATTERS = 0.001  # difference in on-time value above which the effect of the se
 _NONE = 1e-12  # share of the work that is a rounding error
 _ORDERS = (POOL, "worth_first", "learned")  # pooled rules; identical if all work has the same value
 _PAUSABLE = (
-    "Jobs that cannot be paused need more than this; a job log, with a row for each job, gives "
-    "the exact figure."
+    "Jobs that cannot be paused need more than this; a job log, with a row for each job, gives the exact "
+    "figure."
 )
 TITLES = {
     **{name: way.title for name, way in WAYS.items()},
@@ -37,10 +37,9 @@ def headline(case: Case, found: Answer, question: Question) -> tuple[list[str], 
     spending = is_money(case, found.resource)
     lines, goes_on = budget_headline(case, found) if spending else _capacity_headline(case, found)
     when = "With" if question.growth is None else "In a year, with"
-    change = (
-        f"{abs(found.more):g} % {'less' if found.more < 0.0 else 'more'} {'spending' if spending else 'work'}"
-    )
-    return lines, f"{goes_on}. {when} {change}, {number(found.with_more)}."
+    direction = "less" if found.more < 0.0 else "more"
+    change = f"{abs(found.more):g} % {direction} {'spending' if spending else 'work'}"
+    return lines, f"{goes_on}. {when} {change}, you need {number(found.with_more)}."
 
 
 def _capacity_headline(case: Case, found: Answer) -> tuple[list[str], str]:
@@ -55,30 +54,30 @@ def _capacity_headline(case: Case, found: Answer) -> tuple[list[str], str]:
     you_have = f"You have {amount(case, found.resource, found.today)}."
     if found.enough >= found.today:
         if found.today < found.work.wanted:
-            goes_on += f". Average demand is {number(found.work.wanted)}: with {have}, the queue never ends"
+            goes_on += (
+                f". Average demand is {number(found.work.wanted)}, so with {have} the queue keeps growing"
+            )
         need = "You need them all" if found.enough == found.today else f"You need {enough}"
         return [you_have, need], goes_on
     if found.never_used > 0.0 and not found.now.waits.any():
         all_units = f"{have} {unit_name(case, found.resource)}"
         you_have = f"You have more than enough: {number(found.never_used)} of {all_units} are never used."
-    less = "" if found.saved is None else f"{money(found.saved)} less a year, and "
-    return [
-        you_have,
-        f"{enough} {verb} enough",
-    ], f"{goes_on}: {less}nobody waits noticeably longer"
+    if found.saved is None:
+        goes_on += ". No team waits noticeably longer"
+    else:
+        goes_on += f". That saves {money(found.saved)} a year, and no team waits noticeably longer"
+    return [you_have, f"{enough} {verb} enough"], goes_on
 
 
 def _condition(case: Case, found: Answer) -> str:
     """Return the clause that names the sharing rule behind the recommended capacity."""
     alone = len(case.teams) == 1
     if case.jobs:
-        return (
-            f"{'' if alone else 'in one pool, '}with jobs that run whole, in order of arrival and "
-            "with backfilling"
-        )
+        scheduling = "if jobs run without interruption, in order of arrival and with backfilling"
+        return scheduling if alone else f"in one pool, {scheduling}"
     if found.needs["first_come"] == found.needs[POOL]:  # the order does not matter
         return "for this work" if alone else "in one pool"
-    return f"{'if' if alone else 'in one pool, where'} urgent work goes first"
+    return "if urgent work goes first" if alone else "in one pool, where urgent work goes first"
 
 
 def proviso(case: Case, found: Answer) -> list[str]:
@@ -88,8 +87,8 @@ def proviso(case: Case, found: Answer) -> list[str]:
         return _about_large_jobs(found.simulator, found.enough)
     if unit.level == POWER and (case.step_seconds or math.inf) > HOUR:
         return [
-            "Power peaks higher within a step: finer readings, or sessions with their start and end, "
-            "give the peak."
+            "Peak power can be higher than this per-step average. To find the peak, use more frequent "
+            "readings, or sessions with start and end times."
         ]
     if is_money(case, found.resource) or POWER in (unit.level, unit.name):
         return []
@@ -97,13 +96,13 @@ def proviso(case: Case, found: Answer) -> list[str]:
 
 
 def _about_unknown_unit(case: Case, found: Answer) -> list[str]:
-    """Return a warning if the costs assume held units but the table does not confirm that."""
+    """Return a warning if costs are computed per hour although the resource might be a consumable."""
     unknown = case.units[found.resource].measure is Measure.UNKNOWN
     if not unknown or found.saved is None or case.step_seconds == HOUR:
         return []
     return [
-        "Costs assume that units are held, like machines, and paid for every hour. If they are used up, like "
-        "energy, say --amount sum:COLUMN."
+        "Costs assume that units are paid for by the hour, like machines. If the resource is consumable, "
+        "like energy, pass --amount sum:COLUMN."
     ]
 
 
@@ -111,17 +110,18 @@ def _about_large_jobs(simulator: WholeJobs, enough: float) -> list[str]:
     """Return sentences that count the jobs too large for the pool or for their team's quota."""
     jobs = f"{len(simulator.jobs.size):,} jobs"
     largest = number(float(simulator.jobs.size.max()))
-    said = [f"None of the {jobs} is larger than this pool; the largest holds {largest}."]
+    said = [f"None of the {jobs} is larger than this pool; the largest needs {largest}."]
     if count := simulator.larger_than(enough):
         are = "is" if count == 1 else "are"
         said = [
-            f"{count:,} of the {jobs} {are} larger than this pool, up to {largest}, and would never start."
+            f"{count:,} of the {jobs} {are} larger than this pool and would never start; the largest needs "
+            f"{largest}."
         ]
     if count := simulator.larger_than_quota:
-        exceed = "job is larger than its" if count == 1 else "jobs are larger than their"
         said.append(
-            f"{count:,} {exceed} team's quota, and never {'starts' if count == 1 else 'start'} "
-            "under fixed shares."
+            "1 job is larger than its team's quota and never starts under fixed shares."
+            if count == 1
+            else f"{count:,} jobs are larger than their team's quota and never start under fixed shares."
         )
     return said
 
@@ -129,61 +129,61 @@ def _about_large_jobs(simulator: WholeJobs, enough: float) -> list[str]:
 def cautions(case: Case, found: Answer, question: Question) -> list[str]:
     """Return the explanations and warnings that follow the headline."""
     if is_money(case, found.resource):
-        return [*budget_cautions(case, found, question), *_about_period(case, found, "Spending", "less")]
+        return [*budget_cautions(case, found, question), *_about_period(case, found, "Spending")]
     said = [
         *proviso(case, found),
         _enough_means(case, found, question),
         *_why_not_fewer(case, found, question),
     ]
     if case.guessed and len(case.teams) > 1:
-        said.append("To see what sharing saves, give each team's current quota with --quotas.")
+        said.append("To see how much sharing saves, pass each team's current quota with --quotas.")
     if len(set(found.if_patient.values())) > 1:
         tried = [f"{number(units)} {when}" for when, units in found.if_patient.items()]
-        said.append(f"How long work can wait matters most. You need {', '.join(tried)}.")
+        said.append(f"The result depends on how long the work can wait. You need {', '.join(tried)}.")
     if found.cheapest is not None:
         least = found.cheapest
         said.append(
-            f"Counting what late work costs, about {number(least.units)} are cheapest: {money(least.saved)} "
-            f"less a year than today, with {100.0 * least.late:.1f} % of the work late."
+            f"Including the cost of late work, the cheapest capacity is about {number(least.units)}. "
+            f"That saves {money(least.saved)} a year, and {100.0 * least.late:.1f} % of the work is late."
         )
     said += [
-        *_about_period(case, found, "The work", "fewer"),
+        *_about_period(case, found, "Demand"),
         *_about_worth(case, found),
         *_about_metering(case, found),
     ]
     if len(case.teams) == 1:
-        said.append("There is only one team, so there is nobody to share with.")
+        said.append("There is only one team, so sharing does not apply.")
     return said
 
 
-def _about_period(case: Case, found: Answer, subject: str, fewer: str) -> list[str]:
+def _about_period(case: Case, found: Answer, subject: str) -> list[str]:
     """Return a warning if demand has a trend, or if the table is short."""
     weeks = "week" if found.compared_weeks == 1 else f"{found.compared_weeks} weeks"
-    change = f"by {100.0 * abs(found.grew):.0f} % from the first {weeks} to the last. If that continues,"
+    change = f"by {100.0 * abs(found.grew):.0f} % from the first {weeks} to the last"
     if found.grew > _GREW:
-        return [f"{subject} grew {change} you will need more."]
+        return [f"{subject} grew {change}. If that continues, you will need more."]
     if found.grew < -_GREW:
-        return [f"{subject} fell {change} {fewer} will do."]
+        return [f"{subject} fell {change}. If that continues, you will need less."]
     if found.work.week[-1] == 0 and case.step_seconds is not None:
-        return ["The data cover a week and a half at most, which may have been a quiet time."]
+        return ["The data cover a week and a half at most, so they may miss busier periods."]
     return []
 
 
 def _about_worth(case: Case, found: Answer) -> list[str]:
-    """Return a note if the service order of pausable work affects on-time value under a shortage."""
+    """Return a note that compares the service orders, if they differ noticeably when capacity is scarce."""
     ways = {WAYS[name].title.rpartition(", ")[2]: found.if_short[name] for name in _ORDERS}
     if found.short <= 0.0 or max(ways.values()) - min(ways.values()) <= _MATTERS:
         return []
     shares = ", ".join(f"{100.0 * share:.1f} % with {title}" for title, share in ways.items())
+    if_pausable = " and jobs could be paused" if case.jobs else ""
     return [
-        f"If you had only {number(found.short)}{' and jobs could be paused' * bool(case.jobs)}, "
-        "it would matter "
-        f"who goes first. By value, this much of the most recent work would be done on time: {shares}."
+        f"If you had only {number(found.short)}{if_pausable}, the service order would matter. Weighted by "
+        f"value, the share of recent work done on time would be {shares}."
     ]
 
 
 def _about_metering(case: Case, found: Answer) -> list[str]:
-    """Return a warning if the table seems to be capped by the quotas."""
+    """Return a warning if the table seems to record usage capped by the quotas, rather than true demand."""
     if case.guessed:
         return []
     work = found.work
@@ -197,17 +197,18 @@ def _about_metering(case: Case, found: Answer) -> list[str]:
         return []
     return [
         f"{case.teams[int(full.argmax())]} is often exactly at its quota, and no team ever exceeds its "
-        "own. The table seems to show what was used, not what was wanted: work that had to wait is "
-        "missing, so you may need more."
+        "quota. The table seems to show usage rather than demand. Work that had to wait is then missing, so "
+        "you may need more."
     ]
 
 
 def _enough_means(case: Case, found: Answer, question: Question) -> str:
     """Return the definition of "enough", and the effect of a capacity below peak demand."""
     work = "the work" if case.step_seconds is None else "each week's work"
-    means = f"Enough means: {question.in_time:g} % of {work} {'starts' if case.jobs else 'is'} on time"
+    verb = "starts" if case.jobs else "is"
+    means = f"Enough means that {question.in_time:g} % of {work} {verb} on time"
     if len(case.teams) > 1 and math.isfinite(found.simulator.extra_wait):
-        than = "if it were sized for its own peak" if case.guessed else "today"
+        than = "it would with a quota equal to its peak" if case.guessed else "today"
         means += f", and no team waits over {lasting(found.simulator.extra_wait, case)} longer than {than}"
     if found.enough >= found.peak:
         return f"{means}."
@@ -217,23 +218,23 @@ def _enough_means(case: Case, found: Answer, question: Question) -> str:
 
 
 def _why_not_fewer(case: Case, found: Answer, question: Question) -> list[str]:
-    """Return a sentence on the target that a slightly smaller capacity would miss."""
+    """Return a sentence that explains which target a slightly smaller capacity would miss."""
     if not found.hardly_enough:
         return []
     fewer = f"With {number(found.hardly_enough)}"
     in_time = 100.0 * found.fewer.in_time[0]  # (W,)
     if in_time.min() < question.in_time:
         share = math.floor(10.0 * in_time.min()) / 10.0
-        return [f"{fewer}, only {share:g} % would be on time{_in_week(case, int(in_time.argmin()))}."]
+        return [
+            f"{fewer}, only {share:g} % of the work would be on time{_in_week(case, int(in_time.argmin()))}."
+        ]
     waits = found.fewer.mean_waits[0]  # (W, K)
     today = found.now.mean_waits[0]
     week, team = map(int, np.unravel_index((waits - today).argmax(), today.shape))
     if waits[week, team] - today[week, team] <= found.simulator.extra_wait:
         return []  # the binding constraint is the busiest week's mean demand
     then, now = (lasting(float(one[week, team]), case) for one in (waits, today))
-    return [
-        f"{fewer}, {case.teams[team]} would wait {then} on average{_in_week(case, week)} (before: {now})."
-    ]
+    return [f"{fewer}, {case.teams[team]} would wait {then} on average{_in_week(case, week)} (today: {now})."]
 
 
 def _in_week(case: Case, week: int) -> str:
@@ -241,7 +242,7 @@ def _in_week(case: Case, week: int) -> str:
 
 
 def headings_of(case: Case, found: Answer, question: Question) -> list[str]:
-    """Return the headings of the two capacity columns in `rows_of`."""
+    """Return the headings of the two capacity columns in the table that compares the sharing rules."""
     stricter = "on time" if case.step_seconds is None else "in each week"
     if math.isfinite(found.simulator.extra_wait):
         stricter += ", and no team waits longer"

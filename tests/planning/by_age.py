@@ -1,4 +1,4 @@
-"""A reference queue simulator that tracks each lot of work by agent, arrival step and remaining amount."""
+"""A simple reference simulator that tracks each batch of work by agent, arrival step and remaining amount."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def in_time(work: Work, rule: str, units: float) -> float:
 
 
 def serve(lots: list[Lot], units: float, key: Callable[[Lot], tuple[float, ...]]) -> float:
-    """Serve lots in order, splitting ties proportionally; return the units used."""
+    """Serve batches of work in order, splitting ties proportionally; return the units used."""
     left = units
     for _, same in groupby(sorted(lots, key=key), key):
         alike = list(same)

@@ -1,4 +1,4 @@
-"""The EASY scheduler against schedules computed by hand and against a plain reference scheduler."""
+"""The EASY scheduler, checked against worked examples and a simple reference scheduler."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def random_log(seed: int, count: int = 150) -> np.ndarray:
 
 
 def reference(log: np.ndarray, capacity: float) -> tuple[np.ndarray, dict[int, float]]:
-    """Return the starts, and the earliest reservation of each job that was the head."""
+    """Return the start times, and the first reservation of each job that waited at the head of the queue."""
     submit, runtime, limit, size = log
     start = np.full(len(submit), math.inf)
     reservations: dict[int, float] = {}
@@ -63,16 +63,16 @@ def reference(log: np.ndarray, capacity: float) -> tuple[np.ndarray, dict[int, f
         pytest.param((2, 1, 1, 5), math.inf, id="is larger than the pool"),
     ],
 )
-def test_job_is_backfilled_only_if_it_cannot_delay_the_head(third, wait):
+def test_job_is_backfilled_only_if_it_cannot_delay_the_first_waiting_job(third, wait):
     assert scheduler_of((0, 10, 10, 2), (1, 5, 5, 3), third).waits(4).tolist() == [0, 9, wait]
 
 
-def test_spare_unit_is_allocated_only_once():
+def test_backfilling_gives_a_spare_unit_to_only_one_job():
     scheduler = scheduler_of((0, 10, 10, 2), (0, 5, 5, 3), (0, 99, 99, 1), (0, 99, 99, 1))
     assert scheduler.waits(4).tolist() == [0, 10, 0, 15]
 
 
-def test_the_reservation_follows_limits_not_runtimes():
+def test_reservation_is_based_on_time_limits_rather_than_runtimes():
     assert scheduler_of((0, 2, 10, 2), (0, 5, 5, 4), (1, 6, 6, 2)).waits(4).tolist() == [0, 7, 0]
 
 
@@ -101,7 +101,7 @@ def test_a_large_job_array_runs_in_waves():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
-def test_random_logs_match_the_reference_and_respect_reservations_and_capacity(seed):
+def test_schedules_of_random_logs_match_the_reference_scheduler(seed):
     log = random_log(seed)
     submit, runtime, _, size = log
     capacity = [12, 20, 35, 60][seed % 4]

@@ -1,4 +1,4 @@
-"""``init`` with patience and prices writes a configuration that needs no editing."""
+"""``init`` with ``--patience`` and ``--price`` writes a configuration that needs no editing."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_settings_are_derived_from_the_training_period(capsys: pytest.CaptureFix
     assert np.unique(env.state.price).tolist() == [500.0]
 
 
-def test_lateness_costs_twice_the_highest_price() -> None:
+def test_late_work_costs_at_least_twice_the_highest_price() -> None:
     write_tables([81] + [1] * 99)  # the mean is 2
     assert main(PRICED) == 0
     assert build_config("demand.yaml").environment.loss_cost == 80.0
@@ -126,13 +126,13 @@ def test_bad_options_are_rejected_without_writing_files(
     assert files() == ["demand.csv", "price.csv"]
 
 
-def test_training_needs_a_price_above_zero(capsys: pytest.CaptureFixture[str]) -> None:
+def test_training_period_without_positive_prices_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     write_tables([0] * 80 + [5] * 20)
     assert main(PRICED) == 2
-    assert "above 0 in the training time" in capsys.readouterr().err
+    assert "has only zero or negative prices" in capsys.readouterr().err
 
 
-def test_all_files_are_written_or_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_write_leaves_no_partial_output(monkeypatch: pytest.MonkeyPatch) -> None:
     def disk_full(*_: object) -> None:
         raise OutputError("the disk is full")
 

@@ -22,7 +22,7 @@ def write(folder: Path, table: pd.DataFrame, name: str = "jobs.csv") -> str:
     return str(folder / name)
 
 
-def pairs(days: int = 28) -> pd.DataFrame:
+def overlapping_jobs(days: int = 28) -> pd.DataFrame:
     """Return a log in which two teams each submit a daily 3-hour job of 8 GPUs, a minute apart."""
     rows = [
         (START + pd.Timedelta(days=day, minutes=day % 7 + late), team, 8, 3 * 3600)
@@ -46,30 +46,30 @@ def random_log(jobs: int = 600, days: int = 400) -> pd.DataFrame:
     )
 
 
-def figures(path: str, **options):
-    (found,) = make_plan(path, **options).to_dict()["resources"].values()
-    return found
+def plan_results(path: str, **options):
+    (result,) = make_plan(path, **options).to_dict()["resources"].values()
+    return result
 
 
-def said(plan) -> str:
+def report_text(plan) -> str:
     return " ".join(plan.text().split())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("patience", "units"), [(None, 16), ("2h", 16), ("179min", 8), ("4h", 8), ("1d", 8)])
-def test_jobs_share_units_only_if_the_patience_covers_the_runtime(tmp_path, patience, units):
-    found = figures(write(tmp_path, pairs()), patience=patience)
-    assert found["needed"]["whole_jobs"] == found["enough"] == units
-    assert found["needed"]["whole_jobs_fixed_quotas"] == 16
-    assert found["enough_for"] == "whole jobs"
+def test_jobs_can_share_units_only_if_one_may_wait_for_the_other(tmp_path, patience, units):
+    result = plan_results(write(tmp_path, overlapping_jobs()), patience=patience)
+    assert result["needed"]["whole_jobs"] == result["enough"] == units
+    assert result["needed"]["whole_jobs_fixed_quotas"] == 16
+    assert result["enough_for"] == "whole jobs"
 
 
-def test_pausable_work_needs_less_capacity_and_is_labelled(tmp_path):
-    plan = make_plan(write(tmp_path, pairs()), patience="1d")
-    found = plan.to_dict()["resources"]["gpus"]
-    assert found["needed"]["least_slack"] < 3
-    assert "least_slack" in found["rules_for_pausable_work"]
-    assert plan.text().startswith("8 gpus are enough in one pool, with jobs that run whole")
+def test_job_log_report_also_lists_the_lower_capacity_for_pausable_work(tmp_path):
+    plan = make_plan(write(tmp_path, overlapping_jobs()), patience="1d")
+    result = plan.to_dict()["resources"]["gpus"]
+    assert result["needed"]["least_slack"] < 3
+    assert "least_slack" in result["rules_for_pausable_work"]
+    assert plan.text().startswith("8 gpus are enough in one pool, if jobs run without interruption")
     assert "if pausable: one pool, urgent work first" in plan.text()
     assert "cannot be paused" not in plan.headline()
     page = plan.write(str(tmp_path / "plan"), None, "again").read_text()
@@ -78,50 +78,51 @@ def test_pausable_work_needs_less_capacity_and_is_labelled(tmp_path):
 
 def test_with_quotas_no_team_waits_longer_than_today(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpus": [8, 8]}), "quotas.csv")
-    found = figures(write(tmp_path, pairs()), patience="4h", quotas=quotas)
-    assert (found["needed"]["whole_jobs"], found["enough"]) == (8, 16)
+    result = plan_results(write(tmp_path, overlapping_jobs()), patience="4h", quotas=quotas)
+    assert (result["needed"]["whole_jobs"], result["enough"]) == (8, 16)
 
 
-def test_patience_may_differ_by_team(tmp_path):
-    path = write(tmp_path, pairs())
-    assert figures(path, patience="search=4h,maps=0h")["enough"] == 8
-    assert figures(path, patience="search=1h,maps=4h")["enough"] == 16
+def test_deadlines_may_differ_by_team(tmp_path):
+    path = write(tmp_path, overlapping_jobs())
+    assert plan_results(path, patience="search=4h,maps=0h")["enough"] == 8
+    assert plan_results(path, patience="search=1h,maps=4h")["enough"] == 16
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("patience", ["4h", "24h"])
-def test_steps_resolve_the_patience_and_shifting_the_log_changes_nothing(tmp_path, patience):
+def test_shifting_all_submission_times_does_not_change_the_capacity(tmp_path, patience):
     log = random_log()
     assert read_demand(write(tmp_path, log)).step_seconds == 86_400
-    found = figures(write(tmp_path, log), patience=patience)
-    shifted = figures(
+    result = plan_results(write(tmp_path, log), patience=patience)
+    shifted = plan_results(
         write(tmp_path, log.assign(submit=log["submit"] + pd.Timedelta("12h"))), patience=patience
     )
-    assert found["step_seconds"] == 3_600
-    assert (found["needed"]["whole_jobs"], found["enough"]) == (
+    assert result["step_seconds"] == 3_600
+    assert (result["needed"]["whole_jobs"], result["enough"]) == (
         shifted["needed"]["whole_jobs"],
         shifted["enough"],
     )
-    assert found["enough"] >= found["needed"]["whole_jobs"] > found["needed"]["least_slack"]
+    assert result["enough"] >= result["needed"]["whole_jobs"] > result["needed"]["least_slack"]
 
 
 def test_jobs_that_are_too_large_are_counted(tmp_path):
-    log = pairs()
+    log = overlapping_jobs()
     log.loc[len(log)] = (START + pd.Timedelta("10D 12h"), "maps", 64, 30)
     plan = make_plan(write(tmp_path, log), patience="4h")
-    assert "1 of the 57 jobs is larger than this pool, up to 64" in " ".join(plan.headline().split())
+    headline = " ".join(plan.headline().split())
+    assert "1 of the 57 jobs is larger than this pool and would never start; the largest needs 64" in headline
     assert plan.to_dict()["resources"]["gpus"]["jobs"] == {
         "count": 57,
         "larger_than_enough": 1,
         "larger_than_quota": 0,
     }
     quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpus": [8, 4]}), "quotas.csv")
-    assert "29 jobs are larger than their team's quota" in said(
+    assert "29 jobs are larger than their team's quota" in report_text(
         make_plan(write(tmp_path, log), quotas=quotas)
     )
 
 
-def test_time_series_headline_warns_that_whole_jobs_need_more():
+def test_time_series_plan_warns_that_unpausable_jobs_need_more_capacity():
     plan = make_plan("gpu_teams")
     assert "Jobs that cannot be paused need more than this; a job log" in plan.headline()
     assert "whole_jobs" not in plan.to_dict()["resources"]["gpus"]["needed"]
@@ -132,15 +133,15 @@ def test_time_series_headline_warns_that_whole_jobs_need_more():
     [("Timelimit", "04:00:00"), ("TimelimitRaw", 240), ("requested_time", 14_400), ("walltime_hours", 4)],
 )
 def test_time_limits_are_read_from_the_log(tmp_path, heading, cell):
-    jobs = read_demand(write(tmp_path, pairs().assign(**{heading: cell}))).jobs
+    jobs = read_demand(write(tmp_path, overlapping_jobs().assign(**{heading: cell}))).jobs
     assert jobs.limit_column == heading
     assert set(jobs.limit) == {14_400}
     assert set(jobs.runtime) == {10_800}
 
 
-def test_missing_limit_defaults_to_the_longest_and_limits_cover_the_runtime(tmp_path):
+def test_missing_or_exceeded_time_limits_are_replaced(tmp_path):
     limits = ["04:00:00"] * 53 + ["UNLIMITED", "02:00:00", "1-00:00:00"]
-    jobs = read_demand(write(tmp_path, pairs().assign(Timelimit=limits))).jobs
+    jobs = read_demand(write(tmp_path, overlapping_jobs().assign(Timelimit=limits))).jobs
     assert jobs.limit[-3:].tolist() == [86_400, 10_800, 86_400]
 
 
@@ -165,11 +166,11 @@ def test_missing_limit_defaults_to_the_longest_and_limits_cover_the_runtime(tmp_
     ],
 )
 def test_equivalent_log_formats_give_the_same_runtime_and_size(tmp_path, columns):
-    log = pairs()[["submit", "team"]].set_axis(["Submit", "Account"], axis=1).assign(**columns)
+    log = overlapping_jobs()[["submit", "team"]].set_axis(["Submit", "Account"], axis=1).assign(**columns)
     path = write(tmp_path, log)
     jobs = read_demand(path).jobs
     assert (set(jobs.runtime), set(jobs.size)) == ({10_800}, {8})
-    assert figures(path)["enough"] == 16
+    assert plan_results(path)["enough"] == 16
 
 
 def test_log_without_end_or_duration_gets_a_warning(tmp_path):
@@ -191,16 +192,16 @@ def test_jobs_lasting_exactly_one_step_are_not_split(tmp_path):
     log = pd.DataFrame(
         {"submit": pd.date_range(START, periods=48, freq="h"), "gpus": [8, 1] * 24, "run_time": 3600}
     )
-    assert figures(write(tmp_path, log), patience="4h")["enough"] == 8
+    assert plan_results(write(tmp_path, log), patience="4h")["enough"] == 8
 
 
-def test_each_resource_of_the_jobs_is_replayed(tmp_path):
-    plan = make_plan(write(tmp_path, pairs().assign(cpus=[32, 0] * 28)))
-    assert {name: one["enough"] for name, one in plan.to_dict()["resources"].items()} == {
+def test_each_resource_in_a_job_log_is_planned_separately(tmp_path):
+    plan = make_plan(write(tmp_path, overlapping_jobs().assign(cpus=[32, 0] * 28)))
+    assert {name: resource["enough"] for name, resource in plan.to_dict()["resources"].items()} == {
         "gpus": 16,
         "cpus": 32,
     }
-    assert "Each resource is replayed on its own" in said(plan)
+    assert "Each resource is replayed separately" in report_text(plan)
 
 
 def test_gpus_remain_a_resource_when_cpus_are_proportional_to_them(tmp_path):
@@ -220,17 +221,19 @@ def test_jobs_that_never_started_are_counted(tmp_path):
 def test_evenly_spaced_jobs_are_not_mistaken_for_meter_readings(tmp_path):
     times = START + pd.to_timedelta(3_600 * np.arange(200) + np.arange(200) * 7 % 50, unit="s")
     log = pd.DataFrame({"timestamp": times, "duration": 9.5 * 3_600, "gpus": 8})
-    assert figures(write(tmp_path, log))["enough"] == 80
+    assert plan_results(write(tmp_path, log))["enough"] == 80
 
 
-def test_a_patience_may_be_longer_than_the_log(tmp_path):
-    assert figures(write(tmp_path, pairs()), patience="60d")["needed"]["whole_jobs"] == 8
+def test_deadline_may_be_longer_than_the_log(tmp_path):
+    assert plan_results(write(tmp_path, overlapping_jobs()), patience="60d")["needed"]["whole_jobs"] == 8
 
 
 def test_job_quotas_in_gpu_hours_are_rejected(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpu_hours": 24}), "quotas.csv")
-    with pytest.raises(TraceError, match="must have a column 'gpus'"):
-        make_plan(write(tmp_path, pairs().drop(columns="gpus").assign(gpu_hours=24)), quotas=quotas)
+    with pytest.raises(TraceError, match="needs a column 'gpus'"):
+        make_plan(
+            write(tmp_path, overlapping_jobs().drop(columns="gpus").assign(gpu_hours=24)), quotas=quotas
+        )
 
 
 def test_cells_truncated_by_sacct_are_reported(tmp_path):
@@ -242,14 +245,14 @@ def test_cells_truncated_by_sacct_are_reported(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_very_short_patience_is_exact_for_jobs_and_rough_for_pausable_work(tmp_path):
+def test_deadline_shorter_than_a_step_is_kept_exactly_for_jobs(tmp_path):
     plan = make_plan(write(tmp_path, random_log()), patience="10s")
     assert plan.case.step_seconds == 900
     assert set(plan.case.jobs["gpus"].deadline.round(6)) == {10.0}
-    assert "so results for pausable work are rough" in said(plan)
+    assert "so results for pausable work are rough" in report_text(plan)
 
 
-def test_init_rejects_a_patience_shorter_than_a_step(tmp_path, capsys):
+def test_init_rejects_a_deadline_shorter_than_a_step(tmp_path, capsys):
     words = ["init", write(tmp_path, random_log()), "--patience", "4h", "--output", str(tmp_path / "my.yaml")]
     assert main(words) != 0
     assert "--step" in capsys.readouterr().err
@@ -257,15 +260,20 @@ def test_init_rejects_a_patience_shorter_than_a_step(tmp_path, capsys):
     assert "patience: 4" in (tmp_path / "my.yaml").read_text()
 
 
-def test_patience_without_a_unit_gets_a_note(tmp_path):
-    assert "counts steps, and there is one every day" in said(
+def test_report_explains_that_a_unitless_deadline_counts_steps(tmp_path):
+    assert "is a number of steps. There is one step every day" in report_text(
         make_plan(write(tmp_path, random_log()), patience="4")
     )
 
 
-def test_tail_of_long_jobs_is_not_reported_as_a_trend(tmp_path):
-    assert make_plan(write(tmp_path, pairs(35).assign(run_time=3 * 86_400))).answers[0].grew == 0.0
+def test_long_jobs_at_a_constant_rate_show_no_demand_trend(tmp_path):
+    assert make_plan(write(tmp_path, overlapping_jobs(35).assign(run_time=3 * 86_400))).answers[0].grew == 0.0
 
 
 def test_capacity_still_fits_the_jobs_under_negative_growth(tmp_path):
-    assert figures(write(tmp_path, pairs()), patience="1d", growth=-50.0)["with_more_work"]["enough"] == 8
+    assert (
+        plan_results(write(tmp_path, overlapping_jobs()), patience="1d", growth=-50.0)["with_more_work"][
+            "enough"
+        ]
+        == 8
+    )

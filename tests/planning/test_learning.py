@@ -14,17 +14,18 @@ from tests.planning.test_queues import work_of
 
 
 @pytest.mark.slow
-def test_optimum_bounds_every_rule_and_least_slack_reaches_it_for_equal_values() -> None:
+def test_no_sharing_rule_exceeds_the_optimum() -> None:
+    """If all work has the same value, least slack first also reaches the optimum."""
     for seed in range(5):
         work = work_of(seed, steps=30)
-        alike = replace(work, worth=np.ones(5))
+        equal_values = replace(work, worth=np.ones(5))
         for units in work.wanted * np.array([0.7, 1.1]):
             best = best_worth(work, units)
-            best_alike = best_worth(alike, units)
+            best_for_equal_values = best_worth(equal_values, units)
             for way in WAYS.values():
                 assert play(work, way.rule(work), np.array([units])).worth[0] <= best + 1e-6
-            reached = play(alike, WAYS["least_slack"].rule(alike), np.array([units])).worth[0]
-            np.testing.assert_allclose(reached, best_alike)
+            reached = play(equal_values, WAYS["least_slack"].rule(equal_values), np.array([units])).worth[0]
+            np.testing.assert_allclose(reached, best_for_equal_values)
 
 
 def test_learned_bids_are_near_optimal_on_held_out_data() -> None:
@@ -40,7 +41,7 @@ def test_learned_bids_are_near_optimal_on_held_out_data() -> None:
     )
     held_out = replace(work, amounts=amounts[336:])
     units = work.wanted * np.array([0.9, 1.2])
-    best = np.array([best_worth(held_out, one) for one in units])
+    best = np.array([best_worth(held_out, capacity) for capacity in units])
     share = {name: play(held_out, way.rule(work), units).worth / best for name, way in WAYS.items()}
     assert share["learned"].min() >= 0.97
     assert share["learned"].mean() > max(share["least_slack"].mean(), share["worth_first"].mean())

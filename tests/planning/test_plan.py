@@ -31,14 +31,14 @@ def table(folder: Path, wanted: dict[str, list[float]], hours: Sequence[str] = D
 
 
 @pytest.fixture
-def by_turns(tmp_path: Path) -> str:
+def alternating_demand(tmp_path: Path) -> str:
     """Return the path of a table in which two teams request 8 GPUs in alternate hours."""
     return table(tmp_path, {"maps": [8.0, 0.0], "search": [0.0, 8.0]})
 
 
 def quotas(folder: Path, **units: float) -> str:
     path = folder / "quotas.csv"
-    path.write_text("\n".join(["team,gpus", *(f"{team},{many}" for team, many in units.items())]) + "\n")
+    path.write_text("\n".join(["team,gpus", *(f"{team},{count}" for team, count in units.items())]) + "\n")
     return str(path)
 
 
@@ -47,12 +47,12 @@ def test_bundled_example_gives_the_expected_plan(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert main(["plan", "gpu_teams", "--cost", "2", "--json", "figures.json"]) == 0
-    said = " ".join(capsys.readouterr().out.split())
-    assert "You have 856 gpus. 720 are enough in one pool" in said
-    assert "2.4 million less a year" in said
-    found = json.loads((tmp_path / "figures.json").read_text())["resources"]["gpus"]
-    assert (found["today"], found["enough"], round(found["wanted"])) == (856.0, 720.0, 589)
-    needed = {name: round(units) for name, units in found["needed"].items()}
+    output = " ".join(capsys.readouterr().out.split())
+    assert "You have 856 gpus. 720 are enough in one pool" in output
+    assert "That saves 2.4 million a year" in output
+    result = json.loads((tmp_path / "figures.json").read_text())["resources"]["gpus"]
+    assert (result["today"], result["enough"], round(result["wanted"])) == (856.0, 720.0, 589)
+    needed = {name: round(units) for name, units in result["needed"].items()}
     assert needed["fixed_quotas"] == pytest.approx(781, abs=2)
     assert needed["quotas_lent"] == pytest.approx(626, abs=2)
     assert needed["least_slack"] == pytest.approx(625, abs=2)
@@ -61,18 +61,18 @@ def test_bundled_example_gives_the_expected_plan(
     assert not re.search(r"<script|(src|href)=.?[^#\"]", page)
 
 
-def test_pooling_halves_the_capacity_for_alternating_peaks(by_turns: str, tmp_path: Path) -> None:
-    plan = make_plan(by_turns, quotas=quotas(tmp_path, maps=8, search=8), cost=1.0)
-    found = plan.to_dict()["resources"]["gpus"]
-    assert (found["today"], found["wanted"], found["enough"]) == (16.0, 8.0, 8.0)
-    assert found["needed"]["fixed_quotas"] == pytest.approx(0.99 * 16.0, rel=0.01)
-    assert found["needed"]["quotas_lent"] == pytest.approx(0.99 * 8.0, rel=0.01)
-    assert found["saved_a_year"] == 8.0 * 24 * 365
-    assert found["with_more_work"] == {"percent": 10.0, "enough": 9.0}
+def test_pooling_halves_the_capacity_for_alternating_peaks(alternating_demand: str, tmp_path: Path) -> None:
+    plan = make_plan(alternating_demand, quotas=quotas(tmp_path, maps=8, search=8), cost=1.0)
+    result = plan.to_dict()["resources"]["gpus"]
+    assert (result["today"], result["wanted"], result["enough"]) == (16.0, 8.0, 8.0)
+    assert result["needed"]["fixed_quotas"] == pytest.approx(0.99 * 16.0, rel=0.01)
+    assert result["needed"]["quotas_lent"] == pytest.approx(0.99 * 8.0, rel=0.01)
+    assert result["saved_a_year"] == 8.0 * 24 * 365
+    assert result["with_more_work"] == {"percent": 10.0, "enough": 9.0}
     assert "You have more than enough: 8 of 16 gpus are never used." in plan.text()
 
 
-def test_longer_patience_reduces_the_required_capacity(tmp_path: Path) -> None:
+def test_longer_deadlines_reduce_the_required_capacity(tmp_path: Path) -> None:
     path = table(tmp_path, {"a": [8.0, 0.0], "b": [4.0, 0.0]})
     enough = {}
     for patience in ("1h", "2h", "a=2h,1h", "a=2,b=1"):
@@ -86,9 +86,9 @@ def test_longer_patience_reduces_the_required_capacity(tmp_path: Path) -> None:
 def test_learned_bids_are_reported_only_if_work_differs_in_value(tmp_path: Path) -> None:
     path = table(tmp_path, {"a": [8.0, 0.0], "b": [4.0, 5.0]})
     plan = make_plan(path, patience="1h", worth="a=1,b=3", quotas=quotas(tmp_path, a=8, b=5))
-    found = plan.to_dict()["resources"]["gpus"]["worth_in_time_if_short"]["share"]
-    assert found["learned"] >= max(found["worth_first"], found["least_slack"]) - 0.01
-    assert f"{100 * found['learned']:.1f} % with learned bids" in " ".join(plan.text().split())
+    result = plan.to_dict()["resources"]["gpus"]["worth_in_time_if_short"]["share"]
+    assert result["learned"] >= max(result["worth_first"], result["least_slack"]) - 0.01
+    assert f"{100 * result['learned']:.1f} % with learned bids" in " ".join(plan.text().split())
     assert "learned bids" not in make_plan(path).text()
 
 
@@ -96,31 +96,31 @@ def test_cheapest_capacity_allows_late_work_if_the_late_cost_is_low(tmp_path: Pa
     """One team requests 2 units most of the time, and 10 every fourth hour."""
     path = table(tmp_path, {"maps": [2.0, 2.0, 2.0, 10.0]})
     units = quotas(tmp_path, maps=10)
-    found = {}
+    result = {}
     for late_cost in (2.0, 8.0):
         plan = make_plan(path, quotas=units, cost=1.0, late_cost=late_cost)
-        found[late_cost] = plan.to_dict()["resources"]["gpus"]["cheapest"]
+        result[late_cost] = plan.to_dict()["resources"]["gpus"]["cheapest"]
     # Each unit above 2 costs 1 per hour and is used in one hour out of four.
-    assert found[2.0] == {
+    assert result[2.0] == {
         "units": pytest.approx(2.0, abs=0.1),
         "late": pytest.approx(0.5, abs=0.01),
         "saved": pytest.approx((10.0 - 2.0 - 2.0 * 2.0) * 8760, rel=0.03),
     }
-    assert found[8.0] == {
+    assert result[8.0] == {
         "units": pytest.approx(10.0),
         "late": pytest.approx(0.0),
         "saved": pytest.approx(0.0),
     }
 
 
-def test_patience_is_per_kind_of_work_and_quotas_are_per_team(tmp_path: Path) -> None:
+def test_one_team_can_have_several_kinds_of_work_with_different_deadlines(tmp_path: Path) -> None:
     rows = [
         f"{hour},maps,{kind},{4 * (n % 2 == 0)}" for n, hour in enumerate(DAY) for kind in ("big", "small")
     ]
     path = tmp_path / "demand.csv"
     path.write_text("\n".join(["time,team,jobs,gpus", *rows]))
-    said = {"quotas": quotas(tmp_path, maps=8), "patience": "big=2h,small=1h"}
-    work = make_plan(str(path), columns={"kind": "jobs"}, **said).case.work["gpus"]
+    options = {"quotas": quotas(tmp_path, maps=8), "patience": "big=2h,small=1h"}
+    work = make_plan(str(path), columns={"kind": "jobs"}, **options).case.work["gpus"]
     assert (work.patience.tolist(), work.team.tolist(), work.quotas.tolist()) == ([2, 1], [0, 0], [8.0])
 
 
@@ -139,7 +139,7 @@ def test_quotas_may_be_a_column_of_the_table(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["has", "GPUs", "units"])
-def test_quotas_may_be_a_column_of_a_log_without_amounts(tmp_path: Path, name: str) -> None:
+def test_quota_column_is_not_mistaken_for_the_demand(tmp_path: Path, name: str) -> None:
     """The quota column is never read as the demand, regardless of its name."""
     rows = [f"{hour},{team},{has}" for hour in DAY for team, has in (("a", 2), ("b", 3))]
     (tmp_path / "demand.csv").write_text("\n".join([f"time,team,{name}", *rows]))
@@ -163,11 +163,11 @@ def test_quotas_repeated_on_each_request_are_not_summed(tmp_path: Path) -> None:
 @pytest.mark.parametrize("rows", ["with 0", "missing"])
 def test_idle_night_hours_are_not_treated_as_gaps(tmp_path: Path, rows: str) -> None:
     """A daytime hour without rows, however, is a gap."""
-    asked = [0 if n % 24 in (3, 4) else 1 + n % 5 for n in range(len(HOURS))]
+    demanded = [0 if n % 24 in (3, 4) else 1 + n % 5 for n in range(len(HOURS))]
     lines = [
-        f"{hour},{amount}" for hour, amount in zip(HOURS, asked, strict=True) if amount or rows == "with 0"
+        f"{hour},{amount}" for hour, amount in zip(HOURS, demanded, strict=True) if amount or rows == "with 0"
     ]
-    lines.remove(f"{HOURS[60]},{asked[60]}")
+    lines.remove(f"{HOURS[60]},{demanded[60]}")
     (tmp_path / "demand.csv").write_text("\n".join(["time,gpus", *lines]))
     work = make_plan(str(tmp_path / "demand.csv")).case.work
     assert len(next(iter(work.values())).amounts) == len(HOURS) - 1
@@ -181,16 +181,16 @@ def test_quota_column_must_cover_every_team(tmp_path: Path) -> None:
     ]
     path = tmp_path / "demand.csv"
     path.write_text("\n".join(["time,team,gpus,has", *rows]))
-    with pytest.raises(
-        TraceError, match=r"--quotas: must have units of each team that asks, got none for 'a'"
-    ):
+    with pytest.raises(TraceError, match=r"--quotas: the column has no quota for team 'a'"):
         make_plan(str(path), quotas="has")
 
 
-def test_quotas_are_read_from_the_column_named_after_the_resource(by_turns: str, tmp_path: Path) -> None:
+def test_quotas_are_read_from_the_column_named_after_the_resource(
+    alternating_demand: str, tmp_path: Path
+) -> None:
     path = tmp_path / "quotas.csv"
     path.write_text("team,priority,gpus\nmaps,1,8\nsearch,2,6\n")
-    assert make_plan(by_turns, quotas=str(path)).answers[0].work.today == 14.0
+    assert make_plan(alternating_demand, quotas=str(path)).answers[0].work.today == 14.0
 
 
 @pytest.mark.slow
@@ -201,14 +201,14 @@ def test_resource_may_have_demand_in_only_some_weeks(tmp_path: Path) -> None:
     path = tmp_path / "demand.csv"
     path.write_text("\n".join(["time,team,resource,amount", *rows]))
     plan = make_plan(str(path), worth="a=1,b=2", patience="2h")
-    assert {name: one["enough"] for name, one in plan.to_dict()["resources"].items()}.keys() == {
+    assert {name: resource["enough"] for name, resource in plan.to_dict()["resources"].items()}.keys() == {
         "A100",
         "old",
         "new",
     }
     assert "If you had only 0," not in plan.text()
     with_some = make_plan(str(path)).answers
-    assert all(one.grew < 1.0 for one in with_some)
+    assert all(resource.grew < 1.0 for resource in with_some)
 
 
 def test_monthly_table_gets_no_short_period_warning(tmp_path: Path) -> None:
@@ -219,18 +219,18 @@ def test_monthly_table_gets_no_short_period_warning(tmp_path: Path) -> None:
 
 def test_each_resource_gets_its_own_result(tmp_path: Path) -> None:
     rows = [
-        f"{hour},{team},{what},{many}"
+        f"{hour},{team},{gpu_type},{count}"
         for hour in DAY
         for team in "ab"
-        for what, many in (("A100", 4), ("L4", 2))
+        for gpu_type, count in (("A100", 4), ("L4", 2))
     ]
     path = tmp_path / "demand.csv"
     path.write_text("\n".join(["time,team,resource,amount", *rows]))
     for text in ("team,A100,L4\na,5,3\nb,5,4\n", "team,type,units\na,A100,5\na,L4,3\nb,A100,5\nb,L4,4\n"):
         (tmp_path / "quotas.csv").write_text(text)
-        found = make_plan(str(path), quotas=str(tmp_path / "quotas.csv")).to_dict()["resources"]
-        assert {name: one["today"] for name, one in found.items()} == {"A100": 10.0, "L4": 7.0}
-        assert {name: one["enough"] for name, one in found.items()} == {"A100": 8.0, "L4": 4.0}
+        result = make_plan(str(path), quotas=str(tmp_path / "quotas.csv")).to_dict()["resources"]
+        assert {name: resource["today"] for name, resource in result.items()} == {"A100": 10.0, "L4": 7.0}
+        assert {name: resource["enough"] for name, resource in result.items()} == {"A100": 8.0, "L4": 4.0}
 
 
 @pytest.mark.slow
@@ -252,31 +252,32 @@ def test_suggested_commands_run_with_special_characters_in_the_resource_name(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("units", "more", "said"),
+    ("units", "options", "message"),
     [
         (
             {"maps": 8, "serach": 8},
             [],
-            "must have a row for each team .* got none for 'search'. Did you mean 'serach'",
+            "has no row for team 'search'. Did you mean 'serach'.* needs a quota, even if it is 0",
         ),
-        ({"maps": 8, "search": 8, "ads": 4}, [], "These have units and ask for nothing: ads"),
-        ({"maps": 8000, "search": 8000}, [], "must be in the units of the demand, got 16000 gpus"),
-        ({"maps": 2, "search": 2}, [], "You have 4 gpus. You need 8 .* with 4, the queue never ends"),
+        ({"maps": 8, "search": 8, "ads": 4}, [], "These teams have a quota but no demand: ads"),
+        ({"maps": 8000, "search": 8000}, [], "add up to 16000 gpus, .* same unit as the demand"),
+        ({"maps": 2, "search": 2}, [], "You have 4 gpus. You need 8 .* with 4 the queue keeps growing"),
         (
             {"maps": 8, "search": 8},
             ["--patience", "30min"],
             r"must be at least a step \(1 or 1h\)",
         ),
         ({"maps": 8, "search": 8}, ["--patience", "soon"], "must be a time such as 30min, 12h or 2d"),
-        ({"maps": 8, "search": 8}, ["--patience", "maps=1h"], "must say something of 'search' too"),
+        ({"maps": 8, "search": 8}, ["--patience", "maps=1h"], "has no value for 'search'"),
         ({"maps": 8, "search": 8}, ["--patience", "map=1h,1h"], "Did you mean 'maps'"),
         (
             {"maps": 8, "search": 8},
             ["--in_time", "0"],
-            "--in_time: must be per cent, above 1 and at most 100",
+            "--in_time: must be a percentage above 1 and at most 100",
         ),
         ({"maps": 8, "search": 8}, ["--cost", "-1"], "--cost: must be 0 or more"),
-        ({"maps": 8, "search": 8}, ["--late_cost", "2"], "--late_cost: must be 0 or more, and needs --cost"),
+        ({"maps": 8, "search": 8}, ["--late_cost", "2"], "--late_cost: requires --cost"),
+        ({"maps": 8, "search": 8}, ["--cost", "1", "--late_cost", "-2"], "--late_cost: must be 0 or more"),
         ({"maps": 8, "search": 8}, ["--growth", "-100"], "--growth: must be above -100"),
         (
             {"maps": 8, "search": 8},
@@ -286,38 +287,38 @@ def test_suggested_commands_run_with_special_characters_in_the_resource_name(
     ],
 )
 def test_invalid_or_doubtful_input_gets_a_helpful_message(
-    by_turns: str,
+    alternating_demand: str,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
     units: dict[str, int],
-    more: list[str],
-    said: str,
+    options: list[str],
+    message: str,
 ) -> None:
-    given = [
+    arguments = [
         "plan",
-        by_turns,
+        alternating_demand,
         "--output",
         str(tmp_path / "plan"),
         "--quotas",
         quotas(tmp_path, **units),
-        *more,
+        *options,
     ]
-    main(given)
-    source = capsys.readouterr()
-    assert re.search(said, " ".join((source.out + source.err).split())), source
-    assert "Traceback" not in source.err
+    main(arguments)
+    output = capsys.readouterr()
+    assert re.search(message, " ".join((output.out + output.err).split())), output
+    assert "Traceback" not in output.err
 
 
 def test_single_team_headline_does_not_mention_pooling(tmp_path: Path) -> None:
-    said = make_plan(table(tmp_path, {"maps": [1.0, 3.0]}), quotas=quotas(tmp_path, maps=4)).text()
-    assert "There is only one team" in said
-    assert "pool" not in said.split("\n")[0]
+    report = make_plan(table(tmp_path, {"maps": [1.0, 3.0]}), quotas=quotas(tmp_path, maps=4)).text()
+    assert "There is only one team" in report
+    assert "pool" not in report.split("\n")[0]
 
 
 def test_demand_capped_at_the_quota_gets_a_warning(tmp_path: Path) -> None:
     path = table(tmp_path, {"maps": [4.0, 4.0, 1.0], "search": [2.0]})
     plan = make_plan(path, quotas=quotas(tmp_path, maps=4, search=6))
-    assert "seems to show what was used" in " ".join(plan.text().split())
+    assert "seems to show usage rather than demand" in " ".join(plan.text().split())
 
 
 def test_team_names_are_escaped_in_the_html_report(tmp_path: Path) -> None:
@@ -334,22 +335,22 @@ def test_documentation_example_runs(root: Path, capsys: pytest.CaptureFixture[st
 
 
 @pytest.mark.parametrize(
-    ("last", "said"),
+    ("last", "message"),
     [
-        (8.0, "The work grew by .* If that continues, you will need more"),
-        (2.0, "The work fell by .* fewer will do"),
+        (8.0, "Demand grew by .* If that continues, you will need more"),
+        (2.0, "Demand fell by .* you will need less"),
     ],
 )
-def test_demand_trend_is_reported(tmp_path: Path, last: float, said: str) -> None:
+def test_demand_trend_is_reported(tmp_path: Path, last: float, message: str) -> None:
     rng = np.random.default_rng(0)
     wanted = {
         team: (np.linspace(4.0, last, len(HOURS)) * rng.uniform(0.9, 1.1, len(HOURS))).tolist()
         for team in "ab"
     }
     text = " ".join(make_plan(table(tmp_path, wanted, HOURS), growth=50.0).text().split())
-    assert re.search(said, text)
+    assert re.search(message, text)
     assert "In a year, with 50 % more work" in text
-    assert "give each team's current quota with --quotas" in text
+    assert "pass each team's current quota with --quotas" in text
 
 
 def test_coinciding_peaks_are_reported_as_giving_no_savings(tmp_path: Path) -> None:
@@ -361,49 +362,55 @@ def test_coinciding_peaks_are_reported_as_giving_no_savings(tmp_path: Path) -> N
     assert "One pool needs almost as many gpus" in page
 
 
-def test_quotas_may_have_a_row_without_a_team(tmp_path: Path, by_turns: str) -> None:
+def test_unnamed_total_row_in_the_quotas_is_ignored(tmp_path: Path, alternating_demand: str) -> None:
     path = tmp_path / "quotas.csv"
     path.write_text("team,gpus\nmaps,8\nsearch,4\n,12\n")
-    assert make_plan(by_turns, quotas=str(path)).answers[0].work.today == 12.0
+    assert make_plan(alternating_demand, quotas=str(path)).answers[0].work.today == 12.0
 
 
-def test_patience_does_not_reduce_the_capacity_for_constant_demand(tmp_path: Path) -> None:
+def test_longer_deadlines_do_not_reduce_the_capacity_for_constant_demand(tmp_path: Path) -> None:
     path = table(tmp_path, {"a": [4.0], "b": [4.0]}, HOURS)
     assert [make_plan(path, patience=wait).answers[0].enough for wait in ("1h", "1d")] == [8.0, 8.0]
 
 
 @pytest.mark.parametrize(
-    ("row", "said"),
+    ("row", "message"),
     [
         ("search,-4", "'search' must have 0 units or more, got -4"),
-        ("search,n/a", "'search' must have 0 units or more, got none"),
+        ("search,n/a", "'search' has no quota. Enter 0 or more"),
     ],
 )
-def test_negative_or_missing_quotas_are_rejected(tmp_path: Path, by_turns: str, row: str, said: str) -> None:
+def test_negative_or_missing_quotas_are_rejected(
+    tmp_path: Path, alternating_demand: str, row: str, message: str
+) -> None:
     (tmp_path / "quotas.csv").write_text(f"team,gpus\nmaps,8\n{row}\n")
-    with pytest.raises(TraceError, match=said):
-        make_plan(by_turns, quotas=str(tmp_path / "quotas.csv"))
+    with pytest.raises(TraceError, match=message):
+        make_plan(alternating_demand, quotas=str(tmp_path / "quotas.csv"))
 
 
-def test_one_of_several_numeric_quota_columns_must_match_the_resource(tmp_path: Path, by_turns: str) -> None:
+def test_quotas_with_several_numeric_columns_need_one_named_after_the_resource(
+    tmp_path: Path, alternating_demand: str
+) -> None:
     path = tmp_path / "quotas.csv"
     path.write_text("team,floor,gpus\nmaps,1,8\nsearch,2,10\n")
-    assert make_plan(by_turns, quotas=str(path)).answers[0].work.today == 18.0
+    assert make_plan(alternating_demand, quotas=str(path)).answers[0].work.today == 18.0
     path.write_text("team,floor,units\nmaps,1,8\nsearch,2,10\n")
-    with pytest.raises(TraceError, match="must have a column 'gpus' with the units of each team, got floor"):
-        make_plan(by_turns, quotas=str(path))
+    with pytest.raises(TraceError, match=r"needs a column 'gpus' with each team's quota.*columns: floor"):
+        make_plan(alternating_demand, quotas=str(path))
 
 
 def test_report_names_the_team_that_would_wait_with_fewer_units(tmp_path: Path) -> None:
     """A few bad hours at the end barely affect the average over all weeks."""
     wanted = {"steady": [8.0] * len(HOURS), "rare": [0.1] * (len(HOURS) - 3) + [6.0] * 3}
-    said = " ".join(make_plan(table(tmp_path, wanted, HOURS)).text().split())
-    assert re.search(r"With 12.5, rare would wait \d+ min on average in week 2 \(before: none\)", said), said
+    report = " ".join(make_plan(table(tmp_path, wanted, HOURS)).text().split())
+    assert re.search(r"With 12.5, rare would wait \d+ min on average in week 2 \(today: none\)", report), (
+        report
+    )
 
 
 def test_report_names_the_week_that_would_be_late_with_fewer_units(tmp_path: Path) -> None:
     """Late work is done in the next hour, but the second week has all the peaks."""
     day = [4.0, 0.0] * 12
     busy = day * 7 + [8.0, *day[1:]] * 7
-    said = " ".join(make_plan(table(tmp_path, {"a": busy, "b": busy}, HOURS), in_time=95.0).text().split())
-    assert re.search(r"With [\d.]+, only 9[\d.]+ % would be on time in week 2", said)
+    report = " ".join(make_plan(table(tmp_path, {"a": busy, "b": busy}, HOURS), in_time=95.0).text().split())
+    assert re.search(r"With [\d.]+, only 9[\d.]+ % of the work would be on time in week 2", report)

@@ -8,7 +8,7 @@ from camac_dra.planning import backfilling, learning, queues
 from camac_dra.planning.precompile import precompile
 
 
-def test_every_compiled_loop_is_called(monkeypatch):
+def test_precompile_calls_every_compiled_loop(monkeypatch):
     spies = []
     for module, name in ((backfilling, "_schedule"), (learning, "_add_gains"), (queues, "play_steps")):
         spies.append(Mock(wraps=getattr(module, name)))

@@ -20,7 +20,7 @@ SIMPLE = [name for name in WAYS if name != "learned"]
 
 
 def work_of(seed: int, steps: int = 60, agents: int = 5) -> Work:
-    """Return a random workload for three teams, with varied patience and worth."""
+    """Return a random workload for three teams, with varied deadlines and values."""
     rng = np.random.default_rng(seed)
     amounts = rng.lognormal(1.0, 1.0, (steps, agents)) * (rng.random((steps, agents)) < 0.7)
     team = np.append(np.arange(3), rng.integers(3, size=agents - 3))
@@ -29,21 +29,21 @@ def work_of(seed: int, steps: int = 60, agents: int = 5) -> Work:
 
 
 def sparse_work(seed: int) -> Work:
-    """Return a workload of a few large integer arrivals, some simultaneous, with long patiences."""
+    """Return a workload of a few large integer arrivals, some simultaneous, with long deadlines."""
     rng = np.random.default_rng(seed)
     arrives = (rng.random((300, 1)) < 0.05) & (rng.random((300, 5)) < 0.4)
     amounts = rng.integers(1, 60, (300, 5)) * arrives * 1.0
     return replace(work_of(seed), amounts=amounts, patience=rng.choice([1, 25, 90], 5), steps_in_week=70)
 
 
-def assert_same(one: Outcome, other: Outcome) -> None:
-    for name, values in vars(one).items():
+def assert_same(outcome: Outcome, other: Outcome) -> None:
+    for name, values in vars(outcome).items():
         np.testing.assert_allclose(values, getattr(other, name), rtol=1e-9, atol=1e-8, err_msg=name)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", SIMPLE)
-def test_steady_spans_give_the_outcome_of_single_steps(rule: str) -> None:
+def test_simulating_several_steps_at_once_matches_single_stepping(rule: str) -> None:
     for seed in range(20):
         work = sparse_work(seed)
         way = WAYS[rule].rule(work)
@@ -54,7 +54,7 @@ def test_steady_spans_give_the_outcome_of_single_steps(rule: str) -> None:
 
 
 @pytest.mark.parametrize("rule", WAYS)
-def test_merging_agents_by_class_preserves_the_on_time_share(rule: str) -> None:
+def test_merging_equivalent_agents_preserves_the_on_time_share(rule: str) -> None:
     for seed in range(5):
         work = work_of(seed, steps=150, agents=20)
         work = replace(work, patience=np.where(work.patience > 2, 30, 2))
@@ -64,24 +64,24 @@ def test_merging_agents_by_class_preserves_the_on_time_share(rule: str) -> None:
         np.testing.assert_allclose(share_in_time(work, way, capacities), expected, atol=1e-12)
 
 
-def test_the_loop_resumes_where_it_stopped() -> None:
+def test_compiled_loop_resumes_correctly_between_calls() -> None:
     """With this many agents, one call of the loop simulates only some of the steps."""
     work = work_of(0, steps=400)
-    copies = 1_000
+    repeats = 1_000
     many = replace(
         work,
-        amounts=np.tile(work.amounts, copies),
-        patience=np.tile(work.patience, copies),
-        worth=np.tile(work.worth, copies),
-        team=np.tile(work.team, copies),
+        amounts=np.tile(work.amounts, repeats),
+        patience=np.tile(work.patience, repeats),
+        worth=np.tile(work.worth, repeats),
+        team=np.tile(work.team, repeats),
     )
     few = play(work, WAYS["least_slack"].rule(work), np.array([work.wanted]))
     outcome = play(many, WAYS["least_slack"].rule(many), np.array([many.wanted]))
-    np.testing.assert_allclose(outcome.waits / copies, few.waits, atol=1e-6)
-    np.testing.assert_allclose(outcome.overdue / copies, few.overdue, atol=1e-6)
+    np.testing.assert_allclose(outcome.waits / repeats, few.waits, atol=1e-6)
+    np.testing.assert_allclose(outcome.overdue / repeats, few.overdue, atol=1e-6)
 
 
-def test_threads_keep_the_order_of_capacities(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threaded_and_serial_simulations_give_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     work = work_of(0)
     rule = WAYS["quotas_lent"].rule(work)
     capacities = work.wanted * np.linspace(0.5, 1.5, 9)
@@ -103,7 +103,7 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     assert [need_of(*case, standard) for case in cases] == bisected
 
 
-def test_search_for_learned_bids_skips_capacities_below_a_failing_one() -> None:
+def test_non_monotonic_search_returns_a_capacity_above_the_last_failure() -> None:
     assert not WAYS["learned"].rule(work_of(0)).static
     assert capacity._first(np.arange(8.0), lambda units: units not in (0.0, 6.0), monotone=False) == 7
 
@@ -120,7 +120,7 @@ def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None
             assert not play(work, way, np.array([work.today])).waits.any()
 
 
-def test_bids_learned_on_coarser_steps_do_nearly_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent(monkeypatch: pytest.MonkeyPatch) -> None:
     work = replace(work_of(0, steps=3_000), patience=np.array([1, 200, 200, 30, 30]))
     units = work.wanted * np.array([0.7, 0.9, 1.0])
     exact = WAYS["learned"].rule(work)
@@ -179,7 +179,7 @@ def test_three_hour_example_matches_a_manual_calculation() -> None:
     assert fixed.waits[0, 0].tolist() == [3.0, 0.0]  # 2 after the first hour, 1 after the second
 
 
-def test_sufficient_capacity_covers_the_busiest_week_for_any_patience() -> None:
+def test_recommended_capacity_covers_the_busiest_week_despite_long_deadlines() -> None:
     amounts = np.concatenate([np.full((20, 1), 2.0), np.full((20, 1), 6.0)])
     work = Work(amounts, np.array([100]), np.ones(1), np.zeros(1, int), np.array([6.0]), steps_in_week=20)
     rule = WAYS["least_slack"].rule(work)

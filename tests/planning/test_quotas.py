@@ -71,34 +71,34 @@ def test_equivalent_layouts_give_the_same_quotas(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("team,gpus|maps,12|ads,8|Total,24", r"'Total' \(line 4\).* must be 20.* got 24"),
-        ("team,gpus|maps,12|ads,8|Total,8", "must be 20"),
-        ("team,gpus|Razem,24|maps,12|ads,8", "must be 20"),
+        ("team,gpus|maps,12|ads,8|Total,24", r"'Total' \(line 4\).* it is 24 and the teams add up to 20"),
+        ("team,gpus|maps,12|ads,8|Total,8", "the teams add up to 20"),
+        ("team,gpus|Razem,24|maps,12|ads,8", "the teams add up to 20"),
         ("team,gpus|maps,12|ads,8|Used,15|Free,5", "'Used'"),
-        ("team,cluster,gpus|maps,1,6|maps,2,6|ads,1,8", "must have one row"),
+        ("team,cluster,gpus|maps,1,6|maps,2,6|ads,1,8", "is listed twice"),
         ("team,gpus|maps,12|,3|ads,8", "without a name"),
-        ("team,gpus|maps,12|ads,8|MAPS,4", "line 4: 'maps' must have one row.* 12 in line 2"),
-        ("team,site,gpus|maps,north,6|maps,south,6|ads,north,8", "must have one row"),
-        ("date,team,gpus|2024-01-01,maps,6|2024-02-01,maps,12|2024-02-01,ads,8", "must have one row"),
-        ("resource,maps,ads,ads|gpus,12,8,4", "column 4: 'ads' must have one row"),
+        ("team,gpus|maps,12|ads,8|MAPS,4", "line 4: 'maps' is listed twice.* 12 in line 2"),
+        ("team,site,gpus|maps,north,6|maps,south,6|ads,north,8", "is listed twice"),
+        ("date,team,gpus|2024-01-01,maps,6|2024-02-01,maps,12|2024-02-01,ads,8", "is listed twice"),
+        ("resource,maps,ads,ads|gpus,12,8,4", "column 4: 'ads' is listed twice"),
         *(
-            (f"team,{heading}|maps,12|ads,8", f"column 'gpus'.* got {heading}")
+            (f"team,{heading}|maps,12|ads,8", f"column 'gpus'.* numeric columns: {heading}")
             for heading in ("cpus", "gpu_memory", "gpu_hours", "percent", "gpus_used", "priority", "cost")
         ),
-        ("cpus,gpus|96,12|64,8", "a column with the teams"),
-        ("team,gpus,GPUs|maps,12,6|ads,8,4", "only one column"),
-        ("team,resource,quota|maps,cpus,12|ads,cpus,8", "rows for 'gpus', got cpus"),
-        ("team,resource,quota|maps,gpus,12|ads,cpus,8", "none for 'ads'"),
+        ("cpus,gpus|96,12|64,8", "no column with team names"),
+        ("team,gpus,GPUs|maps,12,6|ads,8,4", "several columns for 'gpus'"),
+        ("team,resource,quota|maps,cpus,12|ads,cpus,8", "no rows for 'gpus', only for cpus"),
+        ("team,resource,quota|maps,gpus,12|ads,cpus,8", "no row for team 'ads'"),
         ("resource,maps,ads|cpus,12,8", "row 'gpus'"),
-        ("team,gpus|maps,12|ads,", "line 3: 'ads'.* got none"),
+        ("team,gpus|maps,12|ads,", "line 3: 'ads' has no quota"),
         ("team,gpus|maps,12|ads,unlimited", "line 3: 'ads'.* got 'unlimited'"),
         ("team,gpus|maps,unlimited|ads,8|idle,2", "'maps'.* got 'unlimited'"),
         ("team,gpus|maps,60%|ads,40%", "line 2: 'maps'.* got '60%'"),
         ("team,quota|maps,12 CPUs|ads,8 CPUs", "got '12 CPUs'"),
-        ("team,gpus|maps,unlimited|ads,unlimited", "a number for each team"),
-        ("team,quota|maps,12Gi|ads,8Gi", "got '12Gi'"),
+        ("team,gpus|maps,unlimited|ads,unlimited", "Each team needs a numeric quota"),
+        ("team,quota|maps,12Gi|ads,8Gi", "'12Gi' is out of scale"),
         ("team;gpus|maps;1.200|ads;8", "thousands"),
-        ("team,gpus|a,1|b,1|c,1|d,1|maps,12|ads,8,new", "none for 'ads'.* line 7"),
+        ("team,gpus|a,1|b,1|c,1|d,1|maps,12|ads,8,new", "no row for team 'ads'.* line 7"),
     ],
 )
 def test_ambiguous_quotas_are_rejected(text: str, message: str) -> None:
@@ -110,12 +110,12 @@ def test_ambiguous_quotas_are_rejected(text: str, message: str) -> None:
 def test_idle_team_is_not_mistaken_for_a_total(rest: str, idle: float) -> None:
     quotas = read(f"team,gpus|maps,12|ads,8|{rest}")
     assert first_resource(quotas) == {"maps": 12, "ads": 8, "idle": idle}
-    assert quotas.notes[-1] == "These have units and ask for nothing: idle."
+    assert quotas.notes[-1] == "These teams have a quota but no demand: idle."
 
 
-def test_team_that_equals_a_sum_by_coincidence_is_kept() -> None:
+def test_team_whose_quota_happens_to_equal_a_subtotal_is_kept() -> None:
     quotas = read("team,gpus|a,4|b,4|idle,8|c,64|d,32", "abcd")
-    assert quotas.notes[0].endswith("; 112 in all")
+    assert quotas.notes[0].endswith("; 112 in total")
     assert "If it is a subtotal" in quotas.notes[1]
 
 
@@ -163,7 +163,7 @@ def test_heading_may_be_a_synonym_of_the_resource(heading: str, resource: str, s
     assert first_resource(quotas) == {"maps": 12, "ads": 8}
 
 
-def test_a_unit_in_the_cells_must_fit_the_demand() -> None:
+def test_unit_suffix_in_a_quota_must_match_the_scale_of_the_demand() -> None:
     quotas = read("team,memory|maps,12Gi|ads,8Gi|idle,512Mi", resources=["memory"])
     assert first_resource(quotas) == {"maps": 12, "ads": 8, "idle": 0.5}
     assert "'512Mi' is read as 0.5 memory." in quotas.notes
@@ -171,22 +171,22 @@ def test_a_unit_in_the_cells_must_fit_the_demand() -> None:
         read("team,memory|maps,12288Mi|ads,8192Mi", resources=["memory"])
 
 
-def test_the_notes_show_the_quotas_as_they_were_read() -> None:
+def test_notes_summarize_the_parsed_quotas() -> None:
     assert read("Team,GPUs|ads,8|maps,12|Total,20").notes == [
-        "quotas    quotas.csv, column GPUs: maps 12, ads 8; 20 in all",
-        "'Total' (line 4) is a total: left out.",
+        "quotas    quotas.csv, column GPUs: maps 12, ads 8; 20 in total",
+        "'Total' (line 4) is ignored, because it is a total.",
     ]
     assert read("team,type,units|maps,A100,12|ads,a100,8|ads,L4,2", resources=["A100", "L4"]).notes == [
-        "quotas    quotas.csv, column units for A100: maps 12, ads 8; 20 in all",
-        "          quotas.csv, column units for L4: ads 2, maps 0; 2 in all",
-        "No quota of L4 is given for maps: 0 is assumed.",
+        "quotas    quotas.csv, column units for A100: maps 12, ads 8; 20 in total",
+        "          quotas.csv, column units for L4: ads 2, maps 0; 2 in total",
+        "The L4 quota is missing for maps, so 0 is assumed.",
     ]
 
 
 def test_the_notes_list_the_largest_teams_and_the_dropped_lines() -> None:
     lines = [f"{team},{units}" for units, team in enumerate("abcdefgh", 1)]
     first, dropped = read("|".join(["team,gpus", *lines, "idle,4,new"]), "abcdefgh").notes
-    assert first.endswith(": h 8, g 7, f 6, e 5, d 4 and 3 more; 36 in all")
+    assert first.endswith(": h 8, g 7, f 6, e 5, d 4 and 3 more; 36 in total")
     assert "line 10" in dropped
 
 
@@ -202,8 +202,8 @@ def read_column(heading: str, total: int) -> Quotas:
 
 @pytest.mark.slow
 def test_quota_column_is_validated_like_a_quotas_file() -> None:
-    assert read_column("limit", 20).notes[0] == "quotas    column limit: maps 12, ads 8; 20 in all"
-    with pytest.raises(TraceError, match="must be 20"):
+    assert read_column("limit", 20).notes[0] == "quotas    column limit: maps 12, ads 8; 20 in total"
+    with pytest.raises(TraceError, match="the teams add up to 20"):
         read_column("limit", 24)
-    with pytest.raises(TraceError, match="quotas of gpus, got 'cpu_limit'"):
+    with pytest.raises(TraceError, match="'cpu_limit' does not appear to hold quotas for gpus"):
         read_column("cpu_limit", 20)

@@ -27,9 +27,7 @@ def products(tmp_path, monkeypatch):
     return "demand.csv"
 
 
-def test_table_summary_is_printed_before_simulation_with_the_largest_team_first(
-    products, monkeypatch, capsys
-):
+def test_table_summary_is_printed_before_the_simulation_starts(products, monkeypatch, capsys):
     def out_of_memory(*_):
         raise MemoryError
 
@@ -68,7 +66,7 @@ def test_table_without_a_time_column_gets_a_hint_to_number_the_rows(tmp_path, ca
 
 
 @pytest.mark.parametrize("terminal", [False, True])
-def test_a_long_stage_shows_a_bar(monkeypatch, terminal):
+def test_a_long_stage_shows_a_progress_bar(monkeypatch, terminal):
     drawn = threading.Event()
 
     class Stream(io.StringIO):

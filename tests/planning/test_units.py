@@ -22,7 +22,7 @@ def write(folder: Path, table: pd.DataFrame, name: str = "demand.csv") -> str:
     return str(folder / name)
 
 
-def by_turns(folder: Path, heading: str, every: str, steps: int = 48) -> str:
+def alternating_demand(folder: Path, heading: str, every: str, steps: int = 48) -> str:
     """Write a table in which two teams request 240 in alternate steps."""
     times = pd.date_range("2025-03-03", periods=steps, freq=every)
     rows = [
@@ -42,13 +42,13 @@ def sessions(heading: str = "kWh", energy: float = 50.0) -> pd.DataFrame:
     return pd.DataFrame(rows, columns=["station", "start", "end", heading])
 
 
-def said(plan) -> str:
+def report_text(plan) -> str:
     return " ".join(plan.text().split())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("heading", "every", "headline", "paid_a_year"),
+    ("heading", "every", "headline", "periods_per_year"),
     [
         ("gpus", "D", "240 gpus are", 8_760),
         ("kW", "15min", "240 kW are", 8_760),
@@ -62,33 +62,38 @@ def said(plan) -> str:
         ("orders", "MS", "240 orders a month are", 12),
     ],
 )
-def test_amounts_are_named_and_priced_by_their_period(tmp_path, heading, every, headline, paid_a_year):
-    plan = make_plan(by_turns(tmp_path, heading, every), cost=2.0, in_time=100.0)
-    assert said(plan).startswith(headline)
-    assert plan.answers[0].saved == pytest.approx(240 * 2.0 * paid_a_year)
+def test_unit_label_and_annual_savings_follow_the_step_length(
+    tmp_path, heading, every, headline, periods_per_year
+):
+    plan = make_plan(alternating_demand(tmp_path, heading, every), cost=2.0, in_time=100.0)
+    assert report_text(plan).startswith(headline)
+    assert plan.answers[0].saved == pytest.approx(240 * 2.0 * periods_per_year)
 
 
-def test_unknown_unit_is_priced_as_held_by_default(tmp_path):
-    path = by_turns(tmp_path, "demand", "D")
+def test_unknown_unit_is_priced_per_hour_by_default(tmp_path):
+    path = alternating_demand(tmp_path, "demand", "D")
     plan = make_plan(path, cost=1.0, in_time=100.0)
     assert plan.answers[0].saved == 240 * 8_760
-    assert "If they are used up, like energy, say --amount sum:COLUMN" in said(plan)
+    assert "If the resource is consumable, like energy, pass --amount sum:COLUMN" in report_text(plan)
     assert (
         make_plan(path, cost=1.0, in_time=100.0, columns={"amount": "sum:demand"}).answers[0].saved
         == 240 * 365
     )
 
 
-def test_daily_energy_warns_that_power_peaks_higher(tmp_path):
-    assert "Power peaks higher within a step" in make_plan(by_turns(tmp_path, "kWh", "D")).headline()
+def test_daily_energy_plan_warns_that_peak_power_may_be_higher(tmp_path):
+    assert (
+        "Peak power can be higher than this per-step average"
+        in make_plan(alternating_demand(tmp_path, "kWh", "D")).headline()
+    )
 
 
 @pytest.mark.parametrize(("heading", "energy"), [("kWh", 50.0), ("Energy (Wh)", 50_000.0), ("mwh", 0.05)])
-def test_sessions_are_planned_as_power(tmp_path, heading, energy):
+def test_charging_sessions_are_planned_in_kw(tmp_path, heading, energy):
     plan = make_plan(write(tmp_path, sessions(heading, energy)), in_time=100.0)
     assert plan.text().startswith("200 kW are enough")
-    found = plan.to_dict()["resources"][heading]
-    assert (found["enough"], found["unit"], found["step_seconds"]) == (200.0, "kW", 900.0)
+    result = plan.to_dict()["resources"][heading]
+    assert (result["enough"], result["unit"], result["step_seconds"]) == (200.0, "kW", 900.0)
 
 
 def test_sessions_may_have_a_duration_instead_of_an_end(tmp_path):
@@ -96,17 +101,17 @@ def test_sessions_may_have_a_duration_instead_of_an_end(tmp_path):
     assert make_plan(write(tmp_path, table), in_time=100.0).text().startswith("200 kW are enough")
 
 
-def test_session_energy_is_summed_without_a_step_or_with_an_explicit_sum(tmp_path):
+def test_session_energy_stays_in_kwh_if_amounts_are_summed(tmp_path):
     path = write(tmp_path, sessions())
     assert read_demand(path).amounts.max() == 50.0
     assert "kWh" in make_plan(path, columns={"amount": "sum:kWh"}).headline()
 
 
-def test_session_quotas_are_in_kw_and_suggested_commands_use_the_table_unit(tmp_path, monkeypatch):
+def test_suggested_commands_convert_kw_quotas_to_the_unit_of_the_table(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     quotas = write(tmp_path, pd.DataFrame({"station": ["north", "south"], "kW": [150, 150]}), "quotas.csv")
     plan = make_plan(write(tmp_path, sessions()), quotas=quotas, in_time=100.0)
-    assert "100 of 300 kW are never used" in said(plan)
+    assert "100 of 300 kW are never used" in report_text(plan)
     init, deploy = (shlex.split(command)[3:] for command in plan.next_commands())
     assert main(init) == 0
     assert yaml.safe_load(Path("demand.yaml").read_text())["environment"]["resource_limits"] == {"kWh": 75}
@@ -115,13 +120,13 @@ def test_session_quotas_are_in_kw_and_suggested_commands_use_the_table_unit(tmp_
 
 def test_quotas_in_kw_are_converted_for_kwh_readings(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "kW": [1000, 1000]}), "quotas.csv")
-    assert make_plan(by_turns(tmp_path, "kWh", "15min"), quotas=quotas).answers[0].today == 500.0
+    assert make_plan(alternating_demand(tmp_path, "kWh", "15min"), quotas=quotas).answers[0].today == 500.0
 
 
 def test_spending_is_reported_as_a_budget(tmp_path):
-    path = by_turns(tmp_path, "cost", "D")
+    path = alternating_demand(tmp_path, "cost", "D")
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "cost": [50, 50]}), "quotas.csv")
-    assert said(make_plan(path, in_time=100.0)).startswith("A budget of 240 cost a day is enough")
+    assert report_text(make_plan(path, in_time=100.0)).startswith("A budget of 240 cost a day is enough")
     for plan in (make_plan(path), make_plan(path, quotas=quotas)):
         page = plan.write(str(tmp_path / "plan"), None, "again").read_text().partition("<body")[2]
         assert not re.search("queue|wait|urgent|on time|paused", plan.text() + page)
@@ -134,20 +139,22 @@ def test_steps_of_unknown_length_are_not_assumed_to_be_hours(tmp_path):
         {"timestamp": 3_000 * np.arange(400), "tokens": 10 + 990 * (np.arange(400) % 50 == 0)}
     )
     path = write(tmp_path, table)
-    answer = make_plan(path).text(reading=False)
-    assert "tokens per step are enough" in answer
-    assert not re.search(r"\b(hour|day|week|min)s?\b", answer)
+    report = make_plan(path).text(reading=False)
+    assert "tokens per step are enough" in report
+    assert not re.search(r"\b(hour|day|week|min)s?\b", report)
     with pytest.raises(ConfigurationError, match="--cost: needs the length of a step"):
         make_plan(path, cost=1.0)
     assert "tokens per 3 seconds are enough" in make_plan(path, step="3s", patience="1min").text()
 
 
-def test_patience_values_longer_than_the_table_are_not_simulated(tmp_path):
-    assert list(make_plan(by_turns(tmp_path, "gpus", "s")).answers[0].if_patient) == ["if it cannot wait"]
+def test_deadlines_longer_than_the_table_are_not_simulated(tmp_path):
+    assert list(make_plan(alternating_demand(tmp_path, "gpus", "s")).answers[0].if_patient) == [
+        "if it cannot wait"
+    ]
 
 
 @pytest.mark.parametrize(("heading", "each"), [("gpus", 120.0), ("kWh", 480.0)])
-def test_a_longer_step_averages_held_units_and_adds_up_the_others(tmp_path, heading, each):
+def test_resampling_averages_gpus_but_sums_kwh(tmp_path, heading, each):
     times = pd.date_range("2025-03-03", periods=98, freq="15min")
     table = pd.DataFrame({"time": times, heading: np.resize([60, 100, 140, 180], 98)})
     demand = read_demand(write(tmp_path, table), Columns(step="1h"))
@@ -157,7 +164,7 @@ def test_a_longer_step_averages_held_units_and_adds_up_the_others(tmp_path, head
     assert any("last 2 of the table's own steps" in note for note in demand.notes)
 
 
-def test_events_are_binned_into_steps_that_divide_the_patience(tmp_path):
+def test_events_are_binned_into_steps_that_divide_the_deadline(tmp_path):
     seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
     path = write(tmp_path, pd.DataFrame({"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "tokens": 5}))
     for options, step in (({}, 86_400), ({"patience": "4h"}, 3_600), ({"step": "6h"}, 21_600)):
@@ -180,7 +187,7 @@ def test_events_are_binned_into_steps_that_divide_the_patience(tmp_path):
 )
 def test_invalid_step_is_rejected(tmp_path, every, step, message):
     with pytest.raises(TraceError, match=message):
-        make_plan(by_turns(tmp_path, "gpus", every), step=step)
+        make_plan(alternating_demand(tmp_path, "gpus", every), step=step)
 
 
 def test_step_length_that_gives_too_many_steps_is_rejected(tmp_path):
@@ -190,20 +197,20 @@ def test_step_length_that_gives_too_many_steps_is_rejected(tmp_path):
 
 def test_session_quotas_in_kwh_are_rejected(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"station": ["north", "south"], "kWh": [150, 150]}), "quotas.csv")
-    with pytest.raises(TraceError, match="must have a column 'kW'"):
+    with pytest.raises(TraceError, match="needs a column 'kW'"):
         make_plan(write(tmp_path, sessions()), quotas=quotas)
 
 
 def test_quotas_in_gpus_are_converted_to_gpu_hours(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpus": [10, 10]}), "quotas.csv")
-    assert make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas).answers[0].today == pytest.approx(
-        480.0
-    )
+    assert make_plan(alternating_demand(tmp_path, "gpu_hours", "D"), quotas=quotas).answers[
+        0
+    ].today == pytest.approx(480.0)
 
 
 @pytest.mark.parametrize("cell", ["50%", "-4"])
 def test_quota_column_rejects_percentages_and_negative_values(tmp_path, cell):
-    path = by_turns(tmp_path, "gpus", "h")
+    path = alternating_demand(tmp_path, "gpus", "h")
     write(tmp_path, pd.read_csv(path).assign(has=["240"] * 95 + [cell]))
     with pytest.raises(TraceError, match="must have 0 units or more"):
         make_plan(path, quotas="has")
@@ -211,8 +218,10 @@ def test_quota_column_rejects_percentages_and_negative_values(tmp_path, cell):
 
 def test_recommended_gpu_hours_are_also_shown_in_gpus(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpu_hours": [240, 240]}), "quotas.csv")
-    plan = make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas, in_time=100.0)
-    assert "240 of 480 gpu_hours a day are never used. 240 (10 gpus on average) are enough" in said(plan)
+    plan = make_plan(alternating_demand(tmp_path, "gpu_hours", "D"), quotas=quotas, in_time=100.0)
+    assert "240 of 480 gpu_hours a day are never used. 240 (10 gpus on average) are enough" in report_text(
+        plan
+    )
 
 
 def test_partial_last_week_is_not_reported_as_growth(tmp_path):
@@ -228,8 +237,10 @@ def test_partial_last_week_is_not_reported_as_growth(tmp_path):
     "heading",
     ["gpu_days", "man_hours", "requests", "credits", "gpu_hours_per_day", "billed_gpu_hours", "kWh/day"],
 )
-def test_daily_amounts_are_paid_for_once_a_day(tmp_path, heading):
-    plan = make_plan(by_turns(tmp_path, heading, "D"), cost=1.0, in_time=100.0, columns={"amount": heading})
+def test_daily_consumption_is_priced_per_day(tmp_path, heading):
+    plan = make_plan(
+        alternating_demand(tmp_path, heading, "D"), cost=1.0, in_time=100.0, columns={"amount": heading}
+    )
     assert plan.answers[0].saved == 240 * 365
 
 
@@ -246,20 +257,23 @@ def test_alternative_spellings_of_energy_units_are_recognized(tmp_path, heading,
     )
 
 
-def test_sessions_of_several_resources_keep_their_ends(tmp_path):
+def test_sessions_of_several_resources_are_each_planned_in_kw(tmp_path):
     path = write(tmp_path, sessions().assign(plug=["AC", "DC", "DC", "AC"] * 15))
-    found = make_plan(path, columns={"resource": "plug"}, in_time=100.0).to_dict()["resources"]
-    assert {name: one["enough"] for name, one in found.items()} == {"AC": 100.0, "DC": 100.0}
+    result = make_plan(path, columns={"resource": "plug"}, in_time=100.0).to_dict()["resources"]
+    assert {name: resource["enough"] for name, resource in result.items()} == {"AC": 100.0, "DC": 100.0}
 
 
 def test_quotas_are_scaled_when_steps_are_merged(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpu_hours": [240, 240]}), "quotas.csv")
-    assert make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas, step="2d").answers[0].today == 960.0
+    assert (
+        make_plan(alternating_demand(tmp_path, "gpu_hours", "D"), quotas=quotas, step="2d").answers[0].today
+        == 960.0
+    )
 
 
 def test_merging_steps_of_an_unknown_unit_is_rejected(tmp_path):
     with pytest.raises(TraceError, match="cannot merge steps of 'demand'"):
-        make_plan(by_turns(tmp_path, "demand", "D"), step="2d")
+        make_plan(alternating_demand(tmp_path, "demand", "D"), step="2d")
 
 
 def test_steps_are_never_finer_than_the_readings_of_a_meter(tmp_path):
@@ -277,14 +291,14 @@ def test_steps_are_never_finer_than_the_readings_of_a_meter(tmp_path):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("team,gpus,quota\na,300,100\nb,300,100", "only one column that may be the quota"),
-        ("team,gpus\nroot,640\na,100\nb,100", "'root' asks for nothing and has more than all other rows"),
+        ("team,gpus,quota\na,300,100\nb,300,100", "both 'gpus' and 'quota' could be the quota"),
+        ("team,gpus\nroot,640\na,100\nb,100", "'root' has no demand, but its quota exceeds all other rows"),
     ],
 )
-def test_quotas_that_could_hide_a_shortage_are_rejected(tmp_path, text, message):
+def test_quota_files_that_could_overstate_capacity_are_rejected(tmp_path, text, message):
     (tmp_path / "quotas.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
-        make_plan(by_turns(tmp_path, "gpus", "h"), quotas=str(tmp_path / "quotas.csv"))
+        make_plan(alternating_demand(tmp_path, "gpus", "h"), quotas=str(tmp_path / "quotas.csv"))
 
 
 @pytest.mark.slow
@@ -304,10 +318,12 @@ def test_quotas_that_could_hide_a_shortage_are_rejected(tmp_path, text, message)
 )
 def test_quota_period_is_taken_from_the_heading(tmp_path, heading, each):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], heading: each}), "quotas.csv")
-    assert make_plan(by_turns(tmp_path, "kWh", "h"), quotas=quotas).answers[0].today == pytest.approx(600.0)
+    assert make_plan(alternating_demand(tmp_path, "kWh", "h"), quotas=quotas).answers[
+        0
+    ].today == pytest.approx(600.0)
 
 
-def test_the_patience_does_not_change_the_meaning_of_quotas(tmp_path):
+def test_quota_period_is_unchanged_when_a_deadline_shortens_the_step(tmp_path):
     seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
     table = pd.DataFrame(
         {"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "team": ["a", "b"] * 500, "tokens": 5}
@@ -315,14 +331,16 @@ def test_the_patience_does_not_change_the_meaning_of_quotas(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "tokens": 48}), "quotas.csv")
     plan = make_plan(write(tmp_path, table), quotas=quotas, patience="4h")
     assert (plan.case.step_seconds, plan.answers[0].today) == (3_600, pytest.approx(4.0))
-    assert "Quotas of tokens are taken to be per day" in plan.text()
+    assert "Quotas of tokens are assumed to be per day" in plan.text()
 
 
-def test_a_rate_is_priced_by_its_own_period(tmp_path):
-    plan = make_plan(by_turns(tmp_path, "gpu_hours_per_day", "7D"), cost=1.0, in_time=100.0)
-    assert said(plan).startswith("240 gpu_hours_per_day (10 gpus on average) are enough")
+def test_per_day_rate_is_priced_per_day_even_with_weekly_rows(tmp_path):
+    plan = make_plan(alternating_demand(tmp_path, "gpu_hours_per_day", "7D"), cost=1.0, in_time=100.0)
+    assert report_text(plan).startswith("240 gpu_hours_per_day (10 gpus on average) are enough")
     assert plan.answers[0].saved == 240 * 365
-    assert said(make_plan(by_turns(tmp_path, "cost_per_day", "7D"))).startswith("A budget of")
+    assert report_text(make_plan(alternating_demand(tmp_path, "cost_per_day", "7D"))).startswith(
+        "A budget of"
+    )
 
 
 def test_merging_steps_preserves_the_total_when_many_rows_are_missing(tmp_path):
@@ -338,14 +356,14 @@ def test_merging_steps_preserves_the_total_when_many_rows_are_missing(tmp_path):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("team,kWh per term\na,9\nb,9", "or name no period"),
-        ("team,kWh,period\na,9,week\nb,9,week", "not in a column"),
+        ("team,kWh per term\na,9\nb,9", "'kWh per term' has an unknown period"),
+        ("team,kWh,period\na,9,week\nb,9,week", "periods in a separate column"),
     ],
 )
 def test_unknown_quota_period_or_a_period_column_is_rejected(tmp_path, text, message):
     (tmp_path / "quotas.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
-        make_plan(by_turns(tmp_path, "kWh", "h"), quotas=str(tmp_path / "quotas.csv"))
+        make_plan(alternating_demand(tmp_path, "kWh", "h"), quotas=str(tmp_path / "quotas.csv"))
 
 
 def test_steps_that_hide_the_peak_of_sessions_get_a_warning(tmp_path):
@@ -365,12 +383,12 @@ def test_steps_that_hide_the_peak_of_sessions_get_a_warning(tmp_path):
 @pytest.mark.parametrize("every", ["D", "7D"])
 def test_quotas_are_converted_to_the_period_of_a_rate(tmp_path, demand, quota, each, every):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], quota: each}), "quotas.csv")
-    assert make_plan(by_turns(tmp_path, demand, every), quotas=quotas).answers[0].today == pytest.approx(
-        600.0
-    )
+    assert make_plan(alternating_demand(tmp_path, demand, every), quotas=quotas).answers[
+        0
+    ].today == pytest.approx(600.0)
 
 
-def test_period_column_is_rejected_for_a_rate(tmp_path):
+def test_quotas_with_a_period_column_are_rejected_if_demand_is_a_rate(tmp_path):
     (tmp_path / "quotas.csv").write_text("team,kWh,period\na,900,week\nb,900,week")
-    with pytest.raises(TraceError, match="not in a column"):
-        make_plan(by_turns(tmp_path, "kWh_per_day", "7D"), quotas=str(tmp_path / "quotas.csv"))
+    with pytest.raises(TraceError, match="periods in a separate column"):
+        make_plan(alternating_demand(tmp_path, "kWh_per_day", "7D"), quotas=str(tmp_path / "quotas.csv"))

@@ -29,7 +29,7 @@ def random_jobs(seed: int) -> Jobs:
     return replace(jobs, limit=jobs.runtime * rng.integers(1, 5, 300))
 
 
-def test_work_and_waits_count_in_steps_and_in_the_week_of_submission():
+def test_jobs_are_attributed_to_the_week_of_their_submission():
     jobs = jobs_of((0, 120, 2, 0), (90, 20, 1, 1), (190, 10, 2, 1), quotas=(1.0, 1.0), week=100.0)
     outcome = replay(jobs, np.array([2.0, 3.0]))
     assert outcome.demanded.tolist() == [[24, 2], [0, 2]]
@@ -44,7 +44,7 @@ def test_a_wait_of_exactly_the_deadline_is_on_time(deadline, on_time):
     assert replay(jobs, np.array([1.0])).total_in_time.tolist() == [on_time]
 
 
-def test_a_job_that_never_starts_is_lost_and_waits_at_least_as_long_as_any_other():
+def test_job_that_never_starts_is_counted_as_lost():
     jobs = jobs_of((0, 10, 5, 0), *[(0, 10, 1, 1)] * 3, deadline=math.inf, quotas=(1.0, 1.0))
     outcome = replay(jobs, np.array([1.0, 3.0]))
     assert outcome.shares()["lost"].tolist() == [5 / 8, 5 / 8]
@@ -52,7 +52,7 @@ def test_a_job_that_never_starts_is_lost_and_waits_at_least_as_long_as_any_other
     assert outcome.total_waits[:, 0].tolist() == [2, 1]
 
 
-def test_fixed_pool_sizes_equal_the_quotas_exactly():
+def test_per_team_pools_equal_the_quotas_without_rounding_errors():
     quotas = np.arange(1.0, 50.0)
     rows = [(0, 10, quota, team) for team, quota in enumerate(quotas)] * 2
     jobs = jobs_of(*rows, quotas=(*quotas, 0.0))
@@ -62,7 +62,7 @@ def test_fixed_pool_sizes_equal_the_quotas_exactly():
 
 
 @pytest.mark.parametrize(("last", "weeks"), [(140, [0, 0, 0]), (160, [0, 1, 1])])
-def test_less_than_half_a_week_belongs_to_the_week_before(last, weeks):
+def test_short_final_week_is_merged_into_the_previous_week(last, weeks):
     assert jobs_of((0, 1, 1, 0), (100, 1, 1, 0), (last, 1, 1, 0), week=100.0).week_index.tolist() == weeks
 
 
@@ -79,12 +79,12 @@ def test_jobs_that_cannot_be_split_need_whole_multiples_of_their_size(size):
     assert whole_job_need(jobs, Standard(0.99, np.zeros((1, 1)))) == Need(3 * size, 5 * size)
 
 
-def test_sufficient_capacity_covers_the_busiest_week_for_any_deadline():
+def test_recommended_capacity_covers_the_busiest_week_despite_long_deadlines():
     jobs = jobs_of(*[(0, 100, 1, 0)] * 10, (900, 100, 1, 0), deadline=1e6, week=100.0)
     assert whole_job_need(jobs, ANY_WAIT) == Need(1, 10)
 
 
-def test_fixed_quotas_grow_until_the_tightest_team_fits():
+def test_fixed_quotas_are_scaled_up_until_every_team_has_enough():
     jobs = jobs_of((0, 10, 4, 0), (10, 10, 4, 1), quotas=(1.0, 2.0))
     assert whole_job_need(jobs, ANY_WAIT) == Need(4, 4)
     assert whole_job_need(jobs, ANY_WAIT, fixed=True) == Need(12, 12)
@@ -99,7 +99,7 @@ def test_fixed_shares_are_infeasible_if_a_team_has_no_quota(quotas):
 @pytest.mark.slow
 @pytest.mark.parametrize("fixed", [False, True])
 @pytest.mark.parametrize("seed", range(10))
-def test_capacities_up_to_five_per_cent_above_the_result_also_pass(seed, fixed):
+def test_capacities_up_to_five_per_cent_above_the_result_meet_the_target(seed, fixed):
     jobs = random_jobs(seed)
     standard = Standard(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
     need = whole_job_need(jobs, standard, fixed=fixed)
@@ -109,7 +109,7 @@ def test_capacities_up_to_five_per_cent_above_the_result_also_pass(seed, fixed):
     assert not standard.is_needed(replay(jobs, np.array([need.needed - 1]), fixed=fixed))[0]
 
 
-def test_rounding_up_skips_a_failing_capacity():
+def test_rounding_up_skips_a_capacity_that_misses_the_target():
     # With 30 units the second job starts at once, and keeps the urgent third one waiting.
     jobs = jobs_of((0, 10, 15, 0), (0, 100, 15, 0), (1, 5, 10, 0), (999, 1, 1, 0))
     jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
@@ -122,7 +122,7 @@ def test_rounding_up_skips_a_failing_capacity():
     assert rounded_enough(jobs, ANY_WAIT, 25.0, math.ceil) == 25
 
 
-def test_search_skips_a_passing_capacity_just_below_failing_ones():
+def test_search_rejects_a_capacity_if_slightly_larger_ones_miss_the_target():
     jobs = jobs_of((0, 10, 100, 0), (0, 100, 4, 0), (1, 5, 2, 0), (999, 1, 1, 0))
     jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
     standard = replace(ANY_WAIT, in_time=1.0)

@@ -1,6 +1,6 @@
 """Pooling of interchangeable agents into one queue per class, to shrink the planning problem.
 
-Pooling is exact for agents with equal patience, weight and groups and no individual limits: a pooled queue
+Pooling is exact for agents with equal deadline, weight and groups and no individual limits: a pooled queue
 is served oldest first, and work that arrived in the same step is served in proportion.
 
 Axes: T steps, B parallel environments, N agents, C classes of agents, R resources, K capacity groups.
@@ -18,7 +18,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True)
 class AgentClasses:
-    """A partition of the agents into classes, and the problem of the pooled queues."""
+    """A partition of the agents into interchangeable classes, with each class's deadline and constraints."""
 
     index: np.ndarray  # (N,) class of each agent
     members: np.ndarray  # (C, N) 0/1
@@ -34,7 +34,10 @@ class AgentClasses:
         patience: np.ndarray | None,
         weights: np.ndarray,
     ) -> AgentClasses:
-        """Group agents by ``patience`` (N,) and ``weights`` (B, N), provided that pooling is exact."""
+        """Group the agents with equal deadlines ``patience`` (N,), ``weights`` (B, N) and constraints.
+
+        If pooling would change the optimum, each agent gets a class to itself.
+        """
         agents = weights.shape[1]
         traits = [weights, constraints.membership]
         if patience is not None:

@@ -1,7 +1,7 @@
-"""Baselines for queues with deadlines: service orders and quota policies. `plan` compares the same ones.
+"""Baselines for queues with deadlines: service orders and quota policies, also used by ``plan``.
 
-Axes: B parallel environments, N agents, R resources, K capacity groups, P steps of patience, L priority
-ranks.
+Axes: B parallel environments, N agents, R resources, K capacity groups, P steps of the longest deadline,
+L priority ranks.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class WorthFirst(LeastSlack):
 
 
 class FixedQuotas(LeastSlack):
-    """Gives each ``lent`` group a fixed quota of the pool that no other group can use."""
+    """Confines each team (a group with ``lent: true``) to its quota; idle quota is not shared."""
 
     name = "fixed_quotas"
     description = "a fixed share for each team"
@@ -92,7 +92,7 @@ class FixedQuotas(LeastSlack):
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
         """Return the unmet requirement if the problem has no quota groups or deadlines, otherwise None."""
         if not problem.lent_groups:
-            return "needs groups that say who has what: environment.constraints.groups with lent: true"
+            return "needs team quotas. Define them in environment.constraints.groups, with lent: true"
         return super().lacks(problem)
 
     def begin(self, env: VectorEnvironment) -> None:
@@ -107,7 +107,7 @@ class FixedQuotas(LeastSlack):
 
 
 class QuotasLent(FixedQuotas):
-    """Serves each ``lent`` group from its own quota first, then shares the unused capacity."""
+    """Serves each team (a group with ``lent: true``) from its quota first, then shares idle capacity."""
 
     name = "quotas_lent"
     description = "fixed shares, idle ones lent"

@@ -96,7 +96,8 @@ class Planner:
         Raises:
             OracleError: no certifiably optimal plan was found.
         """
-        config, shape = self._config, outlook.arrivals.shape  # (T, N, R)
+        config = self._config
+        shape = outlook.arrivals.shape  # (T, N, R)
         bundled = (len(outlook.arrivals), *self._bundled)  # (T, N, Q, S)
         length = outlook.lengths[:, None, None]  # (T, 1, 1)
         arrivals = outlook.arrivals.reshape(bundled)
@@ -229,8 +230,8 @@ def _refuse_unequal_shares(config: EnvironmentConfig, arrivals: np.ndarray) -> N
     """
     if config.backlog_limit is not None:
         raise OracleError(
-            "environment.backlog_limit: must be null where the optimum of coupling 'leontief' is asked for, "
-            f"which is no linear programme with a limit, got {config.backlog_limit:g}"
+            "environment.backlog_limit: must be null to compute the optimum with 'leontief' coupling, got "
+            f"{config.backlog_limit:g}. A backlog limit makes the problem nonlinear"
         )
     size = arrivals.sum(axis=3, keepdims=True)  # (T, B, N, 1)
     total = arrivals.sum(axis=0)  # (B, N, R)
@@ -239,7 +240,8 @@ def _refuse_unequal_shares(config: EnvironmentConfig, arrivals: np.ndarray) -> N
     if len(wrong):
         step, copy, agent, _ = (int(index) for index in wrong[0])
         raise OracleError(
-            "environment.coupling: the optimum of 'leontief' is a linear programme only where every agent "
-            f"demands its resources in fixed proportions, got {arrivals[step, copy, agent].tolist()} at step "
-            f"{step} from agent {agent}, whose demand in the whole episode is {total[copy, agent].tolist()}"
+            "environment.coupling: the optimum for 'leontief' can be computed only if every agent demands "
+            f"its resources in fixed proportions, but agent {agent} demands "
+            f"{arrivals[step, copy, agent].tolist()} at step {step} and {total[copy, agent].tolist()} over "
+            "the whole episode"
         )

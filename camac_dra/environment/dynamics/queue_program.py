@@ -64,7 +64,8 @@ class QueueProgram:
         Raises:
             OracleError: the solver found no solution, or one whose optimality is not certified.
         """
-        arrivals, worth = data.arrivals.ravel(), data.worth.ravel()  # (cells,)
+        arrivals = data.arrivals.ravel()  # (cells,)
+        worth = data.worth.ravel()  # (cells,)
         upper = self._upper(data)  # (2 cells,)
         matrix, right = self._conditions(data, upper)
         # (2 cells,)
@@ -91,7 +92,8 @@ class QueueProgram:
         periods, queues = self._shape
         pools = data.capacity.shape[1]
         period = np.arange(periods)[:, None]
-        rows, columns = period * pools + self._pair_pools, period * queues + self._pair_queues  # (T, P)
+        rows = period * pools + self._pair_pools  # (T, P)
+        columns = period * queues + self._pair_queues  # (T, P)
         shape = (periods * pools, periods * queues)
         load = sparse.csr_array((data.use.ravel(), (rows.ravel(), columns.ravel())), shape=shape)
         capacity = data.capacity.ravel()
@@ -114,7 +116,7 @@ class QueueProgram:
         return matrix, np.zeros(len(cells))
 
     def _upper(self, data: QueueData) -> np.ndarray:
-        """Return finite upper bounds (2 cells,) on backlog and loss: their values without any service."""
+        """Return upper bounds (2 cells,) on the backlog and loss variables, reached if nothing is served."""
         waits = np.zeros(self._shape)
         lost = np.zeros(self._shape)
         pending = np.zeros(self._shape[1])  # (Q,)
@@ -151,7 +153,8 @@ def _minimise(
     scale = max(1.0, abs(found.fun), float(np.abs(cost[free]) @ found.x))
     if abs(found.fun - bound) > CERTIFICATE_TOLERANCE * scale:
         raise OracleError(
-            f"the optimum must be certified to {CERTIFICATE_TOLERANCE:g}, got {found.fun}, bounded by {bound}"
+            f"the optimum could not be certified: the solver's objective {found.fun} and the dual bound "
+            f"{bound} differ by more than the relative tolerance {CERTIFICATE_TOLERANCE:g}"
         )
     x[free] = np.clip(found.x, 0.0, upper[free])
     return x, bound

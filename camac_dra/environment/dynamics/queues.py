@@ -25,7 +25,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True)
 class CostUnit:
-    """The unit in which reports state the cost of granted work."""
+    """The unit in which reports show the cost of allocated resources, such as money or tonnes of CO2."""
 
     name: str = ""  # such as "t CO2"; empty: the unit of the price table
     subject: str = "cost"  # the quantity that is saved, such as "CO2"
@@ -73,7 +73,7 @@ class Queues(Dynamics):
         """Deadline (N,) of demand in steps, including the arrival step; None if there are no deadlines.
 
         Raises:
-            ConfigurationError: it is a duration that is shorter than a step, or the step length is unknown.
+            ConfigurationError: a deadline is under one step, or cannot be converted to steps.
         """
         given = self.problem.patience
         if given is None:
@@ -92,7 +92,10 @@ class Queues(Dynamics):
         return world
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Let agents request enough to serve all pending demand after yield losses, up to their limit."""
+        """Return the step's offer: each agent may request enough to serve its pending demand.
+
+        The maximum request compensates for yield losses, and is capped at the agent's limit.
+        """
         pending = world["waiting"] + draw.arrivals
         most = pending if draw.service_yield is None else pending / draw.service_yield
         if self._agent_limit is not None:
@@ -165,7 +168,7 @@ class Queues(Dynamics):
 
 
 def _max_waiting(draws: Sequence[Draw], patience: np.ndarray | None) -> np.ndarray | None:
-    """Return `most_waiting` (T, B, N, R) of the draws; None without patience."""
+    """Return the backlog limits (T, B, N, R) that the deadlines impose; None if there are no deadlines."""
     if patience is None:
         return None
     return most_waiting([draw.arrivals for draw in draws], patience, [draw.leaving for draw in draws])

@@ -43,14 +43,15 @@ class ReplayDynamics(Queues):
     Settings = ReplayConfig
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the files.
+        """Load the demand, price and capacity traces.
 
         Raises:
             TraceError: a file is missing, malformed or too short, has gaps, or names an unknown agent or
                 resource.
         """
         super().__init__(problem, constraints, num_envs)
-        config, pool = self.settings, slice(problem.constraints.num_groups)  # the groups that share the pool
+        config = self.settings
+        pool = slice(problem.constraints.num_groups)  # the groups that share the pool
         demand = self._recorded_demand()  # (S, N * R)
         self._demand = demand.to_numpy().reshape(-1, *self.cells[1:])  # (S, N, R)
         price = np.full((1, self.num_resources), config.price_base)
@@ -87,7 +88,7 @@ class ReplayDynamics(Queues):
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
-        """Return the events of step ``time``."""
+        """Return the recorded arrivals, capacities and prices for step ``time``."""
         step = self.starts + time  # (B,)
         arrivals = self._demand[np.minimum(step, len(self._demand) - 1)]
         arrivals[step == len(self._demand)] = 0.0
@@ -114,7 +115,7 @@ class ReplayDynamics(Queues):
             resource = part.places("resource_type", problem.resource_ids, _RESOURCES)
             if access is not None:
                 barred = (access[agent, resource] == 0.0) & (part.numbers("amount") > 0.0)
-                rule = "must be 0 where environment.constraints give the agent no access to the resource"
+                rule = "must be 0, because environment.constraints deny this agent access to this resource"
                 part.refuse(barred, "amount", rule)
             return agent * self.num_resources + resource
 
@@ -124,13 +125,13 @@ class ReplayDynamics(Queues):
         if lacking.any():
             names = ", ".join(np.array(problem.resource_ids)[lacking])
             raise TraceError(
-                f"{config.demand}: must have rows for every resource, got none for {names}: "
-                "take them out of environment.num_resources and resource_limits, or add rows with amount 0"
+                f"{config.demand}: has no rows for these resources: {names}. Add rows with amount 0, or "
+                "remove the resources from environment.num_resources and resource_limits"
             )
         idle = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 2))  # (N,)
         if idle.any():
             names = format_some_names(np.array(problem.agent_ids)[idle])
-            trace.warn(f"there is no row, and so no demand, for {names}.")
+            trace.warn(f"there are no rows for {names}, so their demand is 0.")
         table[absent] = 0.0
         return self._stretch(trace, pd.DataFrame(table, times, copy=False))
 
@@ -142,24 +143,24 @@ class ReplayDynamics(Queues):
             if any(
                 isinstance(bound, str) != dates for bound in (config.start, config.end) if bound is not None
             ):
-                raise TypeError("text and numbers")  # pandas would not reject the mismatch
+                raise TypeError("cannot compare dates with numbers")  # pandas would not reject the mismatch
             demand = demand.loc[config.start : config.end]
         except (TypeError, ValueError, KeyError) as error:
             raise TraceError(
-                f"environment.dynamics.replay: start and end must be like the timestamps of {config.demand}, "
-                f"got {config.start!r} and {config.end!r}"
+                f"environment.dynamics.replay: start and end must have the same format as the timestamps in "
+                f"{config.demand}, got {config.start!r} and {config.end!r}"
             ) from error
         if len(demand) < self.episode_length:
             raise TraceError(
-                f"{config.demand}: must have at least {self.episode_length} timestamps "
-                f"(environment.max_episode_length) from start to end, got {len(demand)}"
+                f"{config.demand}: has only {len(demand)} timestamps between start and end, but an episode "
+                f"needs {self.episode_length} (environment.max_episode_length)"
             )
         apart = demand.index.to_series().diff().iloc[1:]
         usual: Any = apart.mode()[0] if len(apart) else None
         gaps = np.flatnonzero(np.abs(apart / usual - 1.0) > _ROUNDING) if len(apart) else apart
         if len(gaps):
             before, after = demand.index[gaps[0] : gaps[0] + 2]
-            rule = f"must come {usual} after the last one ({before}), without gaps"
+            rule = f"must be exactly one step ({usual}) after the previous timestamp ({before})"
             for part in trace.parts():
                 part.refuse(part.moments("timestamp") == after, "timestamp", rule)
         return demand
@@ -186,8 +187,8 @@ class ReplayDynamics(Queues):
                 time, which = np.argwhere(table.isna())[0]
                 name = names[table.columns[which]]
                 raise TraceError(
-                    f"{path}: must have {column} of {name} for every timestamp of the demand trace, got none "
-                    f"for {times[time]}"
+                    f"{path}: has no {column} for {name} at {times[time]}. The file must cover every "
+                    "timestamp of the demand trace"
                 )
             out[:-1, table.columns] = table
             out[-1] = out[-2]
@@ -197,7 +198,7 @@ class ReplayDynamics(Queues):
 def _table(
     trace: Trace, column: str, cell_of: Callable[[Trace], np.ndarray], width: int
 ) -> tuple[pd.Index, np.ndarray]:
-    """Return the S sorted timestamps of a trace and one column pivoted to (S, width), with NaN for gaps.
+    """Pivot one column of a trace; return the S sorted timestamps and a table (S, width), NaN if missing.
 
     ``cell_of`` maps J trace rows to their column indices (J,) in the table. Memory use depends only on the
     size of the table.
@@ -208,7 +209,7 @@ def _table(
     for part in trace.parts():
         place = times.get_indexer(pd.Index(part.moments("timestamp"))) * width + cell_of(part)
         again = pd.Series(place).duplicated() | np.isfinite(cells[place])
-        part.refuse(again, "timestamp", "must come once for each agent and resource")
+        part.refuse(again, "timestamp", "must not repeat for the same agent and resource")
         cells[place] = part.numbers(column)
     return times, table
 

@@ -78,7 +78,7 @@ class SyntheticDynamics(Queues):
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
-        """Return the events of step ``time``."""
+        """Sample the arrivals, prices, outages and departures for step ``time``."""
         if time >= self._chunk_start + self._chunk_length:
             self._draw_chunk(rng, time)
         step = time - self._chunk_start
@@ -95,7 +95,7 @@ class SyntheticDynamics(Queues):
         return math.sin(self._omega * time), math.cos(self._omega * time)
 
     def _draw_chunk(self, rng: np.random.Generator, start: int) -> None:
-        """Draw the demand levels of the steps from ``start`` on."""
+        """Sample the demand levels for a chunk of steps that begins at ``start``."""
         settings = self.settings
         shape = (self._chunk_length, self.num_envs, self.num_agents)
         hours = self._omega * np.arange(start, start + self._chunk_length)[:, None, None]  # (S, 1, 1)

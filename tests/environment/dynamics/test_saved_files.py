@@ -92,8 +92,8 @@ def test_cells_and_line_numbers_match_the_csv_module(
     content = text.replace("\n", rng.choice(["\n", "\r\n", "\r"])).encode(rng.choice(["utf-8", "utf-16"]))
     monkeypatch.setattr("camac_dra.utils.tabular.text._CHUNK", rng.randrange(12, 60))
     trace = Trace(write_file(tmp_path, content), ["a", "b"])
-    found = zip(trace.text("a", optional=True), trace.text("b", optional=True), strict=True)
-    assert list(map(list, found)) == expected
+    rows_read = zip(trace.text("a", optional=True), trace.text("b", optional=True), strict=True)
+    assert list(map(list, rows_read)) == expected
     with pytest.raises(TraceError, match=f"line {reader.line_num}: a is last"):
         trace.refuse([row[0] == "last" for row in expected], "a", "is last")
 
@@ -136,7 +136,7 @@ def test_gpu_spec_ignores_case_order_and_duplicates(tmp_path: Path, caplog: pyte
     assert "line 6: gpu_spec 'L40' fits no host" in caplog.text
 
 
-def test_stations_missing_from_the_file_or_the_config_are_reported(
+def test_station_names_that_do_not_match_the_config_are_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = SessionsConfig(sessions=write_file(tmp_path, SESSIONS))
@@ -147,28 +147,30 @@ def test_stations_missing_from_the_file_or_the_config_are_reported(
     assert "line 3: environment.agent_names leaves out 1 of 2 sessions, those at 'West'" in caplog.text
 
 
-def test_forecast_headings_ignore_case_and_invalid_ones_are_reported(
+def test_forecast_headings_are_case_insensitive_and_malformed_ones_warn(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     prices = write_file(
         tmp_path, "Time,Price,Forecast_5min,forecast_1h\n2024-03-01T00:00,1,2,3\n", "prices.csv"
     )
     config = SessionsConfig(sessions=write_file(tmp_path, SESSIONS), price=prices)
-    known, leads = read_prices(config, read_sessions(config, {"power": 20.0}, 288).midnights, 1)
-    assert (known.tolist(), leads.tolist()) == ([[[1.0, 2.0]]], [5.0])
+    forecasts, leads = read_prices(config, read_sessions(config, {"power": 20.0}, 288).midnights, 1)
+    assert (forecasts.tolist(), leads.tolist()) == ([[[1.0, 2.0]]], [5.0])
     assert "'forecast_1h' must be named like forecast_60min" in caplog.text
 
 
-def test_idle_agents_and_names_differing_only_in_case_are_reported(
+def test_agent_name_with_the_wrong_case_gets_warnings(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     demand = write_file(tmp_path, "timestamp,agent_id,resource_type,amount\n0,oak,saw,1\n")
     build(agent_names=["oak", "Oak"], dynamics={"kind": "replay", "replay": {"demand": demand}})
-    assert "no demand, for 'Oak'" in caplog.text
+    assert "no rows for 'Oak', so their demand is 0" in caplog.text
     assert "agent_names: 'oak' and 'Oak' differ only in case" in caplog.text
 
 
-def test_names_of_orders_and_instances_are_checked(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_manufacturing_reports_duplicate_or_unused_order_and_instance_names(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     orders = write_file(tmp_path, "instance;order;machine;time\nmay;B7;saw;1,5\nmay;b7;saw;2\n")
     build(dynamics={"kind": "manufacturing", "options": {"orders": orders}})
     assert "line 3: order has 'B7' and 'b7'" in caplog.text

@@ -61,11 +61,11 @@ def problem(
 
 def session(station: str, arrival: int, departure: int, amount: float, announced: int | None = None) -> str:
     """Return the CSV row of a session, with times in whole hours."""
-    said = "" if announced is None else f"{DAY}{announced:02d}:00Z"
-    return f"{station},{DAY}{arrival:02d}:00Z,{DAY}{departure:02d}:00Z,{amount},{said}"
+    announcement = "" if announced is None else f"{DAY}{announced:02d}:00Z"
+    return f"{station},{DAY}{arrival:02d}:00Z,{DAY}{departure:02d}:00Z,{amount},{announcement}"
 
 
-def play(env: VectorEnvironment, policy: Heuristic) -> np.ndarray:
+def run_episodes(env: VectorEnvironment, policy: Heuristic) -> np.ndarray:
     """Return the amounts served (T, B, N) in the first episodes after seeding."""
     env.reset(0)
     policy.begin(env)
@@ -83,7 +83,7 @@ def play(env: VectorEnvironment, policy: Heuristic) -> np.ndarray:
 
 def served_by(policy: Heuristic, config: dict[str, Any]) -> list[list[float]]:
     """Return the amount served per slot and station (T, N) in one episode."""
-    return play(VectorEnvironment(config, autoreset=False), policy)[:, 0].round(9).tolist()
+    return run_episodes(VectorEnvironment(config, autoreset=False), policy)[:, 0].round(9).tolist()
 
 
 # Worked examples
@@ -131,7 +131,7 @@ def test_sessions_without_an_announced_departure_are_most_urgent(tmp_path: Path)
     assert served_by(EarliestDeadline(), config)[0] == [1, 2]
 
 
-def test_every_group_has_its_own_queue(tmp_path: Path) -> None:
+def test_each_capacity_group_is_scheduled_independently(tmp_path: Path) -> None:
     rows = [session(name, 0, 2, 2.0, announced=1 + k % 2) for k, name in enumerate("abcd")]
     limits = {"num_groups": 2, "agent_limits": {"power": 2.0}}
     config = problem(tmp_path, rows, constraints=limits, resource_limits={"power": 4.0})
@@ -140,7 +140,7 @@ def test_every_group_has_its_own_queue(tmp_path: Path) -> None:
 
 @pytest.fixture
 def tree(tmp_path: Path) -> dict[str, Any]:
-    """Return a problem with 3 kW for all, of which a and b, behind one panel, have 2 kW together."""
+    """Return a problem with nested limits: 3 kW in total, and 2 kW for the panel of stations a and b."""
     rows = [
         session("a", 0, 2, 2.0, announced=2),
         session("b", 0, 3, 2.0, announced=3),
@@ -206,7 +206,7 @@ def test_rolling_plan_serves_overdue_and_unannounced_sessions_immediately(tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stay", [1.0, 0.98, 0.9, 0.8])
-def test_own_plan_matches_rolling_plan_for_a_single_station(tmp_path: Path, stay: float) -> None:
+def test_per_station_plan_matches_the_central_plan_for_a_single_station(tmp_path: Path, stay: float) -> None:
     rows = [session("a", 0, 3, 3.0, announced=4), session("a", 3, 8, 5.0, announced=8)]
     config = problem(tmp_path, rows, list(np.random.default_rng(4).uniform(0.0, 5.0, 8)))
     own = served_by(OwnPlan(stay=stay), config)
@@ -214,17 +214,17 @@ def test_own_plan_matches_rolling_plan_for_a_single_station(tmp_path: Path, stay
     assert stay < 0.95 or own != served_by(LeastLaxity(), config)
 
 
-def test_own_plan_ignores_other_stations(tmp_path: Path) -> None:
+def test_per_station_plan_ignores_other_stations(tmp_path: Path) -> None:
     rows = [session(name, 0, 2, 2.0, announced=2) for name in "ab"]
     env = VectorEnvironment(problem(tmp_path, rows, [3.0, *[1.0] * 7]), autoreset=False)
     env.reset(0)
     policy = OwnPlan()
     policy.begin(env)
-    asked = []
+    requested = []
     for _ in range(2):
-        asked.append(policy.requests(env)[0, :, 0].tolist())
-        env.step_requests(np.array([[[asked[-1][0]], [asked[-1][1]]]]))
-    assert asked == [[0, 0], [2, 2]]  # of 3 kW
+        requested.append(policy.requests(env)[0, :, 0].tolist())
+        env.step_requests(np.array([[[requested[-1][0]], [requested[-1][1]]]]))
+    assert requested == [[0, 0], [2, 2]]  # of 3 kW
     assert not OwnPlan.central
 
 
@@ -248,7 +248,7 @@ def test_rolling_plan_is_optimal_with_full_information(tmp_path: Path, groups: i
 
 
 @pytest.mark.parametrize("policy", [kind() for kind in SESSION_HEURISTICS], ids=lambda policy: policy.name)
-def test_other_dynamics_are_rejected(policy: Heuristic) -> None:
+def test_charging_heuristics_reject_other_dynamics(policy: Heuristic) -> None:
     env = VectorEnvironment({"num_agents": 2, "num_resources": 1, "resource_limits": {"power": 3.0}})
     env.reset()
     with pytest.raises(ConfigurationError, match=rf"{policy.name}: does not support .* 'synthetic'"):
@@ -296,11 +296,11 @@ def test_july_2019_at_20_kw_matches_the_reference_results(tmp_path: Path) -> Non
     }
     env = VectorEnvironment(config, num_envs=31, autoreset=False)
     assert len(env.dynamics.table.episode) == 820
-    for policy, share, near in (
+    for policy, share, tolerance in (
         (FirstCome(), 0.9287, 5e-5),
         (EqualShare(), 0.9269, 5e-5),
         (EarliestDeadline(), 0.9927, 5e-4),
         (LeastLaxity(), 1.0, 1e-3),
     ):
-        kwh = play(env, policy).sum() / 12.0
-        assert kwh / 5942.98 == pytest.approx(share, abs=near)  # fraction of the deliverable maximum
+        kwh = run_episodes(env, policy).sum() / 12.0
+        assert kwh / 5942.98 == pytest.approx(share, abs=tolerance)  # fraction of the deliverable maximum

@@ -34,11 +34,11 @@ def arrivals(events: SyntheticDynamics, seed: int = 0) -> np.ndarray:
     return np.stack([draw.arrivals for draw in episode(events, seed)]) / np.array([10.0, 2.0])
 
 
-def lengths_of_runs(happens: np.ndarray) -> list[int]:
+def lengths_of_runs(flags: np.ndarray) -> list[int]:
     """Return the length of each run of true values in (T,), excluding an unfinished run at the end."""
     lengths = []
     current = 0
-    for now in happens.tolist():
+    for now in flags.tolist():
         if now:
             current += 1
         elif current:
@@ -91,7 +91,7 @@ def test_daily_cycle_has_a_phase_per_environment_and_agent() -> None:
     assert apart.std() == pytest.approx(0.3 * math.sqrt(2.0), rel=0.05)
 
 
-def test_base_demands_average_to_the_load_and_differ_by_resource() -> None:
+def test_base_demands_average_to_the_load_and_differ_between_resources() -> None:
     settings = CONSTANT | {"load": 0.5, "base_concentration": 3.0}
     demand = arrivals(dynamics(1000, 1, **settings))[0]  # (B, N, R)
     np.testing.assert_allclose(demand.mean(axis=1), 0.5)
@@ -110,7 +110,7 @@ def test_base_demands_are_redrawn_for_every_episode() -> None:
     assert not np.allclose(*first)
 
 
-def test_demand_is_zero_without_access() -> None:
+def test_agents_have_no_demand_for_inaccessible_resources() -> None:
     demand = arrivals(dynamics(3, section={"constraints": {"access": {"cpu": [1]}}}))
     assert not demand[:, :, [0, 2, 3], 0].any()
     assert demand[:, :, 1, 0].all()
@@ -118,7 +118,7 @@ def test_demand_is_zero_without_access() -> None:
 
 
 @pytest.mark.parametrize("cells", [1, 3 * 4 * 7, 10**9])
-def test_chunk_boundaries_leave_no_artefacts_in_the_demand(
+def test_demand_has_no_artefacts_at_sampling_chunk_boundaries(
     cells: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     smooth = CONSTANT | {"day_amplitude": 0.6, "base_concentration": 3.0}
@@ -191,7 +191,7 @@ def test_outages_churn_and_yield_losses_are_off_by_default() -> None:
         assert draw.present is draw.leaving is draw.service_yield is None
 
 
-def test_yields_are_drawn_per_episode() -> None:
+def test_service_yields_are_sampled_once_per_episode() -> None:
     draws = episode(dynamics(200, 3, yield_low=0.6))
     gain = draws[0].service_yield  # (B, N, R)
     assert 0.6 <= gain.min() < 0.61
