@@ -12,8 +12,8 @@ import numpy as np
 from camac_dra.planning.capacity import Need
 from camac_dra.planning.inputs import YEAR, Case
 from camac_dra.planning.learning import PAST
-from camac_dra.planning.progress import Progress
-from camac_dra.planning.queues import TINY, Outcome, Work, play
+from camac_dra.planning.progress import StageProgress
+from camac_dra.planning.queues import TINY, QueueOutcome, Work, play
 from camac_dra.planning.rules import WAYS
 from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, PausableWork, Simulator, WholeJobs
 from camac_dra.tables.cells.timestamps import DAY, HOUR
@@ -60,7 +60,7 @@ class Question:
 
 
 @dataclass(frozen=True)
-class Cheapest:
+class CheapestCapacity:
     """The pool capacity that minimizes the combined cost of capacity and late work."""
 
     units: float
@@ -69,7 +69,7 @@ class Cheapest:
 
 
 @dataclass(frozen=True)
-class Answer:
+class ResourcePlan:
     """The planning result for one resource."""
 
     resource: str
@@ -78,15 +78,15 @@ class Answer:
     needs: Mapping[str, Need]  # by rule
     enough: float  # recommended pool capacity, rounded up
     more: float  # demand growth, in per cent
-    with_more: float  # recommended capacity after that growth
-    if_patient: Mapping[str, float]  # recommended capacity by patience; empty if the user set a patience
+    enough_after_growth: float  # recommended capacity after that growth
+    enough_by_deadline: Mapping[str, float]  # recommended capacity by patience; empty if the user set a patience
     short: float  # mean demand in the last third of the table
-    if_short: Mapping[str, float]  # on-time share of that demand's value at capacity `short`, by rule
-    now: Outcome  # with the current quotas
-    then: Outcome  # with one pool of the recommended capacity
-    fewer: Outcome  # with one pool of `hardly_enough` units; shows the binding constraint
+    value_share_if_scarce: Mapping[str, float]  # on-time share of that demand's value at capacity `short`, by rule
+    now: QueueOutcome  # with the current quotas
+    then: QueueOutcome  # with one pool of the recommended capacity
+    fewer: QueueOutcome  # with one pool of `reduced_capacity` units; shows the binding constraint
     saved: float | None  # annual savings
-    cheapest: Cheapest | None  # None unless both unit cost and late cost are given
+    cheapest: CheapestCapacity | None  # None unless both unit cost and late cost are given
 
     @property
     def today(self) -> float:
@@ -104,7 +104,7 @@ class Answer:
         return max(self.today - self.peak, 0.0)
 
     @property
-    def hardly_enough(self) -> float:
+    def reduced_capacity(self) -> float:
         """A pool capacity slightly below the required one, used to show which target is missed first."""
         return _hardly(self.simulator, self.needs[self.simulator.pool])
 
@@ -118,7 +118,7 @@ class Answer:
         return max(weeks // 4, int(weeks >= 2))
 
     @property
-    def grew(self) -> float:
+    def trend(self) -> float:
         """Relative change in demand between the first and the last `compared_weeks` weeks of the table."""
         steps = self.compared_weeks * self.work.steps_in_week
         return float(self._totals[-steps:].sum() / self._totals[:steps].sum() - 1.0) if steps else 0.0
@@ -132,12 +132,12 @@ class Answer:
         return np.trim_zeros(self.work.amounts.sum(axis=1), "f")
 
 
-def stages(case: Case, patient: bool) -> int:
+def stages(case: Case, has_deadlines: bool) -> int:
     """Return the total number of progress stages for all resources."""
-    return len(case.work) * (len(WAYS) + 2 * bool(case.jobs) + len(_WAITS) * (not patient) + 1)
+    return len(case.work) * (len(WAYS) + 2 * bool(case.jobs) + len(_WAITS) * (not has_deadlines) + 1)
 
 
-def answer(case: Case, resource: str, question: Question, patient: bool, progress: Progress) -> Answer:
+def plan_resource(case: Case, resource: str, question: Question, has_deadlines: bool, progress: StageProgress) -> ResourcePlan:
     """Compute the required capacity, waiting times and savings for one resource.
 
     ``patient`` is true if the user passed ``--patience``; otherwise a few typical deadlines are compared.
@@ -145,20 +145,20 @@ def answer(case: Case, resource: str, question: Question, patient: bool, progres
     Raises:
         ConfigurationError: a cost is given that does not apply to the resource.
     """
-    yearly = _priced_periods(case, resource, question)
+    periods_per_year = _priced_periods(case, resource, question)
     pausable = PausableWork(case.work[resource], case.step_seconds)
     simulator = WholeJobs(case.jobs[resource], case.guessed) if case.jobs else pausable
-    needs, if_short = _pausable_needs(pausable, question, progress)
+    needs, value_share_if_scarce = _pausable_needs(pausable, question, progress)
     standard = simulator.standard(question.in_time)
     for rule in (JOBS_POOL, JOBS_FIXED) if case.jobs else ():
         progress.begin("replaying whole jobs")
         needs[rule] = simulator.need(rule, standard)
     need = needs[simulator.pool]
     enough = simulator.recommended(need, standard)
-    if_patient = {} if patient else _by_patience(simulator, enough, question, progress)
+    enough_by_deadline = {} if has_deadlines else _by_patience(simulator, enough, question, progress)
     progress.begin("simulating the recommended pool")
     more = _MORE if question.growth is None else question.growth
-    return Answer(
+    return ResourcePlan(
         resource,
         pausable.work,
         simulator,
@@ -166,14 +166,14 @@ def answer(case: Case, resource: str, question: Question, patient: bool, progres
         enough,
         more,
         _with_growth(simulator, need, enough, more),
-        if_patient,
+        enough_by_deadline,
         short=_recent(pausable.work).wanted,
-        if_short=if_short,
+        value_share_if_scarce=value_share_if_scarce,
         now=simulator.now,
         then=simulator.outcome(simulator.pool, np.array([enough])),
         fewer=simulator.outcome(simulator.pool, np.array([_hardly(simulator, need)])),
-        saved=None if question.cost is None else (simulator.today - enough) * question.cost * yearly,
-        cheapest=_cheapest(simulator, pausable.work.wanted, question, yearly),
+        saved=None if question.cost is None else (simulator.today - enough) * question.cost * periods_per_year,
+        cheapest=_cheapest(simulator, pausable.work.wanted, question, periods_per_year),
     )
 
 
@@ -198,7 +198,7 @@ def _priced_periods(case: Case, resource: str, question: Question) -> float:
 
 
 def _pausable_needs(
-    pausable: PausableWork, question: Question, progress: Progress
+    pausable: PausableWork, question: Question, progress: StageProgress
 ) -> tuple[dict[str, Need], dict[str, float]]:
     """Return two mappings by sharing rule: the required capacity, and a score under a capacity shortage.
 
@@ -208,7 +208,7 @@ def _pausable_needs(
     worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
     by_identity = dict[Hashable, tuple[Need, float]]()
     needs = dict[str, Need]()
-    if_short = dict[str, float]()
+    value_share_if_scarce = dict[str, float]()
     for name, way in WAYS.items():
         progress.begin(f"simulating {way.title}")
         rule = pausable.rule(name)
@@ -216,8 +216,8 @@ def _pausable_needs(
             need = pausable.need(name, pausable.standard(question.in_time))
             done = play(recent, rule, np.array([recent.wanted])).worth[0]
             by_identity[rule.identity] = need, float(done) / worth
-        needs[name], if_short[name] = by_identity[rule.identity]
-    return needs, if_short
+        needs[name], value_share_if_scarce[name] = by_identity[rule.identity]
+    return needs, value_share_if_scarce
 
 
 def _recent(work: Work) -> Work:
@@ -226,7 +226,7 @@ def _recent(work: Work) -> Work:
 
 
 def _by_patience(
-    simulator: Simulator, enough: float, question: Question, progress: Progress
+    simulator: Simulator, enough: float, question: Question, progress: StageProgress
 ) -> dict[str, float]:
     """Return the recommended capacity for a few typical deadlines: no wait, one hour and one day."""
     found = {}
@@ -256,7 +256,7 @@ def _hardly(simulator: Simulator, need: Need) -> float:
     return float(math.floor(units)) if isinstance(simulator, WholeJobs) and simulator.whole else units
 
 
-def _cheapest(simulator: Simulator, wanted: float, question: Question, yearly: float) -> Cheapest | None:
+def _cheapest(simulator: Simulator, wanted: float, question: Question, periods_per_year: float) -> CheapestCapacity | None:
     """Return the cost-minimizing capacity, or None unless both unit cost and late cost are given."""
     if question.cost is None or question.late_cost is None:
         return None
@@ -268,4 +268,4 @@ def _cheapest(simulator: Simulator, wanted: float, question: Question, yearly: f
     late_today = float(1.0 - simulator.now.total_in_time[0])
     today = question.cost * simulator.today + question.late_cost * wanted * late_today
     least = int(costs.argmin())
-    return Cheapest(float(units[least]), float(late[least]), (today - float(costs[least])) * yearly)
+    return CheapestCapacity(float(units[least]), float(late[least]), (today - float(costs[least])) * periods_per_year)

@@ -61,7 +61,7 @@ _CHANGES_PER_JOB = 4
 _MIN_CHANGES = 32
 
 
-class Scheduler:
+class EasyScheduler:
     """Schedules the same jobs in pools of any capacity.
 
     All arguments are (J,), in order of submission. Times are in seconds, and no runtime exceeds its limit.

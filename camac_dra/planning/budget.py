@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from camac_dra.planning.answer import Answer, Question
+from camac_dra.planning.answer import ResourcePlan, Question
 from camac_dra.planning.inputs import Case
 from camac_dra.planning.phrases import amount, number
 from camac_dra.tables.inference.units import Measure
@@ -13,20 +13,20 @@ def is_money(case: Case, resource: str) -> bool:
     return case.units[resource].measure is Measure.MONEY
 
 
-def budget_headline(case: Case, found: Answer) -> tuple[list[str], str]:
+def budget_headline(case: Case, found: ResourcePlan) -> tuple[list[str], str]:
     """Return the budget headline (one or two lines) and the clause that completes its sentence."""
-    alone = len(case.teams) == 1
-    goes_on = "to cover this spending" if alone else "if all teams share it"
+    single_team = len(case.teams) == 1
+    clause = "to cover this spending" if single_team else "if all teams share it"
     if not case.guessed:
         have = f"Your budgets add up to {amount(case, found.resource, found.today)}."
         need = "You need {}" if found.enough > found.today else "{} is enough"
-        return [have, need.format(number(found.enough))], goes_on
-    if not alone:
-        goes_on += f". Separate budgets that cover each team's peak would total {number(found.today)}"
-    return [f"A budget of {amount(case, found.resource, found.enough)} is enough"], goes_on
+        return [have, need.format(number(found.enough))], clause
+    if not single_team:
+        clause += f". Separate budgets that cover each team's peak would total {number(found.today)}"
+    return [f"A budget of {amount(case, found.resource, found.enough)} is enough"], clause
 
 
-def budget_cautions(case: Case, found: Answer, question: Question) -> list[str]:
+def budget_cautions(case: Case, found: ResourcePlan, question: Question) -> list[str]:
     """Return the sentence that defines a sufficient budget."""
     spending = "each week's spending" if case.step_seconds else "the spending"
     return [

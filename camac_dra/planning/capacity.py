@@ -9,7 +9,7 @@ from functools import cache
 
 import numpy as np
 
-from camac_dra.planning.queues import TINY, Outcome, Rule, Work, play, share_in_time
+from camac_dra.planning.queues import TINY, QueueOutcome, Rule, Work, play, share_in_time
 
 _TRIED = 70  # points in the coarse grid
 _FINER = 16  # points in the refinement between two coarse points
@@ -26,27 +26,27 @@ class Need:
 
 
 @dataclass(frozen=True)
-class Standard:
+class ServiceLevel:
     """The service-level target: an on-time share and limits on the mean wait."""
 
     in_time: float  # share of the work
     waits: np.ndarray  # (W, K) maximum mean wait per unit of work, in steps
 
-    def is_reached(self, in_time: np.ndarray) -> np.ndarray:
+    def is_share_sufficient(self, in_time: np.ndarray) -> np.ndarray:
         """Return whether each on-time share meets the target, allowing for rounding errors."""
         return in_time >= self.in_time - TINY
 
-    def is_needed(self, outcome: Outcome) -> np.ndarray:
+    def meets_overall_target(self, outcome: QueueOutcome) -> np.ndarray:
         """Return whether the on-time share over all weeks meets the target, (B,)."""
-        return self.is_reached(outcome.total_in_time)
+        return self.is_share_sufficient(outcome.total_in_time)
 
-    def is_enough(self, outcome: Outcome) -> np.ndarray:
+    def meets_weekly_targets(self, outcome: QueueOutcome) -> np.ndarray:
         """Return whether every week meets both the on-time target and the wait limits, (B,)."""
         bearable = (outcome.mean_waits <= self.waits).all(axis=(1, 2))
-        return np.asarray(self.is_reached(outcome.in_time).all(axis=1) & bearable)
+        return np.asarray(self.is_share_sufficient(outcome.in_time).all(axis=1) & bearable)
 
 
-def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
+def need_of(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
     """Return the minimum capacities at which a rule meets the service level, to within a few tenths of 1 %.
 
     A capacity below the busiest week's mean demand is never enough, whatever the deadline: the queue would
@@ -56,27 +56,27 @@ def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
     @cache
     def goals(units: float) -> tuple[bool, bool]:
         outcome = play(work, rule, np.array([units]))
-        return bool(standard.is_needed(outcome)[0]), bool(standard.is_enough(outcome)[0])
+        return bool(standard.meets_overall_target(outcome)[0]), bool(standard.meets_weekly_targets(outcome)[0])
 
     @cache
-    def is_needed(units: float) -> bool:
+    def meets_overall_target(units: float) -> bool:
         if rule.ignores_teams:
-            return bool(standard.is_reached(share_in_time(work, rule, np.array([units])))[0])
+            return bool(standard.is_share_sufficient(share_in_time(work, rule, np.array([units])))[0])
         return goals(units)[0]
 
-    def is_enough(units: float) -> bool:
+    def meets_weekly_targets(units: float) -> bool:
         # Missing the target overall implies missing it in some week, and can be cheaper to check.
-        return is_needed(units) and goals(units)[1]
+        return meets_overall_target(units) and goals(units)[1]
 
     steps = len(work.amounts) + int(work.patience.max()) - 1  # in which work can be done on time
     low = standard.in_time * work.amounts.sum() / steps  # lower bound for any rule
     grid = np.union1d(
         np.geomspace(low, max(work.peak, 2.0 * low), _TRIED - 2), [work.busiest_week, work.peak]
     )
-    while grid[-1] < _MOST * work.peak and not is_enough(grid[-1]):
+    while grid[-1] < _MOST * work.peak and not meets_weekly_targets(grid[-1]):
         grid = np.append(grid[:-1], np.geomspace(grid[-1], _FURTHER * grid[-1], _FINER))
-    needed = _least(grid, is_needed, rule.static)
-    enough = _least(grid, is_enough, rule.static)
+    needed = _least(grid, meets_overall_target, rule.static)
+    enough = _least(grid, meets_weekly_targets, rule.static)
     return Need(needed, None if enough is None else max(enough, standard.in_time * work.busiest_week))
 
 

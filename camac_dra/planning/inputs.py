@@ -171,11 +171,11 @@ def settings_of(demand: Demand, source: Source, known: Known) -> dict[str, Any]:
 
 
 def read_case(source: Source) -> Case:
-    """Read a demand table into a `Case`; see `demand_of` and `case_of`."""
-    return case_of(demand_of(source), source)
+    """Read a demand table into a `Case`; see `load_demand` and `build_case`."""
+    return build_case(load_demand(source), source)
 
 
-def demand_of(source: Source) -> Demand:
+def load_demand(source: Source) -> Demand:
     """Read a demand table, choosing a step that is short enough for its sessions and for the deadlines.
 
     Raises:
@@ -186,7 +186,7 @@ def demand_of(source: Source) -> Demand:
     return demand
 
 
-def case_of(demand: Demand, source: Source) -> Case:
+def build_case(demand: Demand, source: Source) -> Case:
     """Convert a demand table into simulator inputs: the workload and, for a job log, the jobs, by resource.
 
     Raises:

@@ -27,7 +27,7 @@ _COARSE_PATIENCE = 48  # longest deadline after coarsening, in steps
 PAST = 2.0 / 3.0  # fraction of the table used for learning; the rest is held out
 
 
-def learned(work: Work) -> Rule:
+def learn_bidding_rule(work: Work) -> Rule:
     """Return the rule that orders work by bids learned from the first two thirds of the table.
 
     If both the table and the deadlines are long, bids are learned and updated on coarser time steps.

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from camac_dra.planning.answer import Answer, Question
+from camac_dra.planning.answer import ResourcePlan, Question
 from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import Case
-from camac_dra.planning.phrases import lasting, money, number, unit_name
-from camac_dra.planning.words import TITLES, cautions, headings_of, headline, rows_of
+from camac_dra.planning.phrases import format_wait, format_money, number, unit_name
+from camac_dra.planning.words import TITLES, cautions, table_headings, headline, table_rows
 from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.reporting.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Section, Table
 
@@ -20,7 +20,7 @@ _TRIED = 60  # points per curve
 _LARGE = 2_000_000  # steps times agents above which only a third of the points are simulated
 
 
-def finding(case: Case, found: Answer, question: Question, number_of: int = 0) -> Finding:
+def build_finding(case: Case, found: ResourcePlan, question: Question, number_of: int = 0) -> Finding:
     """Return the report content for one resource; ``number_of`` is the resource's index."""
     lines, lead = headline(case, found, question)
     return Finding(
@@ -35,12 +35,12 @@ def finding(case: Case, found: Answer, question: Question, number_of: int = 0) -
     )
 
 
-def _facts(case: Case, found: Answer, question: Question) -> Iterator[tuple[str, str]]:
+def _facts(case: Case, found: ResourcePlan, question: Question) -> Iterator[tuple[str, str]]:
     name = unit_name(case, found.resource)
     saved = found.today - found.enough
     if is_money(case, found.resource):
         yield number(found.enough), f"{name} is enough"
-        yield number(found.with_more), f"is enough with {found.more:g} % more spending"
+        yield number(found.enough_after_growth), f"is enough with {found.more:g} % more spending"
         return
     if case.guessed or saved <= 0.0:
         yield number(found.enough), f"{name} are enough{' in one pool' * (len(case.teams) > 1)}"
@@ -48,13 +48,13 @@ def _facts(case: Case, found: Answer, question: Question) -> Iterator[tuple[str,
         yield number(saved), f"fewer {name}, {100.0 * saved / found.today:.0f} % of what you have"
         if found.saved is not None:
             period = "" if case.units[found.resource].measure is Measure.USED_UP else " an hour"
-            yield money(found.saved), f"saved a year, if a unit costs {question.cost:g}{period}"
-    yield number(found.with_more), f"are enough with {found.more:g} % more work"
+            yield format_money(found.saved), f"saved a year, if a unit costs {question.cost:g}{period}"
+    yield number(found.enough_after_growth), f"are enough with {found.more:g} % more work"
 
 
-def _sections(case: Case, found: Answer, question: Question, picture: str) -> Iterator[Section]:
+def _sections(case: Case, found: ResourcePlan, question: Question, picture: str) -> Iterator[Section]:
     name = unit_name(case, found.resource)
-    alone = len(case.teams) == 1
+    single_team = len(case.teams) == 1
     pool = found.needs[found.simulator.pool].needed or np.inf
     today = found.needs[found.simulator.fixed].needed or np.inf
     order = "jobs start in order of arrival, with backfilling" if case.jobs else "urgent work goes first"
@@ -63,20 +63,20 @@ def _sections(case: Case, found: Answer, question: Question, picture: str) -> It
         f"In one pool, any team can use any unit, and {order}. With fixed shares, a team's idle "
         "units go unused."
     )
-    if alone:
+    if single_team:
         heading = f"How many {name} are needed"
         words = f"{order.capitalize()}."
     elif pool > _HARDLY * today:
         heading = f"One pool needs almost as many {name}"
         words = "All teams peak at about the same times."
-    headings = ("sharing rule", *headings_of(case, found, question))
-    table = Table(f"{name} needed", headings, rows_of(found), TITLES[found.simulator.pool])
+    headings = ("sharing rule", *table_headings(case, found, question))
+    table = Table(f"{name} needed", headings, table_rows(found), TITLES[found.simulator.pool])
     yield Section(heading, [words], _curves(case, found, picture), table)
-    if not (case.guessed or alone):
+    if not (case.guessed or single_team):
         yield _waits(case, found)
 
 
-def _curves(case: Case, found: Answer, picture: str) -> Curves:
+def _curves(case: Case, found: ResourcePlan, picture: str) -> Curves:
     """Return curves of the on-time share against capacity."""
     simulator = found.simulator
     least = min(need.needed or np.inf for need in found.needs.values())
@@ -107,7 +107,7 @@ def _curves(case: Case, found: Answer, picture: str) -> Curves:
     )
 
 
-def _waits(case: Case, found: Answer) -> Section:
+def _waits(case: Case, found: ResourcePlan) -> Section:
     """Return a section with each team's mean wait, today and in one pool, largest improvement first."""
     steps = np.stack([found.now.total_waits[0], found.then.total_waits[0]])  # (2, K)
     waits = steps * (1.0 if case.step_seconds is None else case.step_seconds / 3_600.0)
@@ -120,7 +120,7 @@ def _waits(case: Case, found: Answer) -> Section:
         table=Table(
             f"Average wait: ○ today, ● in one pool of {number(found.enough)}",
             ("Team", "today", "in one pool"),
-            [[case.teams[team], *(lasting(wait, case) for wait in steps[:, team])] for team in order],
+            [[case.teams[team], *(format_wait(wait, case) for wait in steps[:, team])] for team in order],
             dots=[{BEFORE: waits[0, team], OURS: waits[1, team]} for team in order],
         ),
     )

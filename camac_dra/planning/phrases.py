@@ -24,13 +24,13 @@ def number(value: float | None) -> str:
     return f"{value:,.0f}" if abs(value) >= 100.0 or value == round(value) else f"{value:.3g}"
 
 
-def money(value: float) -> str:
+def format_money(value: float) -> str:
     """Format a sum of money; millions have at most one decimal."""
     size = next((size for size, _ in _LARGE if abs(value) >= size), None)
     return number(value if size is None else size * round(value / size, 1))
 
 
-def at_least(units: float | None) -> str:
+def format_capacity(units: float | None) -> str:
     """Format a required capacity, rounding values of 100 or more up."""
     return number(units if units is None or units < 100.0 else math.ceil(units - 1e-6))
 
@@ -67,7 +67,7 @@ def level(case: Case, resource: str, units: float) -> str:
     return f" ({held} {unit.level}{' on average' * ((case.step_seconds or math.inf) > HOUR)})"
 
 
-def lasting(steps: float, case: Case) -> str:
+def format_wait(steps: float, case: Case) -> str:
     """Format a waiting time given in steps."""
     if case.step_seconds is None:
         return f"{steps:.2f} {'months' if case.monthly else 'steps'}"

@@ -17,7 +17,7 @@ _NEW_LINE = 5.0  # seconds between updates in a log
 _BAR = 20  # characters
 
 
-class Progress:
+class StageProgress:
     """The current stage of a task with a known number of stages."""
 
     def __init__(self, stages: int = 1) -> None:
@@ -50,12 +50,12 @@ class Screen:
             print(*lines, sep="\n", file=self.results, flush=True)
 
     @contextmanager
-    def working(self, stages: int = 1) -> Iterator[Progress]:
+    def working(self, stages: int = 1) -> Iterator[StageProgress]:
         """Show a progress bar while the ``with`` block runs.
 
         In a terminal, the bar is redrawn in place and erased at the end. In a log, each update is a new line.
         """
-        progress = Progress(stages)
+        progress = StageProgress(stages)
         if self.progress is None:
             yield progress
             return
@@ -69,7 +69,7 @@ class Screen:
             thread.join()
 
 
-def _draw(progress: Progress, stream: TextIO, done: threading.Event) -> None:
+def _draw(progress: StageProgress, stream: TextIO, done: threading.Event) -> None:
     started = time.monotonic()
     if done.wait(_DELAY):
         return

@@ -53,7 +53,7 @@ class Arrivals(NamedTuple):
     steps_in_week: int
 
 
-class Policy(NamedTuple):
+class CompiledRule(NamedTuple):
     """A sharing rule in a form that compiled code can read."""
 
     newest: np.ndarray  # (X, L + 1, C), see `Order`
@@ -73,9 +73,9 @@ class Cursor(NamedTuple):
 
 
 @compiled
-def play_steps(
+def simulate_steps(
     arrivals: Arrivals,
-    policy: Policy,
+    policy: CompiledRule,
     units: float,
     queues: np.ndarray,
     active: np.ndarray,

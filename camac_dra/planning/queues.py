@@ -21,7 +21,7 @@ from typing import TypeVar
 import numpy as np
 
 from camac_dra.environment.allocation.deadlines import Order
-from camac_dra.planning.queue_loop import QUEUE, Arrivals, Cursor, Policy, play_steps
+from camac_dra.planning.queue_loop import QUEUE, Arrivals, Cursor, CompiledRule, simulate_steps
 
 TINY = 1e-12
 _THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
@@ -31,7 +31,7 @@ Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
-class Classes:
+class WorkClasses:
     """Agents grouped by deadline and value, the only attributes that a service order depends on."""
 
     patience: np.ndarray  # (C,)
@@ -58,10 +58,10 @@ class Work:
         return np.minimum(steps // self.steps_in_week, last)
 
     @cached_property
-    def classes(self) -> Classes:
+    def classes(self) -> WorkClasses:
         """The agents, grouped by deadline and value."""
         pairs, of_agent = np.unique(np.stack([self.patience, self.worth]), axis=1, return_inverse=True)
-        return Classes(pairs[0].astype(int), pairs[1], of_agent.ravel())
+        return WorkClasses(pairs[0].astype(int), pairs[1], of_agent.ravel())
 
     @cached_property
     def totals(self) -> np.ndarray:
@@ -174,22 +174,22 @@ class Rule:
         return self.fixed, self.lent, self.order.newest.tobytes()
 
     @cached_property
-    def _policy(self) -> Policy:
+    def _policy(self) -> CompiledRule:
         newest = np.ascontiguousarray(self.order.newest, np.uint32)
-        return Policy(
+        return CompiledRule(
             newest, self.order.loads, self.fixed, self.lent, sys.maxsize if self.static else self.hold
         )
 
 
 @dataclass(frozen=True)
-class Outcome:
+class QueueOutcome:
     """Simulation results at each capacity, by week of arrival."""
 
     demanded: np.ndarray  # (W, K) units
     overdue: np.ndarray  # (B, W, K) units that were not done on time
     waits: np.ndarray  # (B, W, K) total waiting time within that week, in unit-steps
     undone: np.ndarray  # (B, K) overdue units still unserved at the end
-    hopeless: np.ndarray  # (B, K) whether a team had no units and could get none
+    starved: np.ndarray  # (B, K) whether a team had no units and could get none
     worth: np.ndarray  # (B,) total value of the units done on time
 
     @property
@@ -222,21 +222,21 @@ class Outcome:
         parts = {
             "served": self.demanded.sum(axis=0) - overdue,
             "late": overdue - self.undone,
-            "waiting": np.where(self.hopeless, 0.0, self.undone),
-            "lost": np.where(self.hopeless, self.undone, 0.0),
+            "waiting": np.where(self.starved, 0.0, self.undone),
+            "lost": np.where(self.starved, self.undone, 0.0),
         }
         return {name: part.sum(axis=1) / max(self.demanded.sum(), TINY) for name, part in parts.items()}
 
 
 def play(
     work: Work, rule: Rule, capacities: np.ndarray, seen: list[tuple[np.ndarray, np.ndarray]] | None = None
-) -> Outcome:
+) -> QueueOutcome:
     """Simulate the workload at each capacity (B,), until all work is done or overdue.
 
     If ``seen`` is given, one pair per step is appended to it: the load index (B,), and the first position in
     the service order that was not fully served (B,).
     """
-    played = _map(partial(_play_at, work, rule, record=seen is not None), work, capacities)
+    played = _map(partial(_simulate_capacity, work, rule, record=seen is not None), work, capacities)
     if seen is not None:
         loads, places = np.array([margins for _, margins in played]).T  # (steps, B) each
         seen.extend(zip(loads, places, strict=True))
@@ -244,7 +244,7 @@ def play(
         name: np.concatenate([getattr(outcome, name) for outcome, _ in played])
         for name in ("overdue", "waits", "undone", "hopeless", "worth")
     }
-    return Outcome(work._demanded, **by_capacity)
+    return QueueOutcome(work._demanded, **by_capacity)
 
 
 def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
@@ -256,7 +256,7 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
         work = work._by_class
 
     def share(capacity: float, stop: Event) -> float:
-        outcome, _ = _play_at(work, rule, capacity, stop)
+        outcome, _ = _simulate_capacity(work, rule, capacity, stop)
         return float(outcome.total_in_time[0])
 
     return np.array(_map(share, work, capacities))
@@ -278,9 +278,9 @@ def _map(function: Callable[[float, Event], Result], work: Work, capacities: np.
             stop.set()
 
 
-def _play_at(
+def _simulate_capacity(
     work: Work, rule: Rule, capacity: float, stop: Event, record: bool = False
-) -> tuple[Outcome, np.ndarray]:
+) -> tuple[QueueOutcome, np.ndarray]:
     """Simulate one capacity, and return the outcome and a per-step record (steps, 2).
 
     The record holds the load level and the first position in the service order that was not fully served. It
@@ -297,15 +297,15 @@ def _play_at(
     while cursor.step < work._arrivals.steps[-1]:
         if stop.is_set():
             raise CancelledError
-        cursor = play_steps(
+        cursor = simulate_steps(
             work._arrivals, policy, float(capacity), queues, active, overdue, waits, margins, cursor
         )
-    outcome = Outcome(
+    outcome = QueueOutcome(
         work._demanded,
         overdue[None],
         waits[None],
         undone=np.bincount(queues["team"], queues["undone"], len(quotas))[None],
-        hopeless=np.broadcast_to((quotas if rule.fixed else capacity) <= 0.0, (1, len(quotas))),
+        starved=np.broadcast_to((quotas if rule.fixed else capacity) <= 0.0, (1, len(quotas))),
         worth=np.array([work._total_worth - (queues["missed"] * work.worth[queues["agent"]]).sum()]),
     )
     return outcome, margins

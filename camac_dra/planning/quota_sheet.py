@@ -68,7 +68,7 @@ def has_numbers(cells: Sequence[str]) -> bool:
     return any(re.fullmatch(r"\W{0,2}\d[\d.,'’ ]*(?:[eE][+-]?\d+)?\D{0,12}", cell) for cell in cells)
 
 
-def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
+def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
     """Arrange a file's cells with one team per row. Team names may be in any column or in the top row."""
     spelling = _Spelling(teams)
     columns = parse_columns(cells)

@@ -43,7 +43,7 @@ def is_named_total(name: str) -> bool:
     return not name or is_total_label(name) or has_topic(name, "total") or _TOTAL.search(name) is not None
 
 
-def without_totals(
+def drop_totals(
     source: str, rows: Sequence[QuotaRow], teams: Collection[str]
 ) -> tuple[list[QuotaRow], list[str]]:
     """Drop total and subtotal rows; return the remaining rows and notes on the rows that were dropped.

@@ -45,7 +45,7 @@ class QuotaUnit:
     notes: list[str]
 
 
-def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUnit:
+def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUnit:
     """Infer the unit of the quotas from their headings.
 
     A quota for a consumable resource covers the period in its heading, or one step of the table by default. A

@@ -10,9 +10,9 @@ import numpy as np
 
 from camac_dra.planning.quota_file import read_rows
 from camac_dra.planning.quota_headings import Match, match_resource
-from camac_dra.planning.quota_sheet import arrange
-from camac_dra.planning.quota_totals import QuotaRow, without_totals
-from camac_dra.planning.quota_units import check_no_period_column, quota_unit
+from camac_dra.planning.quota_sheet import arrange_by_team
+from camac_dra.planning.quota_totals import QuotaRow, drop_totals
+from camac_dra.planning.quota_units import check_no_period_column, infer_quota_unit
 from camac_dra.tables import Demand
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.io.files import Cells, read_cells
@@ -43,7 +43,7 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     """
     cells = _cells_of(Path(source)) if Path(source).exists() else None
     headings = [source] if cells is None else cells.names
-    unit = quota_unit(source, demand, headings)
+    unit = infer_quota_unit(source, demand, headings)
     if cells is None:
         quotas = _from_column(unit.headings[0], unit.demand, teams)
     else:
@@ -63,9 +63,9 @@ def _cells_of(path: Path) -> Cells:
 def _from_file(path: Path, cells: Cells, demand: Demand, teams: list[str]) -> Quotas:
     remarks = list[str]()
     try:
-        sheet = arrange(path, cells, teams)
+        sheet = arrange_by_team(path, cells, teams)
         rows, headings = read_rows(sheet, demand, teams, remarks)
-        rows, totals = without_totals(str(path), rows, set(teams))
+        rows, totals = drop_totals(str(path), rows, set(teams))
     except TraceError as error:
         if not cells.notes:
             raise
@@ -86,7 +86,7 @@ def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
         QuotaRow(team, np.array([has.get(resource, np.nan) for resource in demand.resources]))
         for team, has in demand.quotas.items()
     ]
-    rows, totals = without_totals("--quotas", rows, set(teams))
+    rows, totals = drop_totals("--quotas", rows, set(teams))
     return _described(rows, [f"column {heading}"] * len(demand.resources), totals, demand, teams)
 
 

@@ -10,16 +10,16 @@ from pathlib import Path
 from textwrap import fill
 from typing import Any
 
-from camac_dra.planning.answer import Answer, Question, answer, stages
+from camac_dra.planning.answer import ResourcePlan, Question, plan_resource, stages
 from camac_dra.planning.assumptions import assumptions
 from camac_dra.planning.budget import is_money
-from camac_dra.planning.inputs import EXAMPLES, Case, Source, case_of, demand_of, example_or_file
-from camac_dra.planning.page import finding
+from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, load_demand, example_or_file
+from camac_dra.planning.page import build_finding
 from camac_dra.planning.phrases import unit_name
 from camac_dra.planning.progress import Screen
 from camac_dra.planning.rules import POOL, WAYS
 from camac_dra.planning.simulators import WholeJobs
-from camac_dra.planning.words import cautions, headings_of, headline, proviso, rows_of
+from camac_dra.planning.words import cautions, table_headings, headline, caveats, table_rows
 from camac_dra.tables import Columns
 from camac_dra.tables.configuration import CORRECTIONS, as_options
 from camac_dra.tables.step_length import AUTO
@@ -40,7 +40,7 @@ class Plan:
     source: Source
     question: Question
     case: Case
-    answers: Sequence[Answer]
+    answers: Sequence[ResourcePlan]
 
     @classmethod
     def of(cls, source: Source, question: Question, screen: Screen | None = None) -> Plan:
@@ -50,15 +50,15 @@ class Plan:
         """
         screen = screen or Screen()
         known = example_or_file(source)
-        patient = known.patience is not None
+        has_deadlines = known.patience is not None
         with screen.working() as progress:
             progress.begin(f"reading {Path(source.file).name}")
-            demand = demand_of(known)
+            demand = load_demand(known)
         screen.show(demand.notes)
-        case = case_of(demand, known)
+        case = build_case(demand, known)
         screen.show([*case.notes[len(demand.notes) :], *_corrections(known), ""])
-        with screen.working(stages(case, patient)) as progress:
-            answers = [answer(case, resource, question, patient, progress) for resource in case.work]
+        with screen.working(stages(case, has_deadlines)) as progress:
+            answers = [plan_resource(case, resource, question, has_deadlines, progress) for resource in case.work]
         return cls(Path(source.file).stem, known, question, case, answers)
 
     @classmethod
@@ -73,13 +73,13 @@ class Plan:
     def headline(self) -> str:
         """Return only the headline and its caveats, wrapped for the console."""
         lines = [
-            line for found in self.answers for line in (self._headline(found), *proviso(self.case, found))
+            line for found in self.answers for line in (self._headline(found), *caveats(self.case, found))
         ]
         return "\n".join(fill(line, _WIDTH) for line in lines)
 
-    def _headline(self, found: Answer) -> str:
-        title, goes_on = headline(self.case, found, self.question)
-        return " ".join([*title, goes_on])
+    def _headline(self, found: ResourcePlan) -> str:
+        title, clause = headline(self.case, found, self.question)
+        return " ".join([*title, clause])
 
     def text(self, *, reading: bool = True) -> str:
         """Return the console report: the summary, a table, the assumptions and the next steps.
@@ -109,10 +109,10 @@ class Plan:
             lines += ["", f"To plan your own table:     {own}", f"To train agents that trade: {train}", ""]
         return "\n".join(lines)
 
-    def _table(self, found: Answer) -> Iterator[str]:
+    def _table(self, found: ResourcePlan) -> Iterator[str]:
         """Yield the lines of the table that compares the sharing rules."""
         name = f"{unit_name(self.case, found.resource)} needed for"
-        table = [[name, *headings_of(self.case, found, self.question)], *rows_of(found)]
+        table = [[name, *table_headings(self.case, found, self.question)], *table_rows(found)]
         widths = [max(map(len, column)) for column in zip(*table, strict=True)]
         for first, *others in table:
             cells = [cell.rjust(width) for cell, width in zip(others, widths[1:], strict=True)]
@@ -162,7 +162,7 @@ class Plan:
         """
         if figures is not None:
             atomic_write_bytes(figures, json_bytes(self.to_dict()))
-        found = [finding(self.case, one, self.question, n) for n, one in enumerate(self.answers)]
+        found = [build_finding(self.case, one, self.question, n) for n, one in enumerate(self.answers)]
         commands = {**self._next_steps(), "Regenerate this report:": [command]}
         page = Page(found, [_in_line(line) for line in self.assumptions()], commands)
         return page.write(Path(folder or f"runs/plan_{self.name}") / "report.html")
@@ -214,7 +214,7 @@ def _in_line(line: str) -> str:
     return f"{first}: {', '.join(others)}" if others else first
 
 
-def _figures(case: Case, found: Answer) -> dict[str, Any]:
+def _figures(case: Case, found: ResourcePlan) -> dict[str, Any]:
     """Return the JSON results for one resource."""
     outcomes = {"today": found.now, "enough": found.then}
     return {
@@ -229,8 +229,8 @@ def _figures(case: Case, found: Answer) -> dict[str, Any]:
         "enough": found.enough,
         "needed": {name: need.needed for name, need in found.needs.items()},
         "no_team_waits_longer": {name: need.enough for name, need in found.needs.items()},
-        "worth_in_time_if_short": {"units": found.short, "share": dict(found.if_short)},
-        "with_more_work": {"percent": found.more, "enough": found.with_more},
+        "worth_in_time_if_short": {"units": found.short, "share": dict(found.value_share_if_scarce)},
+        "with_more_work": {"percent": found.more, "enough": found.enough_after_growth},
         "saved_a_year": found.saved,
         "cheapest": None if found.cheapest is None else asdict(found.cheapest),
         "work": {
@@ -244,7 +244,7 @@ def _figures(case: Case, found: Answer) -> dict[str, Any]:
     }
 
 
-def _job_counts(found: Answer) -> dict[str, int] | None:
+def _job_counts(found: ResourcePlan) -> dict[str, int] | None:
     """Return the counts of all jobs and of oversized jobs, or None unless the table is a job log."""
     if not isinstance(simulator := found.simulator, WholeJobs):
         return None

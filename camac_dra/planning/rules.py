@@ -15,12 +15,12 @@ from camac_dra.environment.dynamics.queue_heuristics import (
     LeastSlack,
     QuotasLent,
 )
-from camac_dra.planning.learning import learned
+from camac_dra.planning.learning import learn_bidding_rule
 from camac_dra.planning.queues import Rule, Work
 
 
 @dataclass(frozen=True)
-class Way:
+class RuleFactory:
     """A sharing rule's display title, and a factory that builds the rule for a workload."""
 
     title: str
@@ -39,15 +39,15 @@ def _bidding_rule(work: Work) -> Rule:
 
     If all work has the same value, bids depend only on slack, so this is least slack first without learning.
     """
-    return learned(work) if np.ptp(work.worth) > 0.0 else _static_rule(LeastSlack, work)
+    return learn_bidding_rule(work) if np.ptp(work.worth) > 0.0 else _static_rule(LeastSlack, work)
 
 
-TODAY = FixedQuotas.name
+FIXED_QUOTAS = FixedQuotas.name
 POOL = LeastSlack.name
 WAYS = {
     **{
-        discipline.name: Way(discipline.description, partial(_static_rule, discipline))
+        discipline.name: RuleFactory(discipline.description, partial(_static_rule, discipline))
         for discipline in PATIENCE_HEURISTICS
     },
-    "learned": Way("one pool, learned bids", _bidding_rule),
+    "learned": RuleFactory("one pool, learned bids", _bidding_rule),
 }

@@ -8,13 +8,13 @@ from functools import cached_property
 
 import numpy as np
 
-from camac_dra.planning.capacity import Need, Standard, need_of
-from camac_dra.planning.queues import Outcome, Rule, Work, play, share_in_time
-from camac_dra.planning.rules import POOL, TODAY, WAYS
-from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_job_need
+from camac_dra.planning.capacity import Need, ServiceLevel, need_of
+from camac_dra.planning.queues import QueueOutcome, Rule, Work, play, share_in_time
+from camac_dra.planning.rules import POOL, FIXED_QUOTAS, WAYS
+from camac_dra.planning.whole_jobs import Jobs, replay, round_up_until_sufficient, required_job_capacity
 from camac_dra.tables.cells.timestamps import HOUR
 
-LONGER = 0.1  # allowed increase in a team's mean wait, in hours (in steps if a step exceeds an hour)
+WAIT_TOLERANCE = 0.1  # allowed increase in a team's mean wait, in hours (in steps if a step exceeds an hour)
 JOBS_POOL = "whole_jobs"
 JOBS_FIXED = "whole_jobs_fixed_quotas"
 
@@ -28,7 +28,7 @@ class PausableWork:
     _rules: dict[str, Rule] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     pool = POOL
-    fixed = TODAY
+    fixed = FIXED_QUOTAS
 
     @property
     def today(self) -> float:
@@ -43,10 +43,10 @@ class PausableWork:
     @property
     def extra_wait(self) -> float:
         """Allowed increase in a team's mean wait over today's, in steps."""
-        return LONGER * max(1.0, HOUR / (self.step_seconds or HOUR))
+        return WAIT_TOLERANCE * max(1.0, HOUR / (self.step_seconds or HOUR))
 
     @cached_property
-    def now(self) -> Outcome:
+    def now(self) -> QueueOutcome:
         """The simulation result with the current quotas."""
         return self.outcome(self.fixed, np.array([self.today]))
 
@@ -56,7 +56,7 @@ class PausableWork:
             self._rules[name] = WAYS[name].rule(self.work)
         return self._rules[name]
 
-    def outcome(self, rule: str, capacities: np.ndarray) -> Outcome:
+    def outcome(self, rule: str, capacities: np.ndarray) -> QueueOutcome:
         """Return the outcome of a rule at each capacity."""
         return play(self.work, self.rule(rule), capacities)
 
@@ -64,11 +64,11 @@ class PausableWork:
         """Return the share of all work that is on time at each capacity."""
         return share_in_time(self.work, self.rule(rule), capacities)
 
-    def standard(self, in_time: float) -> Standard:
+    def standard(self, in_time: float) -> ServiceLevel:
         """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
-        return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
+        return ServiceLevel(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
 
-    def need(self, rule: str, standard: Standard) -> Need:
+    def need(self, rule: str, standard: ServiceLevel) -> Need:
         """Return the capacity that a rule requires."""
         return need_of(self.work, self.rule(rule), standard)
 
@@ -76,7 +76,7 @@ class PausableWork:
         """Round a capacity up; the result is an integer if all quotas are integers."""
         return rounded_up(units, whole=_are_whole(self.work.quotas))
 
-    def recommended(self, need: Need, standard: Standard) -> float:
+    def recommended(self, need: Need, standard: ServiceLevel) -> float:
         """Return the recommended pool capacity: ``need.enough``, rounded up."""
         return self.rounded(need.enough)
 
@@ -125,14 +125,14 @@ class WholeJobs:
         """Allowed increase in a team's mean wait over today's, in steps."""
         if self.guessed:
             return math.inf
-        return LONGER * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else LONGER
+        return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE
 
     @cached_property
-    def now(self) -> Outcome:
+    def now(self) -> QueueOutcome:
         """The simulation result with the current quotas."""
         return self.outcome(self.fixed, np.array([self.today]))
 
-    def outcome(self, rule: str, capacities: np.ndarray) -> Outcome:
+    def outcome(self, rule: str, capacities: np.ndarray) -> QueueOutcome:
         """Return the outcome of a rule at each capacity."""
         return replay(self.jobs, capacities, fixed=rule == self.fixed)
 
@@ -140,21 +140,21 @@ class WholeJobs:
         """Return the share of all work that is on time at each capacity."""
         return self.outcome(rule, capacities).total_in_time
 
-    def standard(self, in_time: float) -> Standard:
+    def standard(self, in_time: float) -> ServiceLevel:
         """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
-        return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
+        return ServiceLevel(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
 
-    def need(self, rule: str, standard: Standard) -> Need:
+    def need(self, rule: str, standard: ServiceLevel) -> Need:
         """Return the capacity that a rule requires."""
-        return whole_job_need(self.jobs, standard, fixed=rule == self.fixed)
+        return required_job_capacity(self.jobs, standard, fixed=rule == self.fixed)
 
     def rounded(self, units: float | None) -> float:
         """Round a capacity up; the result is an integer if all job sizes are integers."""
         return rounded_up(units, self.whole)
 
-    def recommended(self, need: Need, standard: Standard) -> float:
+    def recommended(self, need: Need, standard: ServiceLevel) -> float:
         """Return the recommended pool capacity, rounded up and verified by a replay."""
-        return rounded_enough(self.jobs, standard, need.enough or self.peak, self.rounded)
+        return round_up_until_sufficient(self.jobs, standard, need.enough or self.peak, self.rounded)
 
     def with_patience(self, seconds: float) -> WholeJobs | None:
         """Return a simulator with one deadline for all jobs, or None if the log is too short or unitless."""

@@ -12,9 +12,9 @@ from functools import cache, cached_property
 
 import numpy as np
 
-from camac_dra.planning.backfilling import Scheduler
-from camac_dra.planning.capacity import Need, Standard
-from camac_dra.planning.queues import TINY, Outcome
+from camac_dra.planning.backfilling import EasyScheduler
+from camac_dra.planning.capacity import Need, ServiceLevel
+from camac_dra.planning.queues import TINY, QueueOutcome
 
 # More units can make a backfilled schedule worse, so these multiples of a capacity must pass too.
 _NEIGHBOURS = np.linspace(1.005, 1.05, 10)
@@ -36,7 +36,7 @@ class Jobs:
     team: np.ndarray  # (J,) index
     deadline: np.ndarray  # (J,) the longest wait that is on time
     quotas: np.ndarray  # (K,) units
-    step: float  # seconds in a step, the unit of time of an `Outcome`
+    step: float  # seconds in a step, the unit of time of an `QueueOutcome`
     week: float  # seconds in a week; infinite if times have no known unit
 
     @property
@@ -95,13 +95,13 @@ class Jobs:
         return np.split(np.argsort(self.team, kind="stable"), np.cumsum(counts)[:-1])
 
     @cached_property
-    def _pool(self) -> Scheduler:
-        return Scheduler(self.submit, self.runtime, self.limit, self.size)
+    def _pool(self) -> EasyScheduler:
+        return EasyScheduler(self.submit, self.runtime, self.limit, self.size)
 
     @cached_property
-    def _team_pools(self) -> list[Scheduler]:
+    def _team_pools(self) -> list[EasyScheduler]:
         return [
-            Scheduler(self.submit[own], self.runtime[own], self.limit[own], self.size[own])
+            EasyScheduler(self.submit[own], self.runtime[own], self.limit[own], self.size[own])
             for own in self._members
         ]
 
@@ -116,7 +116,7 @@ class Jobs:
         return np.bincount(self._cell, values, math.prod(shape)).reshape(shape)
 
 
-def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> Outcome:
+def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> QueueOutcome:
     """Schedule all jobs at each capacity (B,), in one pool or, with ``fixed``, in a pool for each team.
 
     All of a job's work and wait count in the week of its submission. A job that is larger than its pool is
@@ -134,10 +134,10 @@ def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> Outcom
             undone[index] = jobs.by_week_and_team(jobs.work * never).sum(axis=0)
             wait[never] = wait.max(where=~never, initial=jobs.length)
         waits[index] = jobs.by_week_and_team(jobs.work * wait) / jobs.step
-    return Outcome(demanded, overdue, waits, undone, undone > 0.0, (demanded - overdue).sum(axis=(1, 2)))
+    return QueueOutcome(demanded, overdue, waits, undone, undone > 0.0, (demanded - overdue).sum(axis=(1, 2)))
 
 
-def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Need:
+def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = False) -> Need:
     """Return the minimum capacities at which the jobs meet the service level.
 
     Results have three significant digits, and are integers if all job sizes are integers.
@@ -149,7 +149,7 @@ def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Ne
     @cache
     def verdicts(capacity: float) -> tuple[bool, bool]:
         outcome = replay(jobs, np.array([capacity]), fixed=fixed)
-        return bool(standard.is_needed(outcome)[0]), bool(standard.is_enough(outcome)[0])
+        return bool(standard.meets_overall_target(outcome)[0]), bool(standard.meets_weekly_targets(outcome)[0])
 
     candidates = _candidates(jobs, standard.in_time, fixed)
     needed = _least_passing(candidates, lambda capacity: verdicts(capacity)[0])
@@ -161,10 +161,10 @@ def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Ne
     )
 
 
-def rounded_enough(jobs: Jobs, standard: Standard, units: float, round_up: Callable[[float], float]) -> float:
+def round_up_until_sufficient(jobs: Jobs, standard: ServiceLevel, units: float, round_up: Callable[[float], float]) -> float:
     """Round ``units`` up, then increase it until a replay in one pool meets the service level."""
     figure = round_up(units)
-    while figure < jobs.peak and not standard.is_enough(replay(jobs, np.array([figure])))[0]:
+    while figure < jobs.peak and not standard.meets_weekly_targets(replay(jobs, np.array([figure])))[0]:
         figure = round_up(max(1.001 * figure, float(jobs.size.min())))
     return figure
 

@@ -7,12 +7,12 @@ import math
 import numpy as np
 import pytest
 
-from camac_dra.planning.backfilling import Scheduler
+from camac_dra.planning.backfilling import EasyScheduler
 
 
-def scheduler_of(*jobs: tuple[float, float, float, float]) -> Scheduler:
+def scheduler_of(*jobs: tuple[float, float, float, float]) -> EasyScheduler:
     """Each job is (submit, runtime, limit, size)."""
-    return Scheduler(*np.array(jobs, float).T.copy())
+    return EasyScheduler(*np.array(jobs, float).T.copy())
 
 
 def random_log(seed: int, count: int = 150) -> np.ndarray:
@@ -95,7 +95,7 @@ def test_tiny_runtimes_and_infinite_limits_are_scheduled():
 
 def test_a_large_job_array_runs_in_waves():
     ones = np.ones(200_000)
-    waits = Scheduler(0 * ones, 60 * ones, 100 * ones, ones).waits(5_000)
+    waits = EasyScheduler(0 * ones, 60 * ones, 100 * ones, ones).waits(5_000)
     np.testing.assert_array_equal(waits, 60 * (np.arange(len(ones)) // 5_000))
 
 
@@ -105,7 +105,7 @@ def test_schedules_of_random_logs_match_the_reference_scheduler(seed):
     log = random_log(seed)
     submit, runtime, _, size = log
     capacity = [12, 20, 35, 60][seed % 4]
-    start = submit + Scheduler(*log).waits(capacity)
+    start = submit + EasyScheduler(*log).waits(capacity)
     expected, reservations = reference(log, capacity)
     np.testing.assert_array_equal(start, expected)
     assert all(start[head] <= reservation for head, reservation in reservations.items())
@@ -115,14 +115,14 @@ def test_schedules_of_random_logs_match_the_reference_scheduler(seed):
 @pytest.mark.parametrize("seed", range(12))
 def test_schedule_is_invariant_to_time_shifts_and_scaling(seed):
     submit, runtime, limit, size = log = random_log(seed, 2_000)
-    waits = Scheduler(*log).waits(21)
-    np.testing.assert_array_equal(Scheduler(submit + 43_200.1, runtime, limit, size).waits(21), waits)
-    np.testing.assert_allclose(Scheduler(*(0.1 * log)).waits(2.1), 0.1 * waits)
-    np.testing.assert_array_equal(Scheduler(submit, runtime, limit, 1e15 * size).waits(21e15), waits)
+    waits = EasyScheduler(*log).waits(21)
+    np.testing.assert_array_equal(EasyScheduler(submit + 43_200.1, runtime, limit, size).waits(21), waits)
+    np.testing.assert_allclose(EasyScheduler(*(0.1 * log)).waits(2.1), 0.1 * waits)
+    np.testing.assert_array_equal(EasyScheduler(submit, runtime, limit, 1e15 * size).waits(21e15), waits)
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_peak_is_the_maximum_concurrent_usage(seed):
     submit, runtime, _, size = log = random_log(seed)
     held = [size[(submit <= time) & (time < submit + runtime)].sum() for time in submit]
-    assert Scheduler(*log).peak == max(held)
+    assert EasyScheduler(*log).peak == max(held)

@@ -208,7 +208,7 @@ def test_resource_may_have_demand_in_only_some_weeks(tmp_path: Path) -> None:
     }
     assert "If you had only 0," not in plan.text()
     with_some = make_plan(str(path)).answers
-    assert all(resource.grew < 1.0 for resource in with_some)
+    assert all(resource.trend < 1.0 for resource in with_some)
 
 
 def test_monthly_table_gets_no_short_period_warning(tmp_path: Path) -> None:

@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from camac_dra.planning import capacity, learning, queues
-from camac_dra.planning.capacity import Standard, need_of
+from camac_dra.planning.capacity import ServiceLevel, need_of
 from camac_dra.planning.inputs import EXAMPLES, read_case
-from camac_dra.planning.queues import Outcome, Work, play, share_in_time
-from camac_dra.planning.rules import TODAY, WAYS
+from camac_dra.planning.queues import QueueOutcome, Work, play, share_in_time
+from camac_dra.planning.rules import FIXED_QUOTAS, WAYS
 from tests.planning.by_age import in_time
 
 SIMPLE = [name for name in WAYS if name != "learned"]
@@ -36,7 +36,7 @@ def sparse_work(seed: int) -> Work:
     return replace(work_of(seed), amounts=amounts, patience=rng.choice([1, 25, 90], 5), steps_in_week=70)
 
 
-def assert_same(outcome: Outcome, other: Outcome) -> None:
+def assert_same(outcome: QueueOutcome, other: QueueOutcome) -> None:
     for name, values in vars(outcome).items():
         np.testing.assert_allclose(values, getattr(other, name), rtol=1e-9, atol=1e-8, err_msg=name)
 
@@ -96,7 +96,7 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cases = [(work, WAYS[rule].rule(work)) for work in map(work_of, range(4))]
-    standard = Standard(0.95, np.array(0.5))
+    standard = ServiceLevel(0.95, np.array(0.5))
     bisected = [need_of(*case, standard) for case in cases]
     first = capacity._first
     monkeypatch.setattr(capacity, "_first", lambda grid, good, _: first(grid, good, False))
@@ -115,7 +115,7 @@ def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None
         work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
         for rule in SIMPLE:
             way = WAYS[rule].rule(work)
-            need = need_of(work, way, Standard(share, np.array(np.inf)))
+            need = need_of(work, way, ServiceLevel(share, np.array(np.inf)))
             assert need.needed == pytest.approx(share * amounts.sum(), rel=1e-12)
             assert not play(work, way, np.array([work.today])).waits.any()
 
@@ -144,7 +144,7 @@ def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
 @pytest.mark.parametrize("rule", SIMPLE)
 def test_gpu_teams_capacity_is_accurate_to_one_per_cent(rule: str) -> None:
     work = read_case(EXAMPLES["gpu_teams"]).work["gpus"]
-    needed = need_of(work, WAYS[rule].rule(work), Standard(0.99, np.array(np.inf))).needed
+    needed = need_of(work, WAYS[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))).needed
     assert needed is not None
     assert in_time(work, rule, 0.99 * needed) < 0.99 <= in_time(work, rule, 1.01 * needed)
 
@@ -161,7 +161,7 @@ def test_served_late_waiting_and_lost_shares_sum_to_one(seed: int, rule: str, id
     assert all((share > -1e-12).all() for share in shares.values())
     used = (shares["served"] + shares["late"]) * work.amounts.sum()
     assert (used <= capacities * (20 + work.patience.max() - 1) + 1e-9).all()
-    assert (shares["lost"] > 0.0).all() == (idle and rule == TODAY)
+    assert (shares["lost"] > 0.0).all() == (idle and rule == FIXED_QUOTAS)
 
 
 def test_three_hour_example_matches_a_manual_calculation() -> None:
@@ -174,7 +174,7 @@ def test_three_hour_example_matches_a_manual_calculation() -> None:
     seen: list[tuple[np.ndarray, np.ndarray]] = []
     play(work, WAYS["least_slack"].rule(work), np.array([2.0, 3.5, 4.0]), seen)
     assert seen[0][1].tolist() == [0, 1, 2]  # the cut hits urgent work, deferrable work, or no work
-    fixed = play(work, WAYS[TODAY].rule(work), np.array([2.0]))
+    fixed = play(work, WAYS[FIXED_QUOTAS].rule(work), np.array([2.0]))
     assert fixed.overdue[0, 0].tolist() == [2.0, 0.0]
     assert fixed.waits[0, 0].tolist() == [3.0, 0.0]  # 2 after the first hour, 1 after the second
 
@@ -183,6 +183,6 @@ def test_recommended_capacity_covers_the_busiest_week_despite_long_deadlines() -
     amounts = np.concatenate([np.full((20, 1), 2.0), np.full((20, 1), 6.0)])
     work = Work(amounts, np.array([100]), np.ones(1), np.zeros(1, int), np.array([6.0]), steps_in_week=20)
     rule = WAYS["least_slack"].rule(work)
-    need = need_of(work, rule, Standard(1.0, np.full((2, 1), 1000.0)))
+    need = need_of(work, rule, ServiceLevel(1.0, np.full((2, 1), 1000.0)))
     assert need.needed == pytest.approx(160.0 / 139.0, rel=0.01)  # the table's 40 steps, and 99 more
     assert need.enough == pytest.approx(6.0)

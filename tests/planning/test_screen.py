@@ -11,7 +11,7 @@ import pytest
 
 from camac_dra.planning import progress, report
 from camac_dra.planning.answer import stages
-from camac_dra.planning.progress import Progress, Screen
+from camac_dra.planning.progress import StageProgress, Screen
 from camac_dra.run import main
 
 DAYS = pd.date_range("2025-03-03", periods=40)
@@ -92,6 +92,6 @@ def test_a_long_stage_shows_a_progress_bar(monkeypatch, terminal):
 @pytest.mark.parametrize("patience", [None, "2d"])
 def test_stage_count_matches_the_stages_that_run(products, monkeypatch, patience):
     titles = []
-    monkeypatch.setattr(Progress, "begin", lambda _, title: titles.append(title))
+    monkeypatch.setattr(StageProgress, "begin", lambda _, title: titles.append(title))
     plan = report.make_plan(products, patience=patience)
     assert len(titles[1:]) == stages(plan.case, patience is not None)

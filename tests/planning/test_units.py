@@ -148,7 +148,7 @@ def test_steps_of_unknown_length_are_not_assumed_to_be_hours(tmp_path):
 
 
 def test_deadlines_longer_than_the_table_are_not_simulated(tmp_path):
-    assert list(make_plan(alternating_demand(tmp_path, "gpus", "s")).answers[0].if_patient) == [
+    assert list(make_plan(alternating_demand(tmp_path, "gpus", "s")).answers[0].enough_by_deadline) == [
         "if it cannot wait"
     ]
 
@@ -229,7 +229,7 @@ def test_partial_last_week_is_not_reported_as_growth(tmp_path):
     plan = make_plan(
         write(tmp_path, pd.DataFrame({"date": days, "gpus": np.where(days.day_of_week < 5, 20, 2)}))
     )
-    assert plan.answers[0].grew == 0.0
+    assert plan.answers[0].trend == 0.0
 
 
 @pytest.mark.slow

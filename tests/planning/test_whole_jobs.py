@@ -8,10 +8,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from camac_dra.planning.capacity import Need, Standard
-from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_job_need
+from camac_dra.planning.capacity import Need, ServiceLevel
+from camac_dra.planning.whole_jobs import Jobs, replay, round_up_until_sufficient, required_job_capacity
 
-ANY_WAIT = Standard(0.99, np.full((1, 1), math.inf))
+ANY_WAIT = ServiceLevel(0.99, np.full((1, 1), math.inf))
 
 
 def jobs_of(*rows, deadline=0.0, quotas=(1.0,), week=math.inf) -> Jobs:
@@ -75,25 +75,25 @@ def test_a_long_job_counts_in_each_week_in_which_it_runs():
 @pytest.mark.parametrize("size", [1.0, 8.0, 0.25, 1e9])
 def test_jobs_that_cannot_be_split_need_whole_multiples_of_their_size(size):
     jobs = jobs_of(*[(0, 10, size, 0)] * 5, (1_000, 10, size, 0), deadline=10.0)
-    assert whole_job_need(jobs, ANY_WAIT) == Need(3 * size, 3 * size)
-    assert whole_job_need(jobs, Standard(0.99, np.zeros((1, 1)))) == Need(3 * size, 5 * size)
+    assert required_job_capacity(jobs, ANY_WAIT) == Need(3 * size, 3 * size)
+    assert required_job_capacity(jobs, ServiceLevel(0.99, np.zeros((1, 1)))) == Need(3 * size, 5 * size)
 
 
 def test_recommended_capacity_covers_the_busiest_week_despite_long_deadlines():
     jobs = jobs_of(*[(0, 100, 1, 0)] * 10, (900, 100, 1, 0), deadline=1e6, week=100.0)
-    assert whole_job_need(jobs, ANY_WAIT) == Need(1, 10)
+    assert required_job_capacity(jobs, ANY_WAIT) == Need(1, 10)
 
 
 def test_fixed_quotas_are_scaled_up_until_every_team_has_enough():
     jobs = jobs_of((0, 10, 4, 0), (10, 10, 4, 1), quotas=(1.0, 2.0))
-    assert whole_job_need(jobs, ANY_WAIT) == Need(4, 4)
-    assert whole_job_need(jobs, ANY_WAIT, fixed=True) == Need(12, 12)
+    assert required_job_capacity(jobs, ANY_WAIT) == Need(4, 4)
+    assert required_job_capacity(jobs, ANY_WAIT, fixed=True) == Need(12, 12)
 
 
 @pytest.mark.parametrize("quotas", [(0.0, 2.0), (0.0, 0.0)])
 def test_fixed_shares_are_infeasible_if_a_team_has_no_quota(quotas):
     jobs = jobs_of((0, 10, 4, 0), (10, 10, 4, 1), quotas=quotas)
-    assert whole_job_need(jobs, ANY_WAIT, fixed=True) == Need(None, None)
+    assert required_job_capacity(jobs, ANY_WAIT, fixed=True) == Need(None, None)
 
 
 @pytest.mark.slow
@@ -101,12 +101,12 @@ def test_fixed_shares_are_infeasible_if_a_team_has_no_quota(quotas):
 @pytest.mark.parametrize("seed", range(10))
 def test_capacities_up_to_five_per_cent_above_the_result_meet_the_target(seed, fixed):
     jobs = random_jobs(seed)
-    standard = Standard(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
-    need = whole_job_need(jobs, standard, fixed=fixed)
+    standard = ServiceLevel(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
+    need = required_job_capacity(jobs, standard, fixed=fixed)
     assert need.enough >= need.needed
-    for units, passes in ((need.needed, standard.is_needed), (need.enough, standard.is_enough)):
+    for units, passes in ((need.needed, standard.meets_overall_target), (need.enough, standard.meets_weekly_targets)):
         assert passes(replay(jobs, np.arange(units, 1.05 * units), fixed=fixed)).all()
-    assert not standard.is_needed(replay(jobs, np.array([need.needed - 1]), fixed=fixed))[0]
+    assert not standard.meets_overall_target(replay(jobs, np.array([need.needed - 1]), fixed=fixed))[0]
 
 
 def test_rounding_up_skips_a_capacity_that_misses_the_target():
@@ -117,15 +117,15 @@ def test_rounding_up_skips_a_capacity_that_misses_the_target():
     def to_tens(units: float) -> float:
         return 10.0 * math.ceil(units / 10.0)
 
-    assert ANY_WAIT.is_enough(replay(jobs, np.array([25.0, 30.0]))).tolist() == [True, False]
-    assert rounded_enough(jobs, ANY_WAIT, 25.0, to_tens) == 40
-    assert rounded_enough(jobs, ANY_WAIT, 25.0, math.ceil) == 25
+    assert ANY_WAIT.meets_weekly_targets(replay(jobs, np.array([25.0, 30.0]))).tolist() == [True, False]
+    assert round_up_until_sufficient(jobs, ANY_WAIT, 25.0, to_tens) == 40
+    assert round_up_until_sufficient(jobs, ANY_WAIT, 25.0, math.ceil) == 25
 
 
 def test_search_rejects_a_capacity_if_slightly_larger_ones_miss_the_target():
     jobs = jobs_of((0, 10, 100, 0), (0, 100, 4, 0), (1, 5, 2, 0), (999, 1, 1, 0))
     jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
     standard = replace(ANY_WAIT, in_time=1.0)
-    passed = standard.is_needed(replay(jobs, np.arange(101.0, 107.0)))
+    passed = standard.meets_overall_target(replay(jobs, np.arange(101.0, 107.0)))
     assert passed.tolist() == [False, True, True, False, False, True]
-    assert whole_job_need(jobs, standard) == Need(106, 106)
+    assert required_job_capacity(jobs, standard) == Need(106, 106)
