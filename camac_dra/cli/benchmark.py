@@ -22,8 +22,8 @@ OPTIONS = {
     ),
     "--algorithms": option(
         "NAMES",
-        "Compare these algorithms (values of model.type), separated by commas. The default, own, is the "
-        "algorithm in each scenario's configuration.",
+        "Compare these algorithms (values of model.type), separated by commas. The default value, 'own', "
+        "selects the algorithm that each scenario is configured with.",
         default="own",
     ),
     "--seeds": option(

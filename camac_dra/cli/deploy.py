@@ -35,8 +35,8 @@ OPTIONS = {
     ),
     "--interval": option(
         "SECONDS",
-        "Make a decision at most once in this many seconds. By default there is no pause, except that "
-        "agents trained with model.bidding=slack follow their training step length on a real plant.",
+        "Start decisions at least this many seconds apart. The default is 0. On a real plant, agents "
+        "trained with model.bidding=slack default to the step length used in training.",
         type=float,
         default=0.0,
     ),
@@ -54,15 +54,16 @@ OPTIONS = {
     ),
     "--chaos": option(
         "FAULTS",
-        "Inject faults to test resilience, as in kill_agents=0.1,drop=0.05,seed=3. The rates kill_agents "
-        "(a fraction of the processes), kill_bus and partitions are per minute. For messages, drop is the "
-        "fraction lost and delay is the mean delay in seconds.",
+        "Inject faults to test resilience, as in kill_agents=0.1,drop=0.05,seed=3. Set kill_agents to the "
+        "fraction of agent processes killed per minute, and kill_bus and partitions to the number of bus "
+        "crashes and network partitions per minute. Set drop to the fraction of messages lost, and delay to "
+        "the mean message delay in seconds.",
         default="",
     ),
     "--plant": option(
         "PLANT",
-        "Control this real system: http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted "
-        "path of a function that returns your own plant. By default, the plant is simulated.",
+        "Control this real system: http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted path "
+        "of a function that returns a custom plant. By default, the plant is simulated.",
     ),
     "--evict": flag("On Kubernetes, evict any new pod that was admitted above its team's quota by mistake."),
     "--price": path_option(
@@ -156,13 +157,13 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
 
 
 def format_learned_line(deployed: Deployed) -> str:
-    """Return the output line that names the checkpoint of the agents that learned while deployed."""
+    """Return the output line with the path of the checkpoint that online learning saved."""
     assert deployed.learned is not None
     return f"Learned:     {deployed.learned.checkpoint} (pass it as --checkpoint to evaluate or deploy)"
 
 
 def deployment_exit_code(deployed: Deployed) -> int:
-    """Return the exit code of a deployment, or raise its failure."""
+    """Return a deployment's exit code, or re-raise the error that ended the deployment."""
     if deployed.failure is not None:
         raise deployed.failure
     return EXIT_SIGNAL_BASE + deployed.signal_number if deployed.signal_number else 0

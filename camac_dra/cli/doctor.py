@@ -108,16 +108,19 @@ def check_packages() -> Check:
             version = "missing"
         versions.append(f"{needed.name} {version}")
         if version == "missing" or not needed.specifier.contains(version, prereleases=True):
-            problems.append(f"{versions[-1]}, must be {needed.specifier}")
+            problems.append(f"{versions[-1]}, but {needed.specifier} is required")
     if problems:
         return Check("packages", Severity.FAILURE, "; ".join(problems), "pip install -r requirements.txt")
     return Check("packages", Severity.OK, ", ".join(versions))
 
 
 def check_cores(workers: int, torch_threads: int) -> Check:
-    """Check that processes times threads do not exceed the cores; oversubscription is very slow."""
+    """Check that the total thread count does not exceed the core count; oversubscription is very slow."""
     cores = available_cores()
-    found = f"{cores} for {workers} sampling processes and the learner, {torch_threads} torch threads each"
+    found = (
+        f"{cores} available for the learner and {workers} sampling processes, with {torch_threads} torch "
+        "threads each"
+    )
     if torch_threads > cores or (workers > 0 and (workers + 1) * torch_threads > cores + 1):
         remedy = f"--training.num_workers {max(0, cores - 1)} --training.torch_threads 1"
         return Check("cores", Severity.WARNING, found, remedy)
@@ -139,7 +142,9 @@ def check_gpu(needed: float) -> Check:
     names = gpu_names()
     if len(names) < needed:
         found = f"{', '.join(names) or 'torch finds no GPU'}; training.num_gpus requires {needed:g}"
-        remedy = "install an NVIDIA driver and run `make install TORCH_BUILD=gpu`, or --training.num_gpus 0"
+        remedy = (
+            "install an NVIDIA driver and run `make install TORCH_BUILD=gpu`, or pass --training.num_gpus 0"
+        )
         return Check("gpu", Severity.FAILURE, found, remedy)
     return Check("gpu", Severity.OK, ", ".join(names) or "none; runs use the CPU")
 
@@ -148,7 +153,10 @@ def check_shared_memory() -> Check:
     """Check the free shared memory; without enough, Ray's object store falls back to the slow disk."""
     if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
-    remedy = f"in a container: --shm-size=2g; else: mount -o remount,size=2G {SHARED_MEMORY_DIR}"
+    remedy = (
+        "start the container with --shm-size=2g, or on a host run `mount -o remount,size=2G "
+        f"{SHARED_MEMORY_DIR}`"
+    )
     return _check_size(
         "shared memory",
         shutil.disk_usage(SHARED_MEMORY_DIR).free,
@@ -190,7 +198,7 @@ def check_running_rays() -> Check:
             if process.environ().get("RAY_AUTH_MODE", _default_auth_mode(process.exe())).lower() != "token":
                 unguarded.append(f"{process.name()} {process.pid}")
     if not unguarded:
-        return Check("running Rays", Severity.OK, "none without authentication")
+        return Check("running Rays", Severity.OK, "no unauthenticated Ray server is running")
     found = f"{', '.join(unguarded)}: no token is required, so anyone who can connect can run code"
     remedy = "stop Ray, export RAY_AUTH_MODE=token, run `ray get-auth-token --generate`, and restart it"
     return Check("running Rays", Severity.WARNING, found, remedy)
@@ -208,7 +216,7 @@ def check_ray() -> Check:
     """Check that Ray starts and runs a task, in a subprocess."""
     environment = {**os.environ, "PYTHONWARNINGS": "ignore"}
     command = [sys.executable, "-c", _START_RAY]
-    logs = "look at the logs under /tmp/ray/session_latest/logs"
+    logs = "check the logs under /tmp/ray/session_latest/logs"
     try:
         result = subprocess.run(
             command, capture_output=True, text=True, timeout=RAY_START_TIMEOUT, check=False, env=environment

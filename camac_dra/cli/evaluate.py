@@ -30,8 +30,8 @@ OPTIONS = {
     ),
     "--heuristics": option(
         "NAMES",
-        "Compare with these heuristics: a comma-separated list of names, all, or none. The default is the "
-        "heuristics that suit the problem.",
+        "Compare with these heuristics: a comma-separated list of names, all, or none. By default, the "
+        "heuristics that suit the problem are used.",
     ),
     "--record": path_option(
         "FILE.hdf5",
@@ -59,7 +59,9 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if args.policy is not None or folder is None:
         policy = make_heuristic(args.policy, config)
         if args.record is not None:
-            raise ConfigurationError(f"--record: applies only to trained agents, got --policy {args.policy}")
+            raise ConfigurationError(
+                f"--record: applies only to trained agents, so it cannot be used with --policy {args.policy}"
+            )
     else:
         policy = load_policy_for(folder, problem, trust=args.trust or config)
         policy.action_mode = args.action_mode or policy.action_mode

@@ -44,4 +44,4 @@ def _init(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return 0
 
 
-COMMAND = Command(_init, "Create a configuration from a table of your own demand.", OPTIONS)
+COMMAND = Command(_init, "Create a configuration from a table of demand.", OPTIONS)

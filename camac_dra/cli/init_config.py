@@ -35,7 +35,7 @@ _NO_PATIENCE = (
 
 
 def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) -> list[str]:
-    """Write a configuration and its traces, all or nothing, and return the lines to print.
+    """Write a configuration and its traces (all files or none), and return the lines to print.
 
     Args:
         options: the command-line options, by name.
@@ -59,7 +59,9 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     zone = options["timezone"]
     if zone is None and source is not requested:
         zone = EXAMPLE_ZONES[requested.file]
-        demand.notes.append(f"The example's times are assumed to be in {zone}; --timezone ZONE changes that.")
+        demand.notes.append(
+            f"The example's times are assumed to be in {zone}. Pass --timezone ZONE to change this."
+        )
     if zone is not None:
         demand = in_zone(demand, zone)
     known = known_of(demand, source)
@@ -99,7 +101,9 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
         check_zone(options["timezone"])
     for name in _PRICE_OPTIONS[1:]:
         if options[name] is not None and options["price"] is None:
-            raise ConfigurationError(f"--{name}: needs --price FILE, the table that has this column")
+            raise ConfigurationError(
+                f"--{name}: selects a column of the price table, so it requires --price FILE"
+            )
     if options["price"] is not None and source.patience is None:
         raise ConfigurationError(_NO_PATIENCE)
 
@@ -107,7 +111,7 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
 def _derive(
     demand: Demand, source: Source, known: Known, options: Mapping[str, Any], zone: str | None
 ) -> Derived:
-    """Return the aligned prices and the settings derived from the options."""
+    """Return the prices, aligned with the demand's time steps, and the settings derived from the options."""
     if source.patience is None:
         return Derived(timezone=zone)
     patience = int(known.patience.max())
@@ -119,11 +123,11 @@ def _derive(
         step = (
             ""
             if demand.step_seconds is None
-            else f" (the demand has one every {format_step(demand.step_seconds)})"
+            else (f" (the table has one step every {format_step(demand.step_seconds)})")
         )
         raise ConfigurationError(
-            f"--patience: must let some work wait longer than one step{step}, or none can move to a cheaper "
-            f"time, got {source.patience!r}: allow two steps or more, or use a table with shorter steps"
+            f"--patience: {source.patience!r} lets no work wait longer than one step{step}, so nothing can "
+            "move to a cheaper time. Allow at least two steps, or use a table with shorter steps"
         )
     reading = PriceOptions(
         options["price"], options["price_column"], options["price_time"], options["decimal"]

@@ -10,8 +10,8 @@ from camac_dra.utils.schema.model import ACTION_MODES
 CONFIG = {
     "--config": path_option(
         "FILE",
-        "Load this YAML or JSON configuration. Without it, the checkpoint's configuration is used if "
-        "there is one, or else the default problem.",
+        "Load this YAML or JSON configuration. By default, the checkpoint's configuration is used, or the "
+        "default problem if there is no checkpoint.",
     ),
     "--scenario": path_option(
         "NAME",
@@ -122,8 +122,8 @@ DEMAND_TABLE = {
     ),
     "--step": option(
         "TIME",
-        "Set the length of a time step, such as 15min. With auto, the default for plan, steps are short "
-        "enough for the job durations and for --patience.",
+        "Set the length of a time step, such as 15min. Pass auto to derive it from the job durations and "
+        "--patience. The plan command uses auto by default.",
     ),
 }
 
@@ -131,8 +131,8 @@ DEMAND_TABLE = {
 WORKLOAD = {
     "--quotas": path_option(
         "FILE",
-        "Read each team's current quota from this table (team,units), or from the demand table's column "
-        "of this name.",
+        "Read each team's current quota from this table, which has the columns team and units. You can also "
+        "name a column of the demand table.",
     ),
     "--patience": option(
         "TIMES",

@@ -23,8 +23,8 @@ OPTIONS = {
     ),
     "--cost": option(
         "MONEY",
-        "Set the cost of holding one unit for an hour or, for consumables such as kWh or GPU-hours, the "
-        "cost of one unit.",
+        "Set the hourly cost of one unit of capacity. For consumables such as kWh or GPU-hours, this is the "
+        "cost per unit.",
         type=float,
     ),
     "--late_cost": option(

@@ -62,7 +62,9 @@ def resolve_checkpoint_and_config(
     from camac_dra.models.policy_loading import changed, saved_config
 
     if args.action_mode is not None and args.policy is not None:
-        raise ConfigurationError(f"--action_mode: applies only to trained agents, got --policy {args.policy}")
+        raise ConfigurationError(
+            f"--action_mode: applies only to trained agents, so it cannot be used with --policy {args.policy}"
+        )
     if args.checkpoint is None:
         if args.policy is None:
             raise ConfigurationError("--checkpoint: is required unless --policy names a heuristic")
@@ -86,7 +88,7 @@ def resolve_checkpoint_and_config(
 
 
 def _check_no_training_settings(overrides: dict[str, Any]) -> None:
-    """Raise `ConfigurationError` for overrides that were fixed when the policy was trained."""
+    """Raise `ConfigurationError` if an override changes a setting that only applies during training."""
     for name in overrides:
         if re.match(r"(model|training)\.(?!evaluation_|report$)", name):
             raise ConfigurationError(

@@ -57,7 +57,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
-    """Train and return the exit code; ``resume`` overrides the resume command printed after a signal."""
+    """Train and return the exit code. If given, ``resume`` is the command to print after an interrupt."""
     from camac_dra.training.training_loop import Status
 
     path = experiment.run.path

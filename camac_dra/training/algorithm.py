@@ -1,4 +1,4 @@
-"""The training iteration around a learner (sample, learn, send weights), and the algorithm factories."""
+"""One training iteration (sample, learn, send weights), and the functions that build algorithms."""
 
 from __future__ import annotations
 
@@ -191,8 +191,8 @@ class ArrayAlgorithm:
     ) -> bool:
         """Roll back an iteration that a shutdown cut short, so that a resumed run can repeat it in full.
 
-        Returns whether it was rolled back. A checkpointed replay buffer cannot be rolled back once the
-        fragments have been ``learned`` from.
+        Returns whether the iteration was rolled back. ``learned`` is true if the learner has already
+        trained on the fragments; a checkpointed replay buffer then makes a rollback impossible.
         """
         if not self.stopping or self.env_runner is None or sampling is None or seconds_left() > 0.0:
             return False
@@ -290,7 +290,10 @@ class ArrayAlgorithm:
         lost = self.learner.lost_on_resume()
         if not self._episodes_were_reset:
             return lost
-        warning = "Sampling begins new episodes; only training.num_workers 0 continues the running ones"
+        warning = (
+            "Sampling begins new episodes, because episodes in progress can be resumed only if "
+            "training.num_workers is 0"
+        )
         return warning if lost is None else f"{warning}. {lost}"
 
 

@@ -81,7 +81,7 @@ def check_training_setup(config: Config, team: Team | None = None, *, gpu_elsewh
     if differing := teams[0].differences(teams[-1]):
         raise ConfigurationError(
             "environment.dynamics: evaluation must use the same agents, resources, observations and actions "
-            f"as training, which has {'; '.join(differing.values())}"
+            f"as training, but these differ: {'; '.join(differing.values())}"
         )
     return teams[0]
 

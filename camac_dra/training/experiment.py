@@ -102,7 +102,7 @@ class Experiment:
             self.algorithm: TrainingAlgorithm
             if options.address is not None and training.num_gpus and not training.num_learners:
                 self.algorithm = RemoteAlgorithm(config, team)
-                options.display.say(f"Learning on a GPU of {self.algorithm.host}")
+                options.display.say(f"Training on a GPU on {self.algorithm.host}")
             else:
                 self.algorithm = make_algorithm(config, team)
             stack.callback(self.algorithm.stop)
@@ -152,8 +152,8 @@ class Experiment:
         run_dir = find_run_directory(path)
         if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
             raise ConfigurationError(
-                f"--{min(fixed)}: cannot be changed when a run is resumed, because it stays in its folder. "
-                "Copy a checkpoint elsewhere and resume from the copy"
+                f"--{min(fixed)}: cannot be changed when a run is resumed, because the run stays in its "
+                "folder. Copy a checkpoint elsewhere and resume from the copy"
             )
         with ExitStack() as undo:  # lock the folder first, so that no other process changes it meanwhile
             run = None if run_dir is None else RunDirectory.open(run_dir)
@@ -173,7 +173,7 @@ class Experiment:
             if (lost := checkpoint.lost or experiment.algorithm.lost_on_resume()) is not None:
                 options.display.say(lost)
             if moved := run.checkpoints.set_aside_after(checkpoint.iteration):
-                options.display.say(f"Set aside {len(moved)} later checkpoints in {moved[0].parent}")
+                options.display.say(f"Moved {len(moved)} later checkpoints to {moved[0].parent}")
             run.write_config(config)
             run.add_provenance(_provenance(config) | {"resumed_from": str(source)})
             undo.pop_all()
@@ -287,15 +287,16 @@ def _resumed_config(
     """Return the configuration and the policy mapping for a resumed run."""
     if "online" in checkpoint.state:
         raise CheckpointError(
-            f"{source}: holds agents that learned in a deployment, not a training run to resume. "
-            f"To continue their learning: deploy --learn --checkpoint {source}"
+            f"{source}: contains agents that learned in a deployment, so it cannot be resumed as a training "
+            f"run. To continue learning, run: deploy --learn --checkpoint {source}"
         )
     name = f"{source}/{CONFIG}"
     for setting in changed(checkpoint.config, name, overrides):
         if setting not in CHANGEABLE_ON_RESUME:
             raise ConfigurationError(
                 f"--{setting}: cannot be changed when a run is resumed, since the saved state depends on "
-                f"the old value; start a new run, or change one of {', '.join(sorted(CHANGEABLE_ON_RESUME))}"
+                "the old value. Start a new run instead. Only these settings can be changed: "
+                f"{', '.join(sorted(CHANGEABLE_ON_RESUME))}"
             )
     config = saved_config(checkpoint.config, name, overrides, trust=options.trust)
     current = _check_setup(config, options, checkpoint.team)

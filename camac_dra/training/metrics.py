@@ -37,7 +37,7 @@ class MetricsTracker:
             ConfigurationError: the value is not a number, or the name belongs to a single value.
         """
         self._check(metric_name, self._values)
-        self._series.setdefault(metric_name, []).append(_number(metric_name, value))
+        self._series.setdefault(metric_name, []).append(_to_float(metric_name, value))
 
     def set_value(self, metric_name: str, value: float) -> None:
         """Set a single value, such as an overall success rate, replacing any previous one.
@@ -46,7 +46,7 @@ class MetricsTracker:
             ConfigurationError: the value is not a number, or the name belongs to a series.
         """
         self._check(metric_name, self._series)
-        self._values[metric_name] = _number(metric_name, value)
+        self._values[metric_name] = _to_float(metric_name, value)
 
     def _check(self, name: str, others: Mapping[str, Any]) -> None:
         if not name or name in others or name.startswith("/") or name.endswith("/") or name.count("/") > 1:
@@ -84,7 +84,7 @@ class MetricsTracker:
         """
         suffix = Path(path).suffix.lower()
         if suffix not in (".json", ".csv"):
-            raise ConfigurationError(f"path of metrics must end in .json or .csv, got {str(path)!r}")
+            raise ConfigurationError(f"the metrics path must end in .json or .csv, got {str(path)!r}")
         MetricsExporter(suffix.removeprefix(".")).export(self.to_dict(), path)
 
     def to_dict(self) -> dict[str, Any]:
@@ -107,22 +107,22 @@ class MetricsTracker:
             for name, value in flat(content):
                 if isinstance(value, Sequence) and not isinstance(value, str):
                     loaded._check(name, loaded._values)
-                    loaded._series[name] = [_number(name, math.nan if v is None else v) for v in value]
+                    loaded._series[name] = [_to_float(name, math.nan if v is None else v) for v in value]
                 else:
                     loaded.set_value(name, math.nan if value is None else value)
         except (AttributeError, ConfigurationError) as error:
-            raise CheckpointError(f"metrics must be numbers and lists of them by name: {error}") from None
+            raise CheckpointError(f"metrics must map names to numbers or lists of numbers: {error}") from None
         self._series = loaded._series
         self._values = loaded._values
 
 
-def _number(name: str, value: Any) -> float:
+def _to_float(name: str, value: Any) -> float:
     try:
         if not isinstance(value, (bool, str)) and np.ndim(value) == 0:
             return float(value)
     except (TypeError, ValueError):
         pass
-    raise ConfigurationError(f"value of the metric {name!r} must be a number, got {value!r}")
+    raise ConfigurationError(f"metric {name!r} must be a number, got {value!r}")
 
 
 LAG = "off_policy_lag"  # mean lag of the sampling weights, in updates
@@ -173,9 +173,9 @@ class TrainingHistory:
 
     def add_iteration(self, row: Row, episodes: Sequence[Mapping[str, float]]) -> None:
         """Add a row from `iteration_row`, and the episodes that ended in that iteration."""
-        if _interval(self.iterations + 1) > _interval(self.iterations):
+        if _curve_stride(self.iterations + 1) > _curve_stride(self.iterations):
             self.curves = {name: column[::2] for name, column in self.curves.items()}
-        if self.iterations % _interval(self.iterations + 1) == 0:
+        if self.iterations % _curve_stride(self.iterations + 1) == 0:
             rows = len(next(iter(self.curves.values()), ()))
             for name in dict.fromkeys([*self.curves, *row]):
                 self.curves.setdefault(name, [None] * rows).append(row.get(name))
@@ -235,7 +235,7 @@ class TrainingHistory:
                 seconds=float(timing["seconds"]),
             )
         except (KeyError, TypeError, AttributeError) as error:
-            raise CheckpointError(f"metrics.json of the checkpoint is damaged: {error!r}") from None
+            raise CheckpointError(f"the checkpoint's metrics.json is damaged: {error!r}") from None
 
 
 def team_reward(episode: Mapping[str, float]) -> float:
@@ -248,7 +248,7 @@ def training_score(row: Row) -> float | None:
     return row.get("return_per_agent", row.get("earned"))
 
 
-def _interval(iterations: int) -> int:
+def _curve_stride(iterations: int) -> int:
     """Return the number of iterations between two entries of the curves: 1, 2, 4, ..."""
     return 1 << (max(iterations - 1, 0) // MAX_ROWS).bit_length()
 
@@ -312,7 +312,7 @@ def learner_metrics_by_policy(result: Mapping[str, Any]) -> Breakdown:
 
 
 def policy_breakdown(result: Mapping[str, Any]) -> Breakdown:
-    """Return the finite per-policy metrics, without the scheduled ones that all policies share."""
+    """Return the finite per-policy metrics, except scheduled hyperparameters, which all policies share."""
     learned = learner_metrics_by_policy(result).items()
     finite = {
         name: {policy: value for policy, value in values.items() if math.isfinite(value)}
@@ -328,7 +328,10 @@ def agent_breakdown(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
 
 
 def extremes(values: Row) -> Row:
-    """Return all values or, beyond `MAX_BREAKDOWN_SIZE`, that many of the lowest and highest, sorted."""
+    """Return the values, reduced to the lowest and highest if there are more than `MAX_BREAKDOWN_SIZE`.
+
+    The reduced result is sorted.
+    """
     if len(values) <= MAX_BREAKDOWN_SIZE:
         return values
     ranked = sorted(values.items(), key=lambda item: item[1])

@@ -197,7 +197,10 @@ class OnlineLearner:
         return targets.lerp(trained, fading * skill[:, None, None])
 
     def _draw_rows(self, known: torch.Tensor) -> torch.Tensor:
-        """Sample each agent's training rows from its ``known`` steps (n, R, T), favouring recent ones."""
+        """Sample each agent's training rows, favouring recent steps.
+
+        ``known`` (n, R, T) marks the steps that may be sampled.
+        """
         age = np.arange(known.shape[2])[::-1]
         odds = known.numpy() * 0.5 ** (age / (_HALF_LIFE_DAYS * self._settings.day))
         cumulative = odds.reshape(len(odds), -1).cumsum(axis=1)

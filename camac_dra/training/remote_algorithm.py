@@ -56,7 +56,8 @@ class RemoteAlgorithm:
             seconds = max(START_SECONDS, config.training.wait_limit or WAIT_SECONDS)
             if not ray.wait([self._actor.__ray_ready__.remote()], timeout=seconds)[0]:
                 raise ConfigurationError(
-                    f"no GPU became free within {seconds:g} s: use --num_gpus 0, or a longer --wait"
+                    f"no GPU became free within {seconds:g} s. Increase --wait, or pass --num_gpus 0 to "
+                    "train on the CPU"
                 )
             self.host = self._call("start", config, team)
         except BaseException:

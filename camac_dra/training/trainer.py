@@ -129,7 +129,7 @@ class Trainer:
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
         if change is not None:
             warn_once(
-                f"{type(self.env).__name__} has its own {change}, so the Trainer runs it directly, one "
+                f"{type(self.env).__name__} has a custom {change}, so the Trainer runs it directly, one "
                 "episode at a time and without workers. This is slower than running parallel environments"
             )
         sequential = change is not None
@@ -205,9 +205,11 @@ class Trainer:
         name = type(self).__name__
         overrides = overridden_methods(self, Trainer, ["train_episode", "evaluate", "score"])
         if "train_episode" in overrides:
-            warn_once(f"train does not call {name}.train_episode. To use it, call it in your own loop")
+            warn_once(
+                f"train() does not call {name}.train_episode. To use your override, call it in a custom loop"
+            )
         if "evaluate" in overrides and "score" not in overrides and self.config.training.early_stopping:
-            warn_once(f"training.early_stopping uses score, not {name}.evaluate. Override score too")
+            warn_once(f"training.early_stopping uses score(), not {name}.evaluate(). Override score() too")
 
     def train_episode(self) -> dict[str, float]:
         """Train on one episode, and return its reward, loss and metrics by name.
@@ -224,7 +226,10 @@ class Trainer:
         return {name: values[-1] for name, values in results.items()}
 
     def _train(self, num_episodes: int, length: int, round_size: int, total: int, env_steps: int) -> Series:
-        """Train on episodes of ``length`` steps, from ``env_steps`` into a schedule of ``total`` episodes."""
+        """Train on episodes of ``length`` steps.
+
+        Schedules span ``total`` episodes, and continue from step ``env_steps``.
+        """
         algorithm = self._algorithm or self._make_algorithm(length, round_size, total)
         algorithm.counters.env_steps = env_steps
         self._learner.set_schedules(env_steps)
@@ -293,9 +298,9 @@ class Trainer:
         self._stop()
         self._algorithm = None
 
-    def _record(self, algorithm: ArrayAlgorithm, earlier: int, results: Series, row: Row) -> None:
-        """Record an iteration and its finished episodes. ``earlier`` is the offset of the step counter."""
-        self.env_steps = earlier + algorithm.counters.env_steps
+    def _record(self, algorithm: ArrayAlgorithm, step_offset: int, results: Series, row: Row) -> None:
+        """Record the metrics of an iteration and of its finished episodes."""
+        self.env_steps = step_offset + algorithm.counters.env_steps
         self.episodes += len(algorithm.episodes)
         metrics = {name: row[name] for name in LEARNER_METRICS if name in row and name != "loss"}
         for episode in algorithm.episodes:
@@ -344,7 +349,7 @@ class Trainer:
         return metrics
 
     def score(self) -> float:
-        """Return the validation score used for ``early_stopping``, in the better of the action modes."""
+        """Return the validation score used for ``early_stopping``: the higher score of the action modes."""
         self._check_scalers_unchanged()
         self._sync_environment()
         modes = self._policy_for(MOST_LIKELY).action_modes
@@ -405,8 +410,8 @@ class Trainer:
         write_checkpoint(path, checkpoint, replace=True)
         if self._sequential:
             warn_once(
-                f"A checkpoint holds the settings of {type(self.env).__name__}, but not its code: the "
-                "commands evaluate and deploy would run without it. Use Trainer.evaluate instead"
+                f"The checkpoint contains the settings of {type(self.env).__name__}, but not its code, so "
+                "the evaluate and deploy commands would run without that code. Use Trainer.evaluate instead"
             )
 
     def load_checkpoint(self, path: StrPath) -> None:
@@ -425,7 +430,8 @@ class Trainer:
         description = self._model_description()
         if state.get("model") != description:
             raise CheckpointError(
-                f"{path}: belongs to another model: {state.get('model')}, this one is {description}"
+                f"{path}: belongs to another model: it was saved from {state.get('model')}, but this "
+                f"Trainer's model is {description}"
             )
         self._close()
         with fitting(path), self._on_learner_device():  # the optimiser's state belongs on that device

@@ -83,7 +83,7 @@ class TrainingLoop:
 
     @property
     def _run(self) -> RunDirectory:
-        assert self._folder is not None, "a loop without a folder can only train"
+        assert self._folder is not None, "this operation requires a run directory"
         return self._folder
 
     # State
@@ -119,7 +119,7 @@ class TrainingLoop:
         )
 
     def _action_mode(self) -> str:
-        """Return the mode that did better in the latest evaluation."""
+        """Return the action mode that scored higher in the latest evaluation."""
         last = self.history.evaluations[-1] if self.history.evaluations else {}
         return str(last.get("action_mode", MOST_LIKELY))
 
@@ -358,9 +358,9 @@ class TrainingLoop:
     def _failure_error(self, error: ConfigurationError | ModelError) -> ConfigurationError | ModelError:
         cause = getattr(error, "cause", error)  # Ray wraps errors raised in other processes
         return type(cause)(
-            f"{cause}; training failed in iteration {self.history.iterations + 1}, "
-            f"{self._describe_checkpoints()}. "
-            f"Fix it, then resume: python -m camac_dra.run resume {self._run.path}"
+            f"{cause}. Training failed in iteration {self.history.iterations + 1}; "
+            f"{self._describe_checkpoints()}. Fix the error, then resume: python -m camac_dra.run resume "
+            f"{self._run.path}"
         )
 
     def _describe_checkpoints(self) -> str:

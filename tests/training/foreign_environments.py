@@ -63,7 +63,9 @@ class Signals(ParallelEnv):
 
 
 class Forbidding(Signals):
-    """Two of three actions are allowed in each step, and higher ones earn more; ``leaver`` stays.
+    """An environment with action masks: two of three actions are valid, and higher ones earn more.
+
+    Unlike in `Signals`, ``leaver`` does not terminate early.
 
     Masks are in the observations, or in the infos, which omit them every third step. With ``several``, an
     action has two parts, and the second must be 1.

@@ -99,7 +99,7 @@ def evaluated(run, folder, *options):
 
 
 @pytest.mark.slow
-def test_validation_scores_both_modes_and_the_checkpoint_records_the_better(run):
+def test_checkpoint_records_the_action_mode_with_the_higher_validation_score(run):
     last = metrics_of(run)["evaluations"][-1]
     assert last["score_most_likely"] == 0.0
     assert last["score"] == last["score_sampled"] == pytest.approx(BEST, abs=1.5)
@@ -156,7 +156,7 @@ def test_episode_batches_sample_different_actions(run):
 
 
 @pytest.mark.slow
-def test_the_progress_line_shows_training_and_validation_on_one_scale(trained):
+def test_progress_line_shows_training_and_validation_scores_on_the_same_scale(trained):
     reward, validation = map(float, re.fullmatch(r"reward (\S+)  validation (\S+)", trained[1][-1]).groups())
     assert reward == pytest.approx(validation, abs=2.5)
 
@@ -208,7 +208,7 @@ def test_trainer_score_uses_the_better_mode():
     assert trainer.score() == scores["score_sampled"] > scores["score_most_likely"]
 
 
-def test_a_rule_has_no_action_mode(capsys):
+def test_action_mode_option_is_rejected_for_a_heuristic(capsys):
     assert main(["evaluate", "--policy", "greedy", "--action_mode", "sampled"]) == 2
     assert "--action_mode" in capsys.readouterr().err
 

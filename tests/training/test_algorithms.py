@@ -134,7 +134,7 @@ def test_non_finite_rewards_stop_training_at_the_last_good_state(make: Make, kin
         algorithm.train()
     good = algorithm.learner.get_state()
     counters = algorithm.counters
-    with pytest.raises(TrainingDivergedError, match=r"finite.* got NaN or infinity"):
+    with pytest.raises(TrainingDivergedError, match=r"contain NaN or infinity"):
         algorithm.train()
     assert algorithm.counters == counters
     assert_equal_states(algorithm.learner.get_state(), good)
@@ -162,7 +162,8 @@ def test_an_update_that_diverges_is_rolled_back(
         return (loss * torch.inf if quantity == "loss" else loss + root), metrics
 
     monkeypatch.setattr(algorithm.learner, "loss", poisoned)
-    with pytest.raises(TrainingDivergedError, match=f"the {quantity} must be finite"):
+    subject = "loss" if quantity == "loss" else "gradient norm"
+    with pytest.raises(TrainingDivergedError, match=f"the {subject} must be finite"):
         algorithm.train()
     monkeypatch.undo()
     assert_equal_states(algorithm.learner.get_state(), good)
@@ -235,7 +236,7 @@ def test_the_critic_learns_normalised_returns(make: Make) -> None:
 
 def test_requesting_a_missing_gpu_is_rejected(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 0)
-    with pytest.raises(ConfigurationError, match="a GPU is needed, but torch sees none"):
+    with pytest.raises(ConfigurationError, match="is 1, but torch finds no GPU"):
         make(num_gpus=1.0)
 
 

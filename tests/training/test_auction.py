@@ -141,9 +141,9 @@ def test_always_inactive_agent_is_not_updated() -> None:
 def test_other_mechanisms_and_one_step_episodes_are_rejected() -> None:
     config = problem(mechanism="proportional")
     with pytest.raises(
-        CapabilityError, match=r"needs environment\.mechanism 'highest_bid', got 'proportional'"
+        CapabilityError, match=r"requires environment\.mechanism to be 'highest_bid', got 'proportional'"
     ):
         Auction(config, Team.of(VectorEnvironment(config.environment, 1)))
     config = problem(max_episode_length=1)
-    with pytest.raises(CapabilityError, match="max_episode_length of at least 2"):
+    with pytest.raises(CapabilityError, match="max_episode_length must be at least 2"):
         Auction(config, Team.of(VectorEnvironment(config.environment, 1)))

@@ -47,10 +47,12 @@ def test_incompatible_algorithm_is_logged_and_skipped(tmp_path: Path) -> None:
     assert [run.config.training.seed for run in runs[1:3]] == [0, 1]
     assert all(run.config.training.num_episodes == 24 for run in runs)
     (line,) = messages
-    assert line.startswith("Left out: gnn does not fit edge: environment.observation_type: must be 'field'")
+    assert line.startswith(
+        "Left out: gnn does not support edge: environment.observation_type: must be 'field'"
+    )
 
 
-def test_scenario_algorithm_does_not_force_its_action_type_on_others(tmp_path: Path) -> None:
+def test_other_algorithms_do_not_inherit_the_bid_action_type(tmp_path: Path) -> None:
     """Only market agents use bid actions; `init` generates such configurations."""
     scenario = tmp_path / "mine.yaml"
     scenario.write_text("environment: {num_agents: 3}\nmodel: {type: market}\n")
@@ -59,7 +61,7 @@ def test_scenario_algorithm_does_not_force_its_action_type_on_others(tmp_path: P
     assert kinds == ["bids", "discrete"]
 
 
-def test_other_algorithms_use_their_own_settings_and_the_same_held_out_episodes(tmp_path: Path) -> None:
+def test_switching_the_algorithm_changes_its_settings_but_not_the_test_episodes(tmp_path: Path) -> None:
     _, own, other = grid(["supply_chain"], [OWN, "actor_critic"], 1, tmp_path, {"model.gamma": 0.9})
     assert (own.config.model.type, own.config.model.learning_rate) == ("evolution", 0.03)
     assert (other.config.model.type, other.config.model.learning_rate) == ("actor_critic", 0.001)
@@ -79,9 +81,14 @@ def test_other_algorithms_use_their_own_settings_and_the_same_held_out_episodes(
             {},
             r"model.type: must be .*, got 'actor_critc'. Did you mean 'actor_critic'\?",
         ),
-        ("edge", "gnn", {}, r"--algorithms: must fit a scenario:\n  gnn does not fit edge"),
-        ("test", OWN, {"training.seed": 3}, "--training.seed: is set by the benchmark itself, see --seeds"),
-        ("simple_spread", "market", {}, r"market does not fit simple_spread: .* got 'market', which trades"),
+        ("edge", "gnn", {}, r"--algorithms: no algorithm supports any .*:\n  gnn does not support edge"),
+        ("test", OWN, {"training.seed": 3}, "--training.seed: is set by the benchmark itself. Use --seeds"),
+        (
+            "simple_spread",
+            "market",
+            {},
+            r"market does not support simple_spread: .* 'market' trades resources",
+        ),
     ],
 )
 def test_invalid_grid_is_rejected_before_any_run_starts(
@@ -95,8 +102,11 @@ def test_invalid_grid_is_rejected_before_any_run_starts(
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--scenarios", ","], "--scenarios: must name at least one, got none"),
-        (["--algorithms", ","], "--algorithms: must fit a scenario:\n  got none"),
+        (["--scenarios", ","], "--scenarios: is empty. Name at least one scenario"),
+        (
+            ["--algorithms", ","],
+            "--algorithms: no algorithm supports any of the scenarios:\n  the list of algorithms is empty",
+        ),
         (["--seeds", "1000000000"], "--seeds: must be from 1 to 1000, got 1000000000"),
         (["--output", "damaged"], "result.json: must be a readable .json file, got: Expecting value"),
         (["--address", "nowhere:1"], "--address: must be where a Ray cluster answers"),
@@ -137,7 +147,9 @@ def test_locked_or_unwritable_output_folder_is_rejected(tmp_path: Path) -> None:
 
 def test_missing_or_unknown_logger_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "wandb", None)  # as if it were not installed
-    with pytest.raises(ConfigurationError, match="--loggers: wandb is not installed: pip install wandb"):
+    with pytest.raises(
+        ConfigurationError, match=r"--loggers: wandb is not installed\. Run: pip install wandb"
+    ):
         make_loggers(["wandb"])
     with pytest.raises(ConfigurationError, match="--loggers: each must be one of wandb, mlflow, got 'comet'"):
         make_loggers(["comet"])
@@ -202,9 +214,7 @@ def test_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Pat
         ("all", "a"): 0.65,  # the middle two of 0.5, 0.5, 0.8 and 1.0
         ("all", "b"): 0.3,  # of seed 0 only
     }
-    assert findings.answer().startswith(
-        "a is best, b second: a run of the former beats a run of the latter with"
-    )
+    assert findings.answer().startswith("a is best, followed by b. A run of a beats a run of b with")
     assert findings.improvement == [{"better": "a", "than": "b", "probability": 1.0, "low": 1.0, "high": 1.0}]
     half = [row["share"] for row in findings.profiles if row["threshold"] == pytest.approx(0.5)]
     assert half == [0.5, 0.0]
@@ -215,7 +225,7 @@ def test_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_csv_files_load_in_pandas_and_the_report_names_the_best_algorithm(
+def test_results_are_written_as_csv_files_and_an_html_report(
     finished_runs: list[Run], tmp_path: Path
 ) -> None:
     BenchmarkResults.of(finished_runs).write(tmp_path, "again")
@@ -239,7 +249,7 @@ def test_csv_files_load_in_pandas_and_the_report_names_the_best_algorithm(
         assert set(known.split()) <= set(table.columns), name
     page = (tmp_path / "report.html").read_text()
     assert "<h1>a learns best.</h1>" in page
-    assert "far: rule, a simple rule, reaches 60.0 %, trained agents 50.0 %." in page
+    assert "far: rule, a simple rule, reaches 60.0 %, while trained agents reach 50.0 %." in page
     assert {path.stem for path in (tmp_path / "pictures").iterdir()} == {
         "profiles",
         "learning_near",
@@ -270,7 +280,7 @@ def test_third_party_environment_can_be_benchmarked(
     assert {row["seed"] for row in findings.curves} == {0, 1}
     findings.write(tmp_path, "again")
     page = (tmp_path / "report.html").read_text()
-    assert "signals: no optimum is known, 100 % is the best training run." in page
+    assert "signals: no optimum is known, so 100 % is the best training run." in page
 
 
 def test_report_needs_both_baselines_and_a_finished_run(finished_runs: list[Run]) -> None:
@@ -319,7 +329,7 @@ def test_killed_benchmark_resumes_without_repeating_finished_runs(
     assert "best rule" in capsys.readouterr().out
 
     assert main(words) == 0
-    assert "2 of 2 runs are done already" in capsys.readouterr().err
+    assert "2 of 2 runs are already done" in capsys.readouterr().err
     assert {path: path.stat().st_mtime_ns for path in results} == results
     assert main([*words[:-1], "900"]) == 2
-    assert "was started with other settings" in capsys.readouterr().err
+    assert "was started with different values for" in capsys.readouterr().err

@@ -137,7 +137,7 @@ def rewrite_manifest(saved: Path, **changes: Any) -> None:
         ({"iteration": "many"}, "manifest.json is foreign or damaged"),
     ],
 )
-def test_other_versions_and_invalid_manifests_are_rejected(
+def test_invalid_or_unsupported_manifest_is_rejected(
     saved: Path, changes: dict[str, Any], message: str
 ) -> None:
     rewrite_manifest(saved, **changes)
@@ -155,7 +155,7 @@ def test_folders_without_a_readable_manifest_are_rejected(saved: Path, tmp_path:
         read_checkpoint(saved)
 
 
-class Malice:
+class MaliciousPickle:
     """Makes a folder when it is unpickled."""
 
     def __init__(self, folder: Path) -> None:
@@ -166,8 +166,8 @@ class Malice:
 
 
 def test_code_in_a_checkpoint_never_runs(saved: Path, tmp_path: Path) -> None:
-    """This holds even with a matching manifest, since the manifest can be edited too."""
-    data = pickle.dumps(Malice(tmp_path / "code_ran"))
+    """A matching hash in the manifest must not help, since an attacker can edit the manifest too."""
+    data = pickle.dumps(MaliciousPickle(tmp_path / "code_ran"))
     (saved / STATE).write_bytes(data)
     record = json.loads((saved / MANIFEST).read_text())
     record["files"][STATE] = hashlib.sha256(data).hexdigest()
@@ -208,7 +208,7 @@ def test_differences_from_another_environment_are_listed(
 
 
 @contextmanager
-def largest_file(size: int) -> Iterator[None]:
+def file_size_limit(size: int) -> Iterator[None]:
     """Limit files to ``size`` bytes, to simulate a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
@@ -222,7 +222,7 @@ def test_a_full_disk_leaves_the_last_good_checkpoint(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path / "checkpoints", keep=1)
     good = store.save(make_checkpoint(1))
     big = make_checkpoint(2, rows=50_000)
-    with largest_file(100_000), pytest.raises(OutputError, match=r"iteration_000002: .*the disk is full"):
+    with file_size_limit(100_000), pytest.raises(OutputError, match=r"iteration_000002: .*the disk is full"):
         store.save(big)
     assert [path.name for path in store.folder.iterdir()] == ["iteration_000001"]
     assert read_checkpoint(good).iteration == 1
@@ -290,7 +290,7 @@ def test_latest_and_best_checkpoints_are_kept(
     assert latest.name == f"iteration_{len(scores) - 1:06d}"
 
 
-def test_saving_again_only_adds_a_missing_score(tmp_path: Path) -> None:
+def test_existing_checkpoint_is_rewritten_only_to_add_a_score(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path, keep=1)
     path = store.save(make_checkpoint(1, score=None))
     before = path.stat().st_ino

@@ -56,7 +56,7 @@ def test_highest_action_requests_all_pending_demand_under_a_protocol() -> None:
     assert build_config(None).environment.max_multiple == 3.0
 
 
-def test_dqn_acts_per_resource_under_a_protocol_unless_given_a_model(root: Path) -> None:
+def test_dqn_defaults_to_per_resource_actions_under_a_protocol(root: Path) -> None:
     """A single level for all resources loses more demand than greedy, but is all a `DQNAgent` supports."""
     path = root / "rllib_configs" / "specification.yaml"
     config = build_config(path)
@@ -181,7 +181,7 @@ def test_deferral_price_changes_rewards_but_not_metrics(small: Any) -> None:
 
 
 @pytest.mark.parametrize("gamma", [1.0, 0.95])
-def test_deferral_price_pays_interest_on_the_backlog_under_discounting(small: Any, gamma: float) -> None:
+def test_discounted_deferral_price_adds_an_interest_term_for_the_backlog(small: Any, gamma: float) -> None:
     """Apart from this interest, only the final backlog makes the reward shaping depend on the actions."""
     environment = small(environment__credit="individual").environment
     rest = []

@@ -89,7 +89,7 @@ def test_reward_is_measured_before_credit_assignment() -> None:
     assert (fair.episodes["reward"] != fair.efficiency).all()
 
 
-def test_a_trained_policy_acts_on_observations_under_its_agreement() -> None:
+def test_trained_policy_is_evaluated_with_its_own_agreement_protocol() -> None:
     config = problem()
     policy = ByObservation()
     alone = evaluate(policy, config, EPISODES, SEED)
@@ -117,7 +117,7 @@ def test_share_of_optimum_is_a_ratio_of_sums() -> None:
     assert (row.measures["efficiency"], row.measures["jain"]) == (12.0, 0.75)
 
 
-def test_non_positive_total_optimum_gives_no_share() -> None:
+def test_share_of_optimum_is_none_if_the_optimum_is_not_positive() -> None:
     reference = Reference(optimum=np.array([-2.0, 4.0]))
     row = summarise([result([-2.5, 2.0])], reference)
     assert row.share_of_oracle == pytest.approx(-0.25)
@@ -133,12 +133,12 @@ def test_near_zero_optimum_does_not_distort_the_interval() -> None:
     assert row.interval.low == pytest.approx(0.5)
 
 
-def test_one_run_in_one_episode_has_no_interval() -> None:
+def test_single_episode_of_a_single_run_has_no_confidence_interval() -> None:
     row = summarise([result([5.0])], Reference(optimum=np.array([10.0])))
     assert (row.share_of_oracle, row.interval) == (0.5, None)
 
 
-def test_interval_bootstraps_episodes_for_one_run_and_runs_for_several() -> None:
+def test_bootstrap_resamples_runs_if_there_are_several_and_episodes_otherwise() -> None:
     reference = Reference(optimum=np.full(8, 10.0))
     efficiency = np.arange(1.0, 9.0)
     one = summarise([result(list(efficiency))], reference)
@@ -216,8 +216,8 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
     assert "central" in lines["myopic"]
     assert "3 held-out episodes, seed 11" in text
     assert "The optimum is" in text
-    assert "myopic is told who leaves with this step; the agents are not." in text
-    assert text.count("is told") == 1
+    assert "myopic knows who leaves with this step; the agents do not." in text
+    assert text.count("; the agents do not.") == 1
 
 
 @pytest.mark.parametrize(
@@ -261,7 +261,7 @@ def test_table_reports_whether_training_beat_the_best_rule(
 
 
 @pytest.mark.parametrize(
-    ("served", "guess"), [(1.0, "was it a weekend?"), (0.0, "that no policy can do better.")]
+    ("served", "guess"), [(1.0, "because it was a weekend."), (0.0, "that no policy can do better.")]
 )
 def test_table_suggests_real_capacities_when_a_rule_is_optimal(served: float, guess: str) -> None:
     result = evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)
@@ -303,7 +303,7 @@ def test_table_explains_a_missing_optimum() -> None:
 
 
 def test_empty_policy_list_and_zero_episodes_are_rejected() -> None:
-    with pytest.raises(ConfigurationError, match="policies must contain at least one policy, got none"):
+    with pytest.raises(ConfigurationError, match=r"policies is empty\. Pass at least one policy"):
         compare([], problem(), 1, SEED)
     with pytest.raises(ConfigurationError, match="num_envs must be at least 1, got 0"):
         evaluate(HEURISTICS["greedy"](), problem(), 0, SEED)

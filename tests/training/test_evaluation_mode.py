@@ -37,7 +37,7 @@ def divergence(algorithm: ArrayAlgorithm) -> float:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", IN_TRAINING_MODE)
-def test_ppo_matches_sampling_probabilities_and_warns_once_about_the_layer(
+def test_mode_dependent_layer_does_not_change_ppo_probabilities(
     make: Make, layer: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     algorithm = with_layer(make, layer)

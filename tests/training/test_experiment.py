@@ -44,7 +44,7 @@ from tests.training.small_runs import (
 
 
 @pytest.mark.slow
-def test_metrics_have_the_specified_structure_and_the_curves(finished: Path) -> None:
+def test_metrics_file_has_the_documented_structure(finished: Path) -> None:
     metrics = json.loads((finished / "metrics.json").read_text())
     training = metrics["training"]
     assert len(training["episode_rewards"]) == len(training["episode_losses"]) == 4 * ITERATIONS
@@ -216,8 +216,8 @@ def test_reward_failure_during_training_keeps_the_last_good_checkpoint(small: An
     with (
         pytest.raises(
             ConfigurationError,
-            match=r"reward_fn: .*got nan .*failed in iteration 2, the last good checkpoint is .*_000001\. "
-            "Fix it, then resume: python -m camac_dra.run resume ",
+            match=r"reward_fn: .*got nan .*failed in iteration 2; the last good checkpoint is .*_000001\. "
+            "Fix the error, then resume: python -m camac_dra.run resume ",
         ),
         Experiment.start(rewarded_by(config, Failing(calls))) as experiment,
     ):
@@ -287,7 +287,7 @@ def test_non_finite_weights_are_never_saved(small: Any, monkeypatch: pytest.Monk
 
         monkeypatch.setattr(learner, "learn", poisoned)
         with pytest.raises(
-            TrainingDivergedError, match=r"iteration 2: weights of policy 'shared' must be finite"
+            TrainingDivergedError, match=r"iteration 2: policy 'shared' has NaN or infinite weights"
         ):
             experiment.train()
         assert experiment.run.checkpoints.latest().name == "iteration_000001"
@@ -324,7 +324,7 @@ def test_folder_creation_errors_are_reported(small: Any, monkeypatch: pytest.Mon
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(Path, "mkdir", fail)
-    with pytest.raises(OutputError, match=f"cannot be created: {os.strerror(code)}; choose another location"):
+    with pytest.raises(OutputError, match=f"cannot be created: {os.strerror(code)}. Choose another location"):
         Experiment.start(small())
 
 

@@ -169,7 +169,7 @@ def test_factored_credit_requires_multi_discrete_actions_and_per_resource_reward
         small_config(factored_credit=True),
         lambda num_envs, seed: OneComponentEarns(num_envs, seed, split=False),
     )
-    with pytest.raises(ConfigurationError, match="must return rewards by resource, got none"):
+    with pytest.raises(ConfigurationError, match="per-resource rewards, but the environment returned none"):
         algorithm.train()
     algorithm.stop()
 

@@ -1,4 +1,4 @@
-"""Runs on third-party environments: awkward action spaces, NaN, and fair rows in the comparison."""
+"""Edge cases in third-party environments: unusual action spaces, NaN, and equal treatment of baselines."""
 
 from __future__ import annotations
 

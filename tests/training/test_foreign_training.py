@@ -151,7 +151,7 @@ def policy_with_constant_value(algorithm: ArrayAlgorithm, value: float) -> Any:
 
 
 @pytest.mark.slow
-def test_heterogeneous_departing_agents_learn_a_near_optimal_policy(tmp_path: Path) -> None:
+def test_agents_with_different_spaces_and_lifetimes_learn_a_near_optimal_policy(tmp_path: Path) -> None:
     config = foreign(
         tmp_path,
         training__num_episodes=1000,
@@ -327,7 +327,7 @@ def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_old_checkpoints_without_a_rows_key_read_grids_as_rows(
+def test_checkpoint_without_the_rows_manifest_key_behaves_as_before(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checkpoints of commit 74f5e3e have no ``rows`` in their manifests."""

@@ -66,7 +66,7 @@ def test_json_round_trip_is_exact(episodes: list[tuple[float, float]]) -> None:
     assert TrainingHistory.from_metrics(json.loads(json_bytes(history.to_metrics()))) == history
 
 
-def test_episodes_get_their_iteration_loss_and_success_rate_covers_recent_episodes() -> None:
+def test_training_section_summarises_the_finished_episodes() -> None:
     history = TrainingHistory()
     for loss in (2.0, 1.0):
         ended = [{"reward": 10.0 * loss, "success_rate": loss - 1.0}] * RECENT_EPISODES
@@ -79,7 +79,7 @@ def test_episodes_get_their_iteration_loss_and_success_rate_covers_recent_episod
 
 @pytest.mark.parametrize("damage", [{"curves": None}, {"timing": {}}, {"training": []}])
 def test_damaged_metrics_are_rejected(damage: dict[str, Any]) -> None:
-    with pytest.raises(CheckpointError, match=r"metrics.json of the checkpoint is damaged"):
+    with pytest.raises(CheckpointError, match=r"the checkpoint's metrics.json is damaged"):
         TrainingHistory.from_metrics({**TrainingHistory().to_metrics(), **damage})
 
 

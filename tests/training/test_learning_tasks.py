@@ -73,7 +73,7 @@ def test_centralized_critic_solves_the_two_step_game(learn: Any, seed: int) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("recurrent_size", "low", "high"), [(16, 0.95, 1.0), (None, 0.4, 0.6)])
-def test_only_a_recurrent_policy_solves_the_cue_task(
+def test_only_a_recurrent_policy_solves_the_memory_task(
     learn: Any, recurrent_size: int | None, low: float, high: float
 ) -> None:
     policy, _ = learn(
@@ -89,7 +89,7 @@ def test_only_a_recurrent_policy_solves_the_cue_task(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["attention", "gnn"])
-def test_attention_finds_the_marked_neighbour_and_ignores_masked_rows(learn: Any, kind: str) -> None:
+def test_attention_policy_solves_the_marked_neighbour_task(learn: Any, kind: str) -> None:
     policy, _ = learn(
         MarkedNeighbourTask,
         kind=kind,

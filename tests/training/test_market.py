@@ -132,7 +132,7 @@ def test_bids_decrease_with_price_and_never_exceed_the_queue(body: str | None) -
     assert (bids.diff(dim=1) <= 1e-6).all()
 
 
-def test_attention_body_mixes_resources_and_is_permutation_equivariant() -> None:
+def test_attention_across_resources_is_permutation_equivariant() -> None:
     learner, fragment = learner_and_episode(problem().with_value("model.body", "attention"))
     seen, _ = learner._inputs_and_gains("shared", fragment)  # (rows, R, S)
     network = learner.policies["shared"].torso
@@ -166,7 +166,7 @@ def test_irrelevant_settings_are_reset_to_their_defaults() -> None:
     )
 
 
-def test_body_settings_are_applied_and_validated(capsys: pytest.CaptureFixture[str]) -> None:
+def test_network_body_settings_are_applied_and_validated(capsys: pytest.CaptureFixture[str]) -> None:
     model = {"type": "market", "body": "gnn", "num_heads": 2, "hidden_sizes": [6], "message_size": 3}
     config = build_config({"model": model})
     assert (config.model.num_heads, config.model.message_size) == (2, Config().model.message_size)

@@ -67,9 +67,9 @@ def test_csv_export_has_one_row_per_value(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("call", "match"),
     [
-        (lambda t: t.record("loss", "high"), "value of the metric 'loss' must be a number, got 'high'"),
-        (lambda t: t.record("loss", np.ones(2)), "value of the metric 'loss' must be a number"),
-        (lambda t: t.record("loss", True), "value of the metric 'loss' must be a number, got True"),
+        (lambda t: t.record("loss", "high"), "metric 'loss' must be a number, got 'high'"),
+        (lambda t: t.record("loss", np.ones(2)), "metric 'loss' must be a number"),
+        (lambda t: t.record("loss", True), "metric 'loss' must be a number, got True"),
         (lambda t: t.record("training/success_rate", 1.0), "either a series or a single value, got"),
         (lambda t: t.set_value("loss", 1.0), "either a series or a single value, got 'loss'"),
         (lambda t: t.record("a/b/c", 1.0), "must be NAME or SECTION/NAME"),
@@ -86,6 +86,6 @@ def test_invalid_input_is_rejected_without_side_effects(call: Any, match: str) -
 def test_load_dict_rejects_malformed_content_without_side_effects() -> None:
     tracker = filled_tracker()
     for content in ({"loss": "high"}, {"a": {"b": {"c": [1]}}}, [1]):
-        with pytest.raises(CheckpointError, match="metrics must be numbers and lists of them by name"):
+        with pytest.raises(CheckpointError, match="metrics must map names to numbers or lists of numbers"):
             tracker.load_dict(content)  # type: ignore[arg-type]
     assert tracker.get_summary() == filled_tracker().get_summary()

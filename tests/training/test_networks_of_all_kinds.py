@@ -114,12 +114,12 @@ def test_network_trains_resumes_and_acts_the_same_after_loading(kind: str, tmp_p
         # The second fragment begins mid-episode, with a non-zero hidden state.
         assert_learning_sees_what_sampling_saw(algorithm, algorithm.env_runner.sample())
     whole = experiment.run.path
-    assert_alike(trained, load_policy(whole), experiment.config)
+    assert_same_actions(trained, load_policy(whole), experiment.config)
     halfway = shutil.copytree(whole / "checkpoints" / "iteration_000004", tmp_path / "halfway")
     assert_same_training(whole, resume(halfway, training__name="rest")[1])
 
 
-def assert_alike(one: JointPolicy, other: JointPolicy, config: Config) -> None:
+def assert_same_actions(one: JointPolicy, other: JointPolicy, config: Config) -> None:
     """Assert that both policies act identically over several steps, as their hidden states evolve."""
     env = vector_environment(config, 2, 5)
     observations = env.reset(5)
@@ -178,7 +178,7 @@ def naive_values(module: Any, fragment: Any) -> np.ndarray:
 
 
 @pytest.mark.slow
-def test_one_sequence_is_enough_to_learn_from(tmp_path: Path) -> None:
+def test_recurrent_policy_trains_on_a_single_sequence(tmp_path: Path) -> None:
     one = {"num_envs": 1, "num_episodes": 2, "policies": "per_agent"}
     with Experiment.start(config_of("gru", tmp_path, **one)) as experiment:
         assert experiment.algorithm.train()["learners"]
@@ -202,14 +202,14 @@ def test_recurrent_values_match_step_by_step_evaluation(tmp_path: Path) -> None:
         np.testing.assert_allclose(values, expected[:-1], rtol=1e-4, atol=1e-5)
 
 
-def test_a_policy_for_each_group_is_shared_by_its_members(tmp_path: Path) -> None:
+def test_agents_in_a_group_share_one_policy(tmp_path: Path) -> None:
     with Experiment.start(config_of("by_group", tmp_path, num_episodes=4)) as experiment:
         team = experiment.algorithm.team
         assert team.policies == ("left", "right")
         assert team.assignment == (0, 1, 1, 1)
 
 
-def test_groups_are_needed_for_policies_by_group(tmp_path: Path) -> None:
+def test_per_group_policies_are_rejected_without_groups(tmp_path: Path) -> None:
     config = config_of("centralized", tmp_path, policies="by_group", critic="local")
     message = (
         r"'by_group' needs agents of several groups, got 4 agents .*environment\.constraints\.num_groups make"
@@ -244,7 +244,7 @@ def test_unknown_model_options_are_rejected(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_model_may_have_layers_that_it_does_not_use(tmp_path: Path) -> None:
+def test_model_with_unused_layers_can_be_trained(tmp_path: Path) -> None:
     config = config_of("policy_gradient", tmp_path, num_episodes=4)
     model = config.model.model_copy(update={"type": "tests.training.custom_model.Spare"})
     with Experiment.start(config.model_copy(update={"model": model})) as experiment:

@@ -43,7 +43,7 @@ def train_on(learner: OnlineLearner, observations: np.ndarray) -> dict[str, np.n
 
 
 @pytest.mark.slow
-def test_learning_agents_find_the_new_cheap_hours(policy: JointPolicy) -> None:
+def test_online_learning_adapts_when_the_cheap_hours_shift(policy: JointPolicy) -> None:
     before = {name: value.clone() for name, value in policy.actors[0].state_dict().items()}
     rows = evaluate_against_baselines(policy, policy.config, []).savings.rows
     assert rows["trained"].share_by_period[-3:].max() < 0.1
@@ -82,7 +82,7 @@ def test_restored_learner_continues_exactly(policy: JointPolicy, observations: n
 
 
 @pytest.mark.slow
-def test_the_first_update_needs_a_day_and_the_history_is_bounded(
+def test_history_spans_at_least_a_day_and_stays_bounded(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
     learner = learner_of(policy)
@@ -97,7 +97,7 @@ def test_the_first_update_needs_a_day_and_the_history_is_bounded(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rate", [1e3, 1e30])
-def test_diverged_candidates_are_rejected(policy: JointPolicy, rate: float) -> None:
+def test_updates_with_diverged_weights_are_rejected(policy: JointPolicy, rate: float) -> None:
     in_training = VectorEnvironment(policy.config.environment)
     in_training.reset(0)
     seen = np.stack(
@@ -129,7 +129,9 @@ def test_updates_are_rejected_in_the_first_two_days(policy: JointPolicy, observa
 
 
 @pytest.mark.slow
-def test_updates_are_rejected_in_a_nearly_full_pool(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_updates_are_rejected_when_load_is_near_capacity(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
     crowded = observations.copy()
     crowded[:, :, Column.POOL_LOAD] = 3.0 * (np.array([0.7, 0.9, 0.9]) - 0.7)
     assert (train_on(learner_of(policy), crowded)["accepted"] > 0).tolist() == [True, False, False]
@@ -147,7 +149,7 @@ def test_updates_are_rejected_with_few_or_intermittent_prices(
 
 
 @pytest.mark.slow
-def test_updates_that_save_nothing_are_rejected(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_updates_that_do_not_reduce_cost_are_rejected(policy: JointPolicy, observations: np.ndarray) -> None:
     cannot_wait = observations.copy()
     cannot_wait[:, 0, Column.PATIENCE] = 1.0
     assert (train_on(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]

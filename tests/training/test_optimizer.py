@@ -61,7 +61,7 @@ def test_non_finite_loss_or_gradient_leaves_the_weights_unchanged() -> None:
     with pytest.raises(TrainingDivergedError, match="the loss must be finite, got inf"):
         optimizer.step(loss_of(module) * torch.inf)
     root = module[0].weight[0, 0].sub(module[0].weight[0, 0].item()).sqrt()  # 0, with an infinite slope
-    with pytest.raises(TrainingDivergedError, match="the gradient must be finite"):
+    with pytest.raises(TrainingDivergedError, match="the gradient norm must be finite"):
         optimizer.step(loss_of(module) + root)
     assert all(torch.equal(*pair) for pair in zip(module.parameters(), before, strict=True))
 
@@ -87,7 +87,7 @@ def test_unknown_optimizer_is_rejected() -> None:
         Optimizer(network(), "adma")
 
 
-def test_parts_are_clipped_separately() -> None:
+def test_parameter_groups_are_clipped_separately() -> None:
     """A large gradient in one part must not shrink the update of another."""
     module = nn.ModuleDict({"steep": nn.Linear(2, 1), "flat": nn.Linear(2, 3)})
     optimizer = Optimizer(module, "sgd", 1.0, 1.0, parts=[module["steep"], module["flat"]])

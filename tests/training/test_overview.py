@@ -1,4 +1,4 @@
-"""The leading curves in TensorBoard."""
+"""The overview curves that TensorBoard shows first."""
 
 from __future__ import annotations
 
@@ -22,13 +22,15 @@ SCORE = "0_overview/1_score"
     ("settings", "previews"),
     [({}, 11), ({"training.evaluation_interval": 2}, 0), ({"training.num_episodes": 100}, 0)],
 )
-def test_previews_are_added_only_if_needed_and_cheap(settings: dict[str, Any], previews: int) -> None:
+def test_extra_curve_points_are_evaluated_only_if_needed_and_cheap(
+    settings: dict[str, Any], previews: int
+) -> None:
     config = build_config({}, {"training.evaluation_interval": None, **settings})
     assert sum(preview_due(config, i, i - 1, i, 24) for i in range(1, 25)) == previews
 
 
 @pytest.mark.slow
-def test_previews_and_reference_line_do_not_change_training(
+def test_logging_overview_curves_does_not_change_training(
     small: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = small(

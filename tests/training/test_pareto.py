@@ -118,7 +118,9 @@ def test_interrupted_training_is_resumed(root: Path, tmp_path: Path, trained: li
     assert (last[0].iteration, last[0].score) == (last[1].iteration, last[1].score)
 
 
-def test_heuristic_points_are_reproducible_and_inside_the_reference_box(root: Path, tmp_path: Path) -> None:
+def test_heuristic_results_are_reproducible_and_within_the_hypervolume_bounds(
+    root: Path, tmp_path: Path
+) -> None:
     study = ParetoStudy(config(root), tmp_path)
     points = study.heuristics(["greedy", "fair_share"])
     assert [point.method for point in points] == ["greedy", "fair_share"]
@@ -135,7 +137,7 @@ def test_heuristic_points_are_reproducible_and_inside_the_reference_box(root: Pa
 def test_study_folder_rejects_a_different_config(root: Path, tmp_path: Path) -> None:
     ParetoStudy(config(root), tmp_path)
     ParetoStudy(config(root, **{"training.seed": 7}), tmp_path)  # seeds are given to each run
-    with pytest.raises(ConfigurationError, match=r"which differ in model.gamma. Use the original"):
+    with pytest.raises(ConfigurationError, match=r"different values for model.gamma. Use the original"):
         ParetoStudy(config(root, **{"model.gamma": 0.5}), tmp_path)
 
 

@@ -89,7 +89,7 @@ def test_loading_a_run_returns_its_best_policy(config: Any) -> None:
 
 
 @pytest.mark.slow
-def test_policies_of_other_environments_and_networks_are_refused(config: Any) -> None:
+def test_policy_for_another_environment_or_network_is_rejected(config: Any) -> None:
     setup = config()
     with Experiment.start(setup) as experiment:
         learner = experiment.algorithm.learner

@@ -62,7 +62,7 @@ def test_progress_lines_are_printed_periodically_and_at_the_end() -> None:
     assert stream.getvalue().splitlines()[1] == " 10.0%  reward 1  50 agent steps/s  0:09 left"
 
 
-def test_bar_shows_percentage_rate_and_time_left_and_ignores_markup() -> None:
+def test_progress_bar_shows_percentage_rate_and_time_left() -> None:
     stream = io.StringIO()
     display = BarDisplay(Console(file=stream, force_terminal=True, width=120, color_system=None))
     display.begin("Training [bold]", 0, 100)
@@ -74,7 +74,7 @@ def test_bar_shows_percentage_rate_and_time_left_and_ignores_markup() -> None:
         assert text in shown
 
 
-def test_without_a_terminal_there_is_no_bar(capsys: pytest.CaptureFixture[str]) -> None:
+def test_progress_bar_is_hidden_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     assert not isinstance(make_display(quiet=False), BarDisplay)
     make_display(quiet=True).say("nothing")
     assert not capsys.readouterr().err
@@ -106,7 +106,7 @@ def test_sighup_requests_a_stop_but_never_interrupts(names: str) -> None:
 
 
 @pytest.mark.usefixtures("hangup_not_ignored")
-def test_the_second_hangup_does_not_interrupt_the_cleanup_of_a_command() -> None:
+def test_second_sighup_does_not_interrupt_cleanup() -> None:
     def command() -> int:
         with StopRequest():
             signal.raise_signal(signal.SIGHUP)
@@ -117,7 +117,7 @@ def test_the_second_hangup_does_not_interrupt_the_cleanup_of_a_command() -> None
 
 
 @pytest.mark.usefixtures("hangup_not_ignored")
-def test_under_nohup_a_hangup_stays_ignored() -> None:
+def test_sighup_stays_ignored_under_nohup() -> None:
     def command() -> int:
         with StopRequest() as stop:
             signal.raise_signal(signal.SIGHUP)

@@ -119,7 +119,7 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
         ([5.0, 4.0, 3.0, 2.0], "Training did not improve the agents"),
     ],
 )
-def test_the_page_says_whether_more_training_would_help(earned: list[float], heading: str) -> None:
+def test_page_reports_whether_more_training_would_help(earned: list[float], heading: str) -> None:
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS["greedy"]()
     scores = list(zip((10, 20, 30, 40), earned, strict=True))

@@ -54,7 +54,7 @@ def train(algorithm: ArrayAlgorithm, lag: float = 1.0, actors: int = 2) -> None:
 
 
 @pytest.mark.ray
-def test_actors_sample_ahead_resume_and_are_replaced(
+def test_remote_sampling_survives_resumes_and_actor_failures(
     ray_cluster: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     algorithm = make()

@@ -44,7 +44,10 @@ class Scripted(Heuristic):
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    """Two held-out days of 4 units an hour, priced 3 and 1 alternately: 384 if run at once, 192 at best."""
+    """Return a problem with two held-out days, 4 units of demand per hour, and prices alternating 3 and 1.
+
+    Running all work immediately costs 384, and the optimum costs 192.
+    """
     return priced(tmp_path, [3.0, 1.0] * 48, np.full((96, 1), 4.0), 48)
 
 
@@ -93,7 +96,7 @@ def test_dropping_all_work_saves_nothing(config: Config) -> None:
 
 
 @pytest.mark.slow
-def test_table_lists_all_baselines_and_reports_a_loss(config: Config) -> None:
+def test_table_reports_when_a_baseline_beats_the_agents(config: Config) -> None:
     comparison = compared(config, 4.0, names=None, learning=Scripted("learning", 1.0, 7.0))
     assert comparison.savings is not None
     rules = ["cheap_hours", "price_rank", "receding_horizon"]
@@ -106,7 +109,7 @@ def test_table_lists_all_baselines_and_reports_a_loss(config: Config) -> None:
 
 
 @pytest.mark.slow
-def test_win_without_the_strong_baselines_is_not_overstated(config: Config) -> None:
+def test_headline_is_qualified_if_some_baselines_were_not_run(config: Config) -> None:
     page = build_comparison_page(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
     assert page.findings[0].title == ["Trained agents: 37.5 % less cost.", "No rule tried here does as well."]
 
@@ -133,7 +136,7 @@ def test_precomputed_baselines_give_the_same_comparison(config: Config) -> None:
     assert compared(config, 4.0, baselines=baselines).to_dict() == here.to_dict()
 
 
-def test_the_learning_row_is_subject_to_the_time_limit(config: Config) -> None:
+def test_online_learning_evaluation_respects_the_time_limit(config: Config) -> None:
     hurried = config.with_value("training.evaluation_time_limit", 0.0)
     comparison = compared(hurried, 4.0, learning=Scripted("learning", 4.0))
     assert list(comparison.rows) == ["trained"]
@@ -191,7 +194,7 @@ def test_page_for_a_flat_price_reports_nothing_to_save(tmp_path: Path, price: fl
     assert "nan" not in page.text()
 
 
-def test_gpu_carbon_states_its_actual_assumptions() -> None:
+def test_gpu_carbon_assumptions_reflect_the_configured_values() -> None:
     config = build_config("gpu_carbon", {"environment.dynamics.options.watts": 700})
     dynamics: Any = VectorEnvironment(config.held_out()).dynamics
     real, assumed = dynamics.assumptions
@@ -219,7 +222,7 @@ def test_online_learners_get_a_separate_row(config: Config, tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
+def test_recommended_command_is_never_word_wrapped(config: Config) -> None:
     run = "runs/" + "a_long_name_" * 8
     comparison = evaluate_against_baselines(Scripted("trained", 4.0), config, ["cheap_hours"], run)
     command = f"  python -m camac_dra.run deploy \\\n    --checkpoint {run} --policy cheap_hours\n"
@@ -227,7 +230,7 @@ def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
 
 
 @pytest.mark.slow
-def test_episode_csv_is_written_unless_agents_observe_slack(config: Config) -> None:
+def test_savings_report_includes_the_episode_csv(config: Config) -> None:
     page = build_comparison_page(
         config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t"
     )

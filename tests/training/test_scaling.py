@@ -101,7 +101,7 @@ def test_non_finite_observations_leave_the_scaler_unchanged(make: Make) -> None:
 
 
 @pytest.mark.slow
-def test_per_policy_moments_resume_exactly(make: Make) -> None:
+def test_per_policy_scaler_statistics_resume_exactly(make: Make) -> None:
     whole, resumed = (make(**PER_AGENT) for _ in range(2))
     curve(whole, 2)
     resumed.set_training_state(whole.get_training_state())
@@ -109,7 +109,7 @@ def test_per_policy_moments_resume_exactly(make: Make) -> None:
     assert same(weights(resumed), weights(whole))
 
 
-def test_every_policy_continues_from_the_shared_moments_of_old_checkpoints(make: Make) -> None:
+def test_shared_scaler_in_an_old_checkpoint_initialises_every_policy(make: Make) -> None:
     algorithm = make(**PER_AGENT)
     shared = RunningMoments(100.0, np.full(FEATURES, 2.0), np.full(FEATURES, 900.0))
     state = algorithm.learner.get_state()

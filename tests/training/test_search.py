@@ -49,7 +49,7 @@ def test_search_ranks_trials_and_writes_the_best_configuration(
     assert best.model.learning_rate == result[0].settings["model.learning_rate"]
     assert best.training.name is None
     assert best.training.output_dir == config.training.output_dir
-    with pytest.raises(ConfigurationError, match=r"there is a search in .* already"):
+    with pytest.raises(ConfigurationError, match=r"--output: .* already contains a search"):
         Search(config, space, folder, samples=1).run(resume=False)
     assert Search(config, space, folder, samples=1).run(resume=True) == result
 
@@ -96,9 +96,9 @@ def test_resume_requires_the_original_settings(
         Search(small(), space, folder, samples=1).run(resume=False)
     narrower = {"model.learning_rate": space["model.learning_rate"]}
     for config, drawn, samples, message in (
-        (small(), space, 2, "differ in search.samples. Use the original"),
-        (small(), narrower, 1, "differ in space.training.num_epochs. Use the original"),
-        (small(model__gamma=0.5), space, 1, "differ in model.gamma. Use the original"),
+        (small(), space, 2, "different values for search.samples. Use the original"),
+        (small(), narrower, 1, "different values for space.training.num_epochs. Use the original"),
+        (small(model__gamma=0.5), space, 1, "different values for model.gamma. Use the original"),
     ):
         with pytest.raises(ConfigurationError, match=message):
             Search(config, drawn, folder, samples).run(resume=True)
@@ -115,7 +115,7 @@ def test_search_reports_the_first_error_when_all_trials_fail(
 ) -> None:
     failed = SimpleNamespace(path="t1", error=ConfigurationError("model.type: there is no such model"))
     monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=lambda: [failed]))
-    with pytest.raises(OutputError, match=r"no trial was evaluated; .*; the first error: .*no such model"):
+    with pytest.raises(OutputError, match=r"no trial was evaluated.* The first error was: .*no such model"):
         Search(small(), space, tmp_path / "search", samples=1).run(resume=False)
 
 

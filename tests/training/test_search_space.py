@@ -60,7 +60,7 @@ def test_default_space_is_valid(root: Path) -> None:
         ("model.learning_rat: {uniform: [0.1, 0.2]}", "model.learning_rat: is not a setting"),
         ("model.gamma: {uniform: [0.9, 1.5]}", r"model.gamma: must be .* got 1.5"),
         ("model.gamma: {uniforn: [0.9, 1.0]}", "must be one of uniform, .* got 'uniforn'.*'uniform'"),
-        ("model.gamma: 0.9", r"space.yaml: model.gamma: must be one of uniform, .* got 0.9"),
+        ("model.gamma: 0.9", r"space.yaml: model.gamma: must be a mapping .* got 0.9.* one of uniform, "),
         ("model.gamma: {uniform: [0.9]}", r"model.gamma: uniform needs two increasing numbers, got \[0.9\]"),
         ("model.gamma: {uniform: [0.9, 0.8]}", "uniform needs two increasing numbers"),
         ("training.num_epochs: {randint: [1, 2.5]}", "randint needs two increasing whole numbers"),
@@ -70,7 +70,7 @@ def test_default_space_is_valid(root: Path) -> None:
         ("training.name: {choice: [a, b]}", "training.name: is set by the search itself"),
         (
             "environment.action_size: {choice: [4, 5]}\nmodel.action_size: {choice: [4]}",
-            "contradict .*; with environment.action_size 5, model.action_size 4: .* contradicts",
+            "conflict .* combination environment.action_size 5, model.action_size 4 fails: .* contradicts",
         ),
     ],
 )

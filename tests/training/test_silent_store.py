@@ -97,7 +97,7 @@ def test_open_timeout_closes_the_store_and_its_worker(silent, workers, tmp_path,
 
 
 @pytest.mark.slow
-def test_worker_ignores_job_signals_and_is_replaced_if_killed(silent, workers):
+def test_store_survives_signals_sent_to_its_worker_process(silent, workers):
     server, url = silent
     with ThreadPoolExecutor() as pool, closing(Store(url)) as store:
         (worker,) = workers
@@ -111,7 +111,7 @@ def test_worker_ignores_job_signals_and_is_replaced_if_killed(silent, workers):
         read = pool.submit(store.read, "a")
         with server.accept()[0]:
             worker.kill()
-            with pytest.raises(OSError, match="the process that talks to the store has ended"):
+            with pytest.raises(OSError, match="the store's worker process has exited"):
                 read.result(DEADLINE)
 
         read = pool.submit(store.read, "a")
@@ -132,7 +132,7 @@ class Stalling(Store):
         return super()._call(method, *arguments)
 
 
-def test_a_slow_last_upload_is_announced_and_completed(tmp_path, monkeypatch, caplog):
+def test_slow_final_upload_completes_with_a_warning(tmp_path, monkeypatch, caplog):
     def recover():
         eventually(lambda: "waiting for the last upload; press Ctrl-C to abandon it" in caplog.text)
         store.answering.set()

@@ -1,4 +1,4 @@
-"""Bids by slack: the network's bids, the hindsight targets, and training."""
+"""Bidding by slack (the time left until a deadline): the bids, the hindsight targets, and training."""
 
 from __future__ import annotations
 
@@ -65,26 +65,29 @@ def test_shifted_clock_equals_the_clock_at_a_later_time() -> None:
     torch.testing.assert_close(shift_clock(columns_at(now), shift), columns_at(now + shift))
 
 
-def test_work_at_each_slack_bids_its_waiting_cost() -> None:
+def test_bid_equals_the_waiting_cost_for_the_time_left() -> None:
     expected = 0.5 * (PRICES < 9.0) + 0.25 * (PRICES < 2.0)  # the last quarter waits for a tariff of 0.5
     assert bids_at(1.0, 3.0, 0.5) == pytest.approx(expected, abs=1e-3)
 
 
-def test_due_work_outbids_all_other_work() -> None:
+def test_work_at_its_deadline_gets_the_highest_bid() -> None:
     assert bids_at(1.0, 99.0, 99.0)[(PRICES > 6.4) & (PRICES < 9.0)] == pytest.approx([0.5], abs=1e-3)
 
 
-def test_free_capacity_is_always_taken() -> None:
+def test_all_work_is_requested_at_a_price_of_zero() -> None:
     assert bids_at(0.0, -5.0, -5.0)[0] > 0.99
 
 
-def test_no_work_waits_for_an_unknown_price() -> None:
+def test_all_work_is_requested_if_the_price_is_unknown() -> None:
     assert bids_at(5.0, 1.0, 1.0)[0] == pytest.approx(0.5)
     assert bids_at(5.0, 1.0, 1.0, PRICE_KNOWN=0.0)[0] == pytest.approx(1.0)
 
 
-def test_hindsight_follows_the_bids_through_the_prices() -> None:
-    """With a slack of 1 work runs below 4, with a slack of 2 below 2. The prices are 3, 5, 3, 12 and 1."""
+def test_hindsight_targets_match_hand_computed_values() -> None:
+    """Work runs at a price below 4 with a slack of 1, and below 2 with a slack of 2.
+
+    The prices are 3, 5, 3, 12 and 1.
+    """
     observed = make_columns([3.0, 4.0, 3.0, 12.0, 1.0, 0.0], PREMIUM=[0.0, 0.0, 1.0, 0.0, 0.0, 0.0])
     replay = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert replay.known[0, 0].tolist() == [True, True, True, True, False]
@@ -93,7 +96,7 @@ def test_hindsight_follows_the_bids_through_the_prices() -> None:
     assert replay.costs[0, 0].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0, 1.0])
 
 
-def test_holding_costs_add_up() -> None:
+def test_holding_costs_accumulate_while_work_waits() -> None:
     observed = make_columns([5.0, 5.0, 1.0, 0.0], HOLDING_COST=0.25)
     replay = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert replay.targets[0, 0, 0].tolist() == pytest.approx([5.25, 1.5])
@@ -109,7 +112,7 @@ def test_targets_do_not_use_faulty_steps(fault: dict[str, float]) -> None:
     assert replay.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # estimated beyond the fault
 
 
-def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
+def test_long_deadlines_use_at_most_16_interpolation_knots() -> None:
     network = network_of(200, 2.0)
     assert (network.knots[0], network.knots[-1]) == (1, 199)
     assert len(network.knots) <= 16
@@ -120,7 +123,7 @@ def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
 
 
 @pytest.mark.slow
-def test_training_finds_the_cheap_hours(tmp_path: Path) -> None:
+def test_trained_agents_move_work_to_the_cheap_hours(tmp_path: Path) -> None:
     config = shifting(tmp_path)
     metrics = evaluate(load_policy(trained_run(tmp_path)), config, 2, 5).means()
     assert metrics["cost"] / metrics["served"] < 1.15  # 2.5 without waiting, 1 at best
@@ -170,16 +173,16 @@ def test_training_runs_on_generated_demand_with_several_resources(tmp_path: Path
         ({"environment.patience": 4, "model.body": "attention"}, "partial"),
     ],
 )
-def test_markets_bid_by_slack_if_patience_is_set(settings: dict, observation_type: str) -> None:
+def test_bidding_defaults_to_slack_if_work_has_deadlines(settings: dict, observation_type: str) -> None:
     assert build_config("market", settings).environment.observation_type == observation_type
 
 
-def test_bids_by_slack_need_patience() -> None:
+def test_slack_bidding_is_rejected_without_deadlines() -> None:
     with pytest.raises(ConfigurationError, match=r"environment\.patience: must be set"):
         build_config("market", {"model.bidding": "slack"})
 
 
-def test_stored_run_still_bids_by_queue_when_evaluated_with_a_minimal_configuration(
+def test_stored_run_keeps_its_bidding_mode_under_another_config(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert load_policy(STORED).config.model.bidding == "queue"
@@ -189,7 +192,7 @@ def test_stored_run_still_bids_by_queue_when_evaluated_with_a_minimal_configurat
 
 
 @pytest.mark.slow
-def test_agents_that_bid_by_queue_keep_their_observations_if_patience_is_added(tmp_path: Path) -> None:
+def test_queue_bidding_policy_can_be_evaluated_with_added_deadlines(tmp_path: Path) -> None:
     small = {"training.num_episodes": 4, "training.output_dir": str(tmp_path), "training.name": "run"}
     with Experiment.start(build_config("test", {"model.type": "market", **small})) as experiment:
         experiment.train()

@@ -37,7 +37,7 @@ def episodes(run):
 
 
 @pytest.mark.slow
-def test_same_command_resumes_and_a_different_one_starts_a_new_run(train, tmp_path):
+def test_only_an_identical_command_resumes_a_stored_run(train, tmp_path):
     assert "Resuming" not in train("--storage", "kept")
     (run,) = (tmp_path / "kept").iterdir()
     again = train("--storage", "kept")
@@ -52,7 +52,9 @@ def test_a_named_run_at_a_url_resumes_without_its_working_copy(train, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
     train(*place)
     shutil.rmtree(tmp_path / "runs")
-    assert "differ in environment.num_agents" in train(*place, "--environment.num_agents", "4", code=2)
+    assert "different values for environment.num_agents" in train(
+        *place, "--environment.num_agents", "4", code=2
+    )
     assert "Resuming from" in train(*place, "--training.num_episodes", "32")
     assert episodes(tmp_path / "bucket" / "mine") == 32
     assert not list((tmp_path / "bucket").rglob(".*"))
@@ -116,8 +118,8 @@ def test_run_restarts_after_an_interrupted_first_upload(train, tmp_path):
     ("words", "message"),
     [
         (["--storage", "ftp://host/runs"], "cannot be opened: Unrecognized filesystem type"),
-        (["--storage", "s3://key:sec/ret@bucket/runs"], "--storage: must not contain keys"),
-        (["--storage", "file:///runs?sv=1&sig=sec/ret"], "--storage: must not contain keys"),
+        (["--storage", "s3://key:sec/ret@bucket/runs"], "--storage: the URL must not contain credentials"),
+        (["--storage", "file:///runs?sv=1&sig=sec/ret"], "--storage: the URL must not contain credentials"),
         (["--storage", "file:///proc/runs"], "cannot be written"),
         (["--storage", "kept", "--training.name", "../out"], "training.name: must be the name of a folder"),
         (["--storage", "kept", "--training.output_dir", "other"], "Pass only one of them"),
@@ -257,7 +259,7 @@ def test_uploads_keep_up_when_checkpoints_are_pruned_mid_upload(store, tmp_path,
     assert checkpoints(tmp_path / "store") == {"iteration_000030": 3}
 
 
-def test_live_lease_blocks_access_and_a_stale_one_is_taken_over(store, tmp_path):
+def test_lease_blocks_other_processes_until_it_expires(store, tmp_path):
     with (
         mirror.mirrored(lambda: store, tmp_path / "here", "url"),
         pytest.raises(CheckpointError, match=r"url: process \d+ on .* is working on this run"),

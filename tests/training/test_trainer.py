@@ -162,7 +162,7 @@ def test_configured_optimizer_is_used(settings: dict[str, Any]) -> None:
     assert not same(*moved)
 
 
-def test_epsilon_decays_per_step_and_the_learning_rate_over_each_call(settings: dict[str, Any]) -> None:
+def test_epsilon_and_learning_rate_follow_their_schedules(settings: dict[str, Any]) -> None:
     halved = 0.5 ** (1 / settings["environment"]["max_episode_length"])  # once per episode
     exploring = {"epsilon_decay": halved, "epsilon_end": 0.1}
     settings["training"].update(num_envs=1, learning_rate_schedule="linear", **exploring)
@@ -234,7 +234,7 @@ def test_model_with_a_lambda_option_is_trained(settings):
     assert not same(before, weights(model))
 
 
-def test_two_trainers_of_one_model_both_train_it(settings: dict[str, Any]) -> None:
+def test_two_trainers_can_update_the_same_model(settings: dict[str, Any]) -> None:
     model = dqn()
     first = trainer_of(settings, model)
     second = trainer_of(settings, model)
@@ -413,10 +413,10 @@ def test_incompatible_checkpoints_are_rejected_without_side_effects(
 @pytest.mark.parametrize(
     ("change", "match"),
     [
-        ({"environment": {"num_agents": 7}}, r"environment must match env, .*num_agents 3, got 7"),
+        ({"environment": {"num_agents": 7}}, r"does not match env: .*num_agents is 3 in env but 7"),
         (
             {"model": {"action_size": 4, "state_size": 70}},
-            r"environment must match env, .*observation_size 64, got 70",
+            r"does not match env: .*observation_size is 64 in env but 70",
         ),
         ({"model": {"gama": 0.9}}, "model.gama: is not a setting. Did you mean"),
     ],
@@ -503,7 +503,7 @@ def test_model_object_overrides_the_configured_type(settings: dict[str, Any]) ->
 
 
 def test_incompatible_models_are_rejected(settings: dict[str, Any]) -> None:
-    with pytest.raises(ModelError, match="must score actions to be trained, got a AttentionNetwork with no"):
+    with pytest.raises(ModelError, match="AttentionNetwork cannot be trained, because it has no output"):
         trainer_of(settings, AttentionNetwork(FEATURES))
     with pytest.raises(ModelError, match=r"must decide on Discrete\(4\), .* a DQNAgent for other actions"):
         trainer_of(settings, DQNAgent(FEATURES, 5))

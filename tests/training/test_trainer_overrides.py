@@ -159,7 +159,7 @@ def test_agents_learn_the_action_that_a_custom_step_rewards() -> None:
 
 
 @pytest.mark.parametrize("protocol", ["none", "centralized"])
-def test_logging_step_sees_raw_rewards_while_agents_learn_from_credited_rewards(protocol: str) -> None:
+def test_credit_assignment_still_applies_when_a_custom_step_only_logs(protocol: str) -> None:
     config = {"environment": PROBLEM, "coordination": {"protocol": protocol}}
     env = Logging(config)
     trainer = Trainer(env, policy(), config)
@@ -210,7 +210,7 @@ def test_overridden_observations_and_their_space_are_used() -> None:
     assert (fragments[0].observations == 1.0).all()
 
 
-def test_custom_step_terminates_episodes_but_num_steps_only_truncates() -> None:
+def test_custom_termination_is_distinguished_from_truncation() -> None:
     class Short(Environment):
         def step(self, actions: Any) -> Any:
             observations, rewards, _, info = super().step(actions)
@@ -318,7 +318,7 @@ class Forbidding(PolicyNetwork):
         return super().forward(state).masked_fill(torch.arange(LEVELS) < 2, -1e9)
 
 
-def test_the_forward_of_a_policy_network_is_trained_and_saved(tmp_path: Path) -> None:
+def test_custom_forward_of_a_policy_network_is_trained_and_saved(tmp_path: Path) -> None:
     model = Forbidding(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True, seed=0)
     before = copy.deepcopy(model.state_dict())
     trainer = Trainer(Environment(PROBLEM), model, {})
@@ -376,7 +376,7 @@ def test_dqn_agent_with_modified_q_values_is_rejected() -> None:
         def forward(self, state: torch.Tensor) -> torch.Tensor:
             return -super().forward(state)
 
-    with pytest.raises(ModelError, match=r"Negated.forward .* derive from BaseModel"):
+    with pytest.raises(ModelError, match=r"Negated.forward .* subclass BaseModel"):
         Trainer(Environment(PROBLEM), Negated(FEATURES, LEVELS), {})
 
 

@@ -140,9 +140,7 @@ def test_checkpoint_code_runs_if_trusted_or_named_on_the_command_line(
 
 
 @pytest.mark.slow
-def test_model_class_can_be_confirmed_but_not_overridden(
-    run: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_model_type_option_must_match_the_checkpoint(run: Path, capsys: pytest.CaptureFixture[str]) -> None:
     checkpoint = with_settings(run, **ATTACKS["model.type"])
     evaluate = commands(checkpoint)[1]
     assert main([*evaluate, "--model.type", "some.other.Network"]) == 2
@@ -174,7 +172,7 @@ def bomb() -> bytes:
     return buffer.getvalue()
 
 
-def laughs() -> Any:
+def billion_laughs() -> Any:
     """Return nested lists that pickle to a few bytes but expand to 2^60 entries."""
     value: Any = [0]
     for _ in range(60):
@@ -192,7 +190,7 @@ def pickled(pickle: bytes) -> bytes:
     return buffer.getvalue()
 
 
-def years_of_hashing() -> bytes:
+def hash_bomb() -> bytes:
     """Return an archive with a dict key of shared tuples nested 60 deep, which takes years to hash."""
     pairs = b"".join(b"h%ch%c\x86q%c" % (i, i, i + 1) for i in range(60))
     return pickled(b"\x80\x02)q\x00" + pairs + b"}h\x3cK\x01s.")
@@ -206,13 +204,13 @@ DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
     "no weights": (WEIGHTS, lambda: packed({"shared": {}}), "fit"),
     "a zip bomb": (STATE, bomb, "would unpack to"),
     "a wide view of one number": (STATE, lambda: packed({"x": torch.zeros(1).expand(2**40)}), "would unpack"),
-    "lists of the same lists": (STATE, lambda: packed({"x": laughs()}), "would unpack to"),
+    "lists of the same lists": (STATE, lambda: packed({"x": billion_laughs()}), "would unpack to"),
     "bytes made of a number": (
         STATE,
         lambda: pickled(b"\x80\x02cbuiltins\nbytearray\nJ\x00\x00\x00\x10\x85R."),
         "it would call builtins.bytearray",
     ),
-    "a key that takes years to hash": (STATE, years_of_hashing, "it repeats a tuple"),
+    "a key that takes years to hash": (STATE, hash_bomb, "it repeats a tuple"),
     "deeply nested metrics": ("metrics.json", lambda: b"[" * 10**5, "is damaged"),
 }
 
@@ -229,7 +227,7 @@ def test_corrupt_state_is_rejected_with_a_clear_error(run: Path, damage: str) ->
 
 
 @pytest.mark.slow
-def test_weights_that_are_not_finite_are_refused(run: Path) -> None:
+def test_non_finite_weights_are_rejected(run: Path) -> None:
     checkpoint = sorted((run / "checkpoints").glob("iteration_*"))[-1]
     weights = read_checkpoint(checkpoint).weights
     broken = {

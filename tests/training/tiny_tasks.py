@@ -55,7 +55,7 @@ class MarkedNeighbourTask(FixedLengthEnvironment):
 
     @property
     def answer(self) -> np.ndarray:
-        """(B,) the marked neighbour's number."""
+        """The marked neighbour's number in each environment, (B,)."""
         return np.take_along_axis(self.state, 1 + self.state[:, :1], axis=1)[:, 0]
 
     def _observe(self) -> np.ndarray:

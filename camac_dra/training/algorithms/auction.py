@@ -31,7 +31,7 @@ _NOISE = 0.3  # standard deviation of bids around the value of winning, in stand
 
 
 class Auction(PPO):
-    """Uses PPO's networks and returns, but fits the policy's output as a value rather than reinforcing it."""
+    """An auction learner that reuses PPO's networks, but fits the bids by regression on the returns."""
 
     whole_episodes = True
     default_num_epochs = 8
@@ -44,13 +44,13 @@ class Auction(PPO):
         """
         if config.environment.mechanism != "highest_bid":
             raise CapabilityError(
-                "model.type: 'auction' learns the value of winning, and needs environment.mechanism "
-                f"'highest_bid', got {config.environment.mechanism!r}. Use 'market' if agents can share"
+                "model.type: 'auction' requires environment.mechanism to be 'highest_bid', got "
+                f"{config.environment.mechanism!r}. Use 'market' if agents can share a resource"
             )
         if config.environment.max_episode_length < 2:
             raise CapabilityError(
-                "model.type: 'auction' learns from the steps after an auction, and needs "
-                "environment.max_episode_length of at least 2, got 1"
+                "model.type: 'auction' learns from the steps after an auction, so "
+                "environment.max_episode_length must be at least 2, got 1"
             )
         # Agents compete only if they draw on the same capacities.
         membership = Constraints.from_config(config.environment).membership  # (K, N)
@@ -71,7 +71,7 @@ class Auction(PPO):
 
     @staticmethod
     def watch(env: Any) -> tuple[np.ndarray, np.ndarray]:
-        """Return the resource that each agent can bid for (-1 if none) and the last winners, both (B, N)."""
+        """Return the resource each agent can bid for (-1 if none) and the previous winners, both (B, N)."""
         max_request = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
         return np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1), env.state.last_grant.any(
             axis=2
@@ -89,7 +89,7 @@ class Auction(PPO):
 
     @torch.no_grad()
     def _payments(self, fragment: Fragment) -> np.ndarray:
-        """Return the winners' payments (T, B, N): the highest value of winning among the losing bidders."""
+        """Return the winners' payments (T, B, N). Each winner pays the runner-up's value of winning."""
         win_value = np.zeros(fragment.rewards.shape, np.float32)
         for name, policy in self.policies.items():
             agents = self.team.members(name)

@@ -78,7 +78,7 @@ class QNetworks(ReplayNetworks[QNetwork]):
         return q.masked_fill(impossible, IMPOSSIBLE) if self.head.padded else q
 
     def credited(self, values: torch.Tensor) -> torch.Tensor:
-        """Average per-component values (rows, D, 1) to (rows,), or return (rows, D) with factored credit."""
+        """Return per-component values (rows, D, 1) as (rows, D) with factored credit, or else their mean."""
         return values[..., 0] if self.head.by_component else values.mean((1, 2))
 
 
@@ -227,4 +227,4 @@ class EpsilonGreedyDistribution(CategoricalDistribution):
             order = self._possible.cumsum(1) - 1  # (D, W, rows)
             drawn = ((order == drawn[:, None]) & self._possible).int().argmax(1)
         actions = torch.where(explore_draw < self._epsilon, drawn, best)
-        return self._flat(actions), self._joined(torch.zeros(best.shape))
+        return self._to_action_shape(actions), self._reduce_components(torch.zeros(best.shape))

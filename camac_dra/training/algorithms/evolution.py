@@ -30,7 +30,7 @@ _MIN_ITERATIONS = 50
 
 
 class Population(Actor):
-    """A policy with M perturbed members, which act in its place during training.
+    """A policy and its M perturbed copies (the members). During training, the members act instead.
 
     Observation rows are split evenly among the members, in order.
 
@@ -50,7 +50,7 @@ class Population(Actor):
         return nn.utils.parameters_to_vector(self.parameters())
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the head's inputs (O, rows). In training mode, they come from the perturbed members."""
+        """Return the action head's inputs (O, rows), computed by the perturbed members in training mode."""
         if not self.training:
             return super().forward(observations)
         members = dict[str, torch.Tensor]()
@@ -63,7 +63,7 @@ class Population(Actor):
         return vmap(self._member, out_dims=1)(members, rows).flatten(1)
 
     def _member(self, weights: dict[str, torch.Tensor], rows: torch.Tensor) -> torch.Tensor:
-        """Return the head's inputs (O, rows) of one member for scaled observations."""
+        """Return one member's inputs (O, rows) to the action head, given scaled observations."""
         assert self.output is not None
         parts = [
             {name.removeprefix(part): value for name, value in weights.items() if name.startswith(part)}
@@ -74,7 +74,7 @@ class Population(Actor):
 
 
 class Evolution(Learner[Population]):
-    """Runs complete episodes with each population member, and moves towards the higher-ranked members."""
+    """Evolution strategies: ranks the members by episode return, and moves the weights towards the best."""
 
     max_lag = 0  # returns are only meaningful for the members that produced them
     whole_episodes = True
@@ -88,8 +88,8 @@ class Evolution(Learner[Population]):
         """
         if team.rows and len(team.observation_shape) > 1:
             raise CapabilityError(
-                "model.type: 'evolution' chooses among levels, but these agents observe one row per action. "
-                "Use 'choice'"
+                "model.type: 'evolution' does not support observations with one row per action. Use "
+                "'choice' instead"
             )
         super().__init__(config, team, policies)
         self._resample_noise()

@@ -43,7 +43,7 @@ class ObservationHistory:
         )
 
     def settled(self, patience: int) -> torch.Tensor:
-        """Return a mask (n, Q, T) of the steps that have valid prices up to their work's deadline."""
+        """Return a mask (n, Q, T) of the steps for which all prices up to the deadline are known."""
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)
 
@@ -59,7 +59,7 @@ class Hindsight:
 
 @torch.no_grad()
 def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hindsight:
-    """Replay a network's bids against recorded prices, using its own estimates beyond gaps and the end."""
+    """Replay a network's bids against recorded prices; its own estimates stand in for missing prices."""
     columns = history.columns
     prices = history.prices
     scale = network.price_scale[:, None, None]

@@ -43,7 +43,7 @@ FINAL_RATE_FRACTION = 0.01  # fraction of the initial learning rate at which exp
 
 @dataclass(slots=True)
 class Fragment:
-    """A rollout of T steps in B environments with N agents, with the data to bootstrap at every cut-off."""
+    """A rollout of T steps in B environments with N agents, including the data needed for bootstrapping."""
 
     observations: np.ndarray  # (T + 1, B, N, *shape) float32; the last row follows the last step
     actions: np.ndarray  # (T, B, N, *action_shape) int64 or float32, before scaling to the bounds
@@ -73,11 +73,11 @@ class Fragment:
 
     @property
     def agent_steps(self) -> int:
-        """The number of active rows."""
+        """The number of steps taken by active agents, summed over agents and environments."""
         return int(np.count_nonzero(self.active))
 
     def observed_by(self, agents: slice | np.ndarray) -> np.ndarray:
-        """Return the observations (rows, *shape) of these agents in the steps in which they were active."""
+        """Return the observations (rows, *shape) of ``agents``, omitting the steps of inactive agents."""
         observations = self.observations[:-1, :, agents]
         active = self.active[:, :, agents]
         return observations.reshape(-1, *observations.shape[3:]) if active.all() else observations[active]
@@ -110,8 +110,8 @@ class Learner(ABC, Generic[PolicyT]):
         wants_gpu = self.on_gpu and config.training.num_gpus > 0
         if wants_gpu and not torch.cuda.device_count():
             raise ConfigurationError(
-                "training.num_gpus: a GPU is needed, but torch sees none; use 0 instead of "
-                f"{config.training.num_gpus:g} to learn on the CPU"
+                f"training.num_gpus: is {config.training.num_gpus:g}, but torch finds no GPU. Set it to 0 "
+                "to train on the CPU"
             )
         self.config = config
         self.team = team
@@ -242,7 +242,7 @@ class Learner(ABC, Generic[PolicyT]):
             for parameter, value in policy.named_parameters():
                 if not torch.isfinite(value).all():
                     raise TrainingDivergedError(
-                        f"weights of policy {name!r} must be finite: {parameter} is not; try a lower "
+                        f"policy {name!r} has NaN or infinite weights in {parameter}. Try a lower "
                         "model.learning_rate"
                     )
 
@@ -267,7 +267,7 @@ class Learner(ABC, Generic[PolicyT]):
             self._observation_moments[name] = moments
 
     def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
-        """Return a policy's largest absolute reward if it is tiny but not 0, and 1 otherwise."""
+        """Return the reward scale: a policy's largest absolute reward if that is tiny but nonzero, else 1."""
         agents = self.team.members(name)
         largest = max(
             float(np.abs(fragment.rewards[:, :, agents]).max(initial=0.0)) for fragment in fragments

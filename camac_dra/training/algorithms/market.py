@@ -125,7 +125,7 @@ class Market(Learner[Bidder]):
         return self.update(self._minibatches(updates), env_steps)
 
     def set_memory(self, memory: dict[str, Any] | None) -> None:
-        """Clear the buffers. On resume, the latest episodes are sampled again and passed to `remember`."""
+        """Clear the buffers. A resumed run refills them by sampling the latest episodes again."""
         for parts in self._buffers.values():
             parts.clear()
 
@@ -136,7 +136,10 @@ class Market(Learner[Bidder]):
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
 
     def _calibrate_queue_unit(self, fragment: Fragment) -> None:
-        """Set the unit of unbounded queues before the first update, so that 95 % are at most 8 units long."""
+        """Choose the length unit of unbounded queues, so that 95 % of queues are at most 8 units long.
+
+        The unit is set before the first update.
+        """
         if self.config.environment.backlog_limit is not None or any(
             policy.learned.has_learned for policy in self.policies.values()
         ):
@@ -209,7 +212,7 @@ class Market(Learner[Bidder]):
         return targets
 
     def _premium(self, fragment: Fragment, t: int) -> np.ndarray:
-        """Return the unit price above the tariff in step ``t``, (B, N or 1, R), in mean weights."""
+        """Return the price above the tariff in step ``t``, (B, N or 1, R), in units of the mean weight."""
         state: EnvironmentState = fragment.seen[t]
         demand = demand_curves(fragment.actions[t], state.offer.most, state.pending)
         return clear_market(demand, state.capacity, self._constraints.groups)[1]

@@ -76,7 +76,7 @@ class Optimizer:
         norms = [_total_norm(group) for group in gradients]
         norm = math.hypot(*norms)
         if not math.isfinite(norm):
-            raise TrainingDivergedError(f"the gradient must be finite, got norm {norm}")
+            raise TrainingDivergedError(f"the gradient norm must be finite, got {norm}")
         for group, group_norm in zip(gradients, norms, strict=True):
             if self._grad_clip is not None and group_norm > self._grad_clip:
                 torch._foreach_mul_(group, self._grad_clip / group_norm)
@@ -93,7 +93,7 @@ class Optimizer:
 
 
 def _total_norm(gradients: list[torch.Tensor]) -> float:
-    """Return the total norm of gradients on one device, like ``get_total_norm`` but without its grouping."""
+    """Return the total norm of gradients that are all on one device; a simpler ``get_total_norm``."""
     if not gradients:
         return 0.0
     return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients))).item()

@@ -93,7 +93,10 @@ class ActorCritic(Actor):
 
 
 def self_features(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
-    """Return each agent's features about itself (..., F) from scaled observations (..., *input_shape)."""
+    """Extract the features that describe the agent itself (..., F) from its scaled observation.
+
+    The observations are (..., *input_shape).
+    """
     return x[..., 0, :-1] if len(input_shape) == 2 else x
 
 
@@ -266,8 +269,8 @@ def compute_targets(
     )
     if not np.isfinite(advantages[active]).all():
         raise TrainingDivergedError(
-            "advantages must be finite, got NaN or infinity from rewards, observations or values; weights "
-            "were not changed"
+            "the advantages contain NaN or infinity, caused by the rewards, observations or value "
+            "estimates. The weights were not changed"
         )
     arrays = {
         "actions": fragment.actions[:, :, agents],
@@ -328,7 +331,7 @@ def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor |
 
 
 def _episode_starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:
-    """Return a mask (T + 1, B, n) of hidden-state resets. Step 0 continues from the fragment's own state."""
+    """Return a mask (T + 1, B, n) of hidden-state resets. Step 0 uses the fragment's stored state."""
     assert fragment.hidden_resets is not None
     hidden_resets = fragment.hidden_resets[:, :, agents]
     return np.concatenate([np.zeros_like(hidden_resets[:1]), hidden_resets])

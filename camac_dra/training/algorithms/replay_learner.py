@@ -87,7 +87,7 @@ class ReplayLearner(Learner[NetworksT]):
     @staticmethod
     @abstractmethod
     def value_layers(network: Any) -> list[list[nn.Linear]]:
-        """Return, for each value that a network predicts, the output layers that sum to that value."""
+        """Return a network's output layers, grouped by the predicted value that each group sums to."""
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Add the fragments to the replay buffers, and train on samples from the buffers."""
@@ -130,7 +130,7 @@ class ReplayLearner(Learner[NetworksT]):
         return num_envs, steps
 
     def _updates_due(self, rows: int) -> int:
-        """Return the number of updates to run for ``rows`` new rows. The remainder is carried over."""
+        """Return the number of updates to run for ``rows`` new rows, carrying any fraction over."""
         if not any(map(len, self.buffers.values())):
             return 0
         self._update_debt += rows * self.num_epochs / (self.config.training.batch_size * len(self.buffers))
@@ -221,7 +221,7 @@ def _check_finite(fragment: Fragment, agents: slice | np.ndarray) -> None:
     names = [name for name, array in arrays.items() if not all_finite(array)]
     if names:
         raise TrainingDivergedError(
-            f"{' and '.join(names)} must be finite, got NaN or infinity; weights were not changed"
+            f"the {' and '.join(names)} contain NaN or infinity. The weights were not changed"
         )
 
 

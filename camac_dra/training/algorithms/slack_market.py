@@ -1,4 +1,4 @@
-"""Trains agents that bid by slack: runs episodes, then fits the waiting costs in hindsight.
+"""Trains agents that bid by slack (the time left until a deadline), by fitting waiting costs in hindsight.
 
 Axes: T steps, B parallel environments, N agents, R resources, C columns, Q sequences.
 """

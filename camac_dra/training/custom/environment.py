@@ -48,10 +48,11 @@ class SequentialAlgorithm(ArrayAlgorithm):
 
 
 class _TrainingCredit:
-    """Computes the credit-assigned training rewards, while the user's ``step`` sees the ordinary rewards.
+    """Computes credit-assigned rewards for training, while the user's ``step`` sees the ordinary rewards.
 
-    They are used as long as ``step`` passes the rewards through unchanged, so a subclass that only logs
-    learns the same as its parent. Once ``step`` changes a reward, agents learn from its rewards instead.
+    Agents learn from the credit-assigned rewards as long as ``step`` passes the rewards through unchanged,
+    so a subclass that only logs learns the same as its parent. Once ``step`` changes a reward, agents learn
+    from the rewards of ``step`` instead.
     """
 
     def __init__(self, core: VectorEnvironment, deferral_price: float | None) -> None:
@@ -63,7 +64,7 @@ class _TrainingCredit:
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Intercept the core's rewarder for the duration of the block."""
+        """Record the rewards that the vector environment computes while the block runs."""
         self._rewarder = self._core.rewarder
         stand_in: Any = copy.copy(self._rewarder)
         stand_in.rewards = self._rewards
@@ -125,13 +126,14 @@ def evaluate_sequentially(
 
 @contextmanager
 def held_out_data(core: VectorEnvironment) -> Iterator[None]:
-    """Switch a core to the held-out days or traces for the duration of the block."""
+    """Switch a vector environment to the held-out days or traces for the duration of the block."""
     held_out = core.config.held_out()
     if held_out == core.config:
         yield
     elif change := find_core_change(core):
         warn_once(
-            f"evaluate uses the training data, because held-out episodes would lack the modified {change}"
+            "evaluate() uses the training data, because an environment built for the held-out data would "
+            f"not have your custom {change}"
         )
         yield
     else:

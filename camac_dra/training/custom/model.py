@@ -77,8 +77,8 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     checked = build_config(merged)
     if checked.training.critic != "local":
         raise ConfigurationError(
-            "training.critic: must be 'local' with a Trainer, whose critic has the model's inputs, got "
-            f"{checked.training.critic!r}"
+            f"training.critic: must be 'local' with a Trainer, got {checked.training.critic!r}. A Trainer's "
+            "critic sees only the model's inputs"
         )
     if checked.training.trainer != "own":
         raise ConfigurationError("training.trainer: must be 'own' with a Trainer, got 'rllib'")
@@ -87,14 +87,14 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     _check_same_environment(problem, configured, type(problem).model_fields.keys() - ignored)
     if env.core.agreement is not None and configured.agreement is None:
         raise ConfigurationError(
-            "coordination.protocol must name the agreement protocol that env uses, got 'none' with a "
-            f"{type(env.core.agreement).__name__}"
+            f"coordination.protocol is 'none', but env uses a {type(env.core.agreement).__name__}. Set it "
+            "to the agreement protocol that env uses"
         )
     return sync_config(checked, env)
 
 
 def sync_config(config: Config, env: Environment) -> Config:
-    """Return the configuration, updated with later changes to the mechanism and the edges of ``env``."""
+    """Return the configuration, updated with the current mechanism and graph edges of ``env``."""
     mechanism = env.core.config.mechanism
     if mechanism != config.environment.mechanism:
         config = config.with_value("environment.mechanism", mechanism)
@@ -111,7 +111,7 @@ def sync_config(config: Config, env: Environment) -> Config:
 
 
 def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, float]:
-    """Return a `DQNAgent`'s own learning rate as a setting, unless the configuration sets another rate."""
+    """Return the setting for a `DQNAgent`'s learning rate, unless the configuration overrides that rate."""
     default: float = ModelConfig().learning_rate
     rate = getattr(model, "learning_rate", default)
     if rate == default or not isinstance(model, DQNAgent):
@@ -131,8 +131,8 @@ def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> N
     for name, value in plain(requested).items():
         if value not in (model_config[name], defaults.default_at(name)):
             warn_once(
-                f"model.{name}: {shown(value)} has no effect on a {type(model).__name__} that was made with "
-                f"{shown(model_config[name])}. Pass {name} to its constructor too"
+                f"model.{name}: {shown(value)} has no effect on a {type(model).__name__} that was created "
+                f"with {shown(model_config[name])}. Pass {name} to its constructor too"
             )
 
 
@@ -143,13 +143,13 @@ def _check_same_environment(
     actual = problem.model_dump(include=set(names))
     configured = other.model_dump(include=set(names))
     if differing := [
-        f"{name} {actual[name]!r}, got {configured[name]!r}"
+        f"{name} is {actual[name]!r} in env but {configured[name]!r} in the configuration"
         for name in actual
         if actual[name] != configured[name]
     ]:
         raise ConfigurationError(
-            "environment must match env, or be left out of the configuration: env has "
-            f"{'; '.join(differing[:3])}. If the configuration has changed, create env again"
+            f"the environment section does not match env: {'; '.join(differing[:3])}. Remove the section, "
+            "or create env again from the current configuration"
         )
 
 
@@ -165,8 +165,8 @@ def wrap_model(model: BaseModel, team: Team, seed: int) -> Actor:
     must_take(model, team.observation_shape)
     if model.action_size is None and not isinstance(model, PolicyNetwork):
         raise ModelError(
-            f"model must score actions to be trained, got a {type(model).__name__} with no output layer. "
-            "Give it an output_size, or add your own output layer"
+            f"{type(model).__name__} cannot be trained, because it has no output layer to score actions. "
+            "Pass output_size, or add a custom output layer"
         )
     actor = actor_of(model, team.action_space)
     if isinstance(model, DQNAgent):
@@ -193,8 +193,8 @@ def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learne
     assert isinstance(model, PolicyNetwork)
     ActorCritic(model.actor, model.value, model.return_scaler).load_state_dict(checkpoint.weights[SHARED])
     warn_once(
-        f"The checkpoint was trained without {type(model).__name__}.forward, which is used from now on: "
-        "its weights are loaded, but not its optimiser's state"
+        f"The checkpoint was trained without {type(model).__name__}.forward, which will be used from now "
+        "on. The weights were loaded, but the optimiser state was reset"
     )
     state = learner.get_state()
     return replace(checkpoint, weights=state["weights"], optimizers=state["optimizers"])
@@ -209,7 +209,7 @@ class _ThroughForward(ActorCritic):
         self.output = None
 
     def scaled(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return raw observations as rows: the model scales them itself."""
+        """Return the observations as rows without scaling, which the model does itself."""
         return observations.reshape(-1, *self.input_shape)
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:

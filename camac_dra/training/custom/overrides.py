@@ -1,4 +1,4 @@
-"""Detects user overrides in the objects passed to a `Trainer`, so that none is silently skipped."""
+"""Detects overridden methods on the objects passed to a `Trainer`, so that none is silently ignored."""
 
 from __future__ import annotations
 
@@ -57,14 +57,14 @@ def check_environment(env: Any) -> None:
     """Raise `ConfigurationError` unless ``env`` is an `Environment`, or a wrapper that forwards to one."""
     if missing := [name for name in _REQUIRED_ATTRIBUTES if not hasattr(env, name)]:
         raise ConfigurationError(
-            "env must be an Environment, or a wrapper that forwards attributes to one with __getattr__, got "
-            f"a {type(env).__name__} without {missing[0]!r}; for a PettingZoo environment, start a run with "
-            "environment.factory"
+            "env must be an Environment, or a wrapper that forwards attributes to one with __getattr__, but "
+            f"{type(env).__name__} has no attribute {missing[0]!r}. To train on a PettingZoo environment, "
+            "start a run with environment.factory"
         )
 
 
 def find_environment_change(env: Environment) -> str | None:
-    """Return the name of a modification to ``env`` that its configuration does not capture, or None."""
+    """Return the name of a customisation of ``env`` that its configuration cannot reproduce, or None."""
     inner = getattr(env.step, "__self__", env)  # unwraps a wrapper that only forwards step
     for name, function in _EPISODE_METHODS.items():
         if _function(env if name in ("step", "reset") else inner, name) is not function:
@@ -76,7 +76,7 @@ def find_environment_change(env: Environment) -> str | None:
 
 
 def find_core_change(core: VectorEnvironment) -> str | None:
-    """Return the name of a modification to a core that its configuration does not capture, or None."""
+    """Return the name of a vector environment's customisation that its config cannot reproduce, or None."""
     config = core.config
     configured = Constraints.from_config(config)
     limits = ("capacity", "agent_limit", "access")
@@ -111,9 +111,7 @@ def warn_of_unused_changes(env: Environment) -> None:
     if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(
         env, Environment, ["step"]
     ):
-        warn_once(
-            f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step"
-        )
+        warn_once(f"{name}.step_requests is not called by a Trainer. Override step() instead")
     problem = getattr(env.core.dynamics, "problem", env.core.config)  # as it was before set_mechanism
     records = {
         "env.config": (env.config, problem.model_dump()),
@@ -126,7 +124,7 @@ def warn_of_unused_changes(env: Environment) -> None:
             if plain(record.get(key, value)) != plain(value):
                 warn_once(
                     f"{path}[{key!r}] was changed to {shown(record[key])}, which has no effect on env or on "
-                    "training: make a new environment with that setting"
+                    "training. Create a new environment with that setting"
                 )
 
 
@@ -135,7 +133,7 @@ def warn_of_unused_changes(env: Environment) -> None:
 
 def changes_outputs(model: BaseModel) -> bool:
     """Return whether a `DQNAgent` or `PolicyNetwork` modifies the outputs of its built-in layers."""
-    base = _built_in(model)
+    base = _built_in_base(model)
     if base is None:
         return False
     if isinstance(model, DQNAgent) and overridden_methods(model.online, QNetwork, ["forward"]):
@@ -159,7 +157,7 @@ def check_model(model: BaseModel) -> None:
     Raises:
         ModelError: a `DQNAgent` modifies the Q-values of its built-in layers.
     """
-    base = _built_in(model)
+    base = _built_in_base(model)
     if base is None:
         return
     name = type(model).__name__
@@ -168,16 +166,16 @@ def check_model(model: BaseModel) -> None:
         skipped += ["forward", "outputs"]
     elif base is DQNAgent:
         raise ModelError(
-            f"{name}.forward must return the Q-values of the built-in layers, which a Trainer trains, got "
-            "different values. Put your layers into online.torso and target.torso, or derive from BaseModel, "
-            "whose forward is trained by PPO"
+            f"{name}.forward changes the Q-values, but a Trainer trains only the built-in layers of a "
+            "DQNAgent. Put custom layers into online.torso and target.torso, or subclass BaseModel to train "
+            "a custom forward() with PPO"
         )
     if methods := overridden_methods(model, base, skipped):
         warn_once(
             f"{name} overrides {', '.join(methods)}, which a Trainer does not call: it uses the model's "
-            "layers directly. To run your code, write your own loop around env.step"
+            "layers directly. To run your code, write a custom loop around env.step"
         )
 
 
-def _built_in(model: BaseModel) -> type[DQNAgent | PolicyNetwork] | None:
+def _built_in_base(model: BaseModel) -> type[DQNAgent | PolicyNetwork] | None:
     return next((base for base in (DQNAgent, PolicyNetwork) if isinstance(model, base)), None)

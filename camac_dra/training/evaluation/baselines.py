@@ -65,7 +65,7 @@ def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:
 
 
 def default_price_heuristics(problem: EnvironmentConfig) -> list[str]:
-    """Return the heuristics that are informative on a price trace, the fastest first."""
+    """Return the default heuristics for a problem with a price trace, the fastest first."""
     names = [at_once_rule(problem).name, FixedQuotas.name, QuotasLent.name]
     if len(set(problem.weights or ())) > 1:
         names.append(WorthFirst.name)

@@ -42,16 +42,18 @@ _TIE_TOLERANCE = 0.005  # share of the optimum within which two policies tie
 _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality gap
 _DECISION_LABELS = {"together": "agreed", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
-_INTERVAL_NOTE = "The share covers all episodes; its interval is for a typical one (interquartile mean)."
+_INTERVAL_NOTE = (
+    "The share is over all episodes; the interval is for the interquartile mean of the per-episode shares."
+)
 COLUMN_NOTES = (
-    "Served, lost (or late), and left waiting at the end: shares of the demand. Waits: mean wait of a "
-    "unit, in steps. Fair: Jain's index, which is 1 if all agents got the same share."
+    "Served, lost (or late), and left waiting at the end: shares of the demand. Waits: mean wait of a unit, "
+    "in steps. Fair: Jain's index, which is 1 if all agents got the same share."
 )
 
 
 @dataclass(frozen=True)
 class Comparison(ComparisonResult):
-    """Results of several methods on the same episodes of the allocation problem, the evaluated one first."""
+    """The results of several policies on the same allocation episodes. The evaluated policy comes first."""
 
     rows: dict[str, Row]  # by name, in input order
     reference: Reference
@@ -138,7 +140,7 @@ def compare(
         ConfigurationError: there are no policies, a setting is invalid, or ``num_episodes`` is below 1.
     """
     if not policies:
-        raise ConfigurationError("policies must contain at least one policy, got none")
+        raise ConfigurationError("policies is empty. Pass at least one policy to compare")
     if reference is None:
         reference = reference_points(config, num_episodes, seed)
     by_name: dict[str, list[EvaluationResult]] = {}
@@ -259,7 +261,7 @@ def held_out_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
 
 
 def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
-    """Return the `held_out_measures` of the better ``action_mode``, that mode's name, and each mode's score.
+    """Validate in each action mode, and return the better mode's metrics and name, and every mode's score.
 
     Agents that must break a symmetry, such as identical senders on one channel, earn nothing with their most
     likely actions; most others earn less with sampled ones. A tie goes to the most likely actions.
@@ -285,7 +287,7 @@ def selection_seed(config: Config) -> int:
 
 
 def objective(config: Config) -> str:
-    """Return the metric that training maximises: efficiency, or reward under any other reward function."""
+    """Return the metric that training maximises: ``efficiency`` if that is the reward, else ``reward``."""
     environment = config.environment
     rewards_efficiency = environment.reward_function == "efficiency" and environment.reward_fn is None
     return "efficiency" if rewards_efficiency else "reward"
@@ -335,12 +337,12 @@ def notes(comparison: Comparison) -> str:
 
 
 def remarks(comparison: Comparison) -> list[str]:
-    """Return notes on the action mode, on rules with extra information, and on omitted rules."""
+    """Return notes on the action mode, and on baselines that use extra information or were omitted."""
     extra_information = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
         *mode_notes(comparison.action_mode),
         *(
-            f"{name} is told {information}; the agents are not."
+            f"{name} knows {information}; the agents do not."
             for name, information in extra_information.items()
         ),
         *(
@@ -355,7 +357,7 @@ def _describe_optimum(reference: Reference) -> str:
         return f"No optimum: {reference.unknown_because}"
     optimum = f"The optimum is {reference.optimum.mean():.4g} per episode"
     if reference.gap > _MAX_UNREPORTED_GAP:
-        return f"{optimum}, an upper bound at most {100 * reference.gap:.1f} % too high."
+        return f"{optimum}, an upper bound that is at most {100 * reference.gap:.1f} % too high."
     return f"{optimum}."
 
 
@@ -411,7 +413,7 @@ def advice(row: Row, baseline: Row, run: str) -> list[str]:
     how_to_run = f"To run it: python -m camac_dra.run {command}"
     if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - _TIE_TOLERANCE:
         explanation = (
-            "Perhaps capacity was never scarce in the held-out period: was it a weekend?"
+            "Perhaps capacity was never scarce in the held-out period, for example because it was a weekend."
             if baseline.measures.get("success_rate", 1.0) >= _MIN_SUCCESS_RATE
             else "Capacity was so scarce in the held-out period that no policy can do better."
         )
@@ -426,9 +428,9 @@ def advice(row: Row, baseline: Row, run: str) -> list[str]:
             )
         elif waited >= _MIN_WAIT:
             explanation = (
-                f"Work waited {waited:.1f} steps on average, but the order of service did not matter: if all "
-                "agents have equal weight and can wait indefinitely, any rule that leaves no capacity idle "
-                "is optimal. If some matter more or cannot wait, set environment.weights and "
+                f"Work waited {waited:.1f} steps on average, but the order of service did not matter: if "
+                "all agents have equal weight and can wait indefinitely, any rule that leaves no capacity "
+                "idle is optimal. If some agents matter more or cannot wait, set environment.weights and "
                 "environment.backlog_limit."
             )
         return [
@@ -436,7 +438,9 @@ def advice(row: Row, baseline: Row, run: str) -> list[str]:
             f"{how_to_run}",
             explanation,
         ]
-    agreement_tip = "" if row.decides == "together" else " let agents agree (coordination.protocol),"
+    agreement_tip = (
+        "" if row.decides == "together" else (" enable an agreement protocol (coordination.protocol),")
+    )
     return [
         f"The simple rule is {'as good' if tied else 'better'} here. {how_to_run}",
         f"To beat it, train longer (training.num_episodes),{agreement_tip} try another "

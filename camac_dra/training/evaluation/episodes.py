@@ -68,7 +68,7 @@ class EvaluationResult(Method):
 
     @property
     def efficiency(self) -> np.ndarray:
-        """(E,) the undiscounted team objective."""
+        """The undiscounted team objective of each episode, (E,)."""
         return self.episodes["efficiency"]
 
     def means(self) -> dict[str, float]:

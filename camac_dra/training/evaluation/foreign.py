@@ -43,16 +43,16 @@ class EpisodeReturns:
 
     @property
     def per_agent(self) -> np.ndarray:
-        """(E,) mean return over the active agents."""
+        """The mean return of the active agents in each episode, (E,)."""
         return np.nanmean(self.returns, axis=1)
 
     @property
     def reward(self) -> np.ndarray:
-        """(E,) sum of the agents' returns."""
+        """The sum of the agents' returns in each episode, (E,)."""
         return np.nansum(self.returns, axis=1)
 
     def by_kind(self) -> dict[str, float]:
-        """Return the mean return of each agent group (the name without its number), such as ``adversary``."""
+        """Return the mean return of each agent group. For example, ``adversary_0`` is in ``adversary``."""
         import pandas as pd  # slow to load, and training does not need it
 
         returns = pd.DataFrame(self.returns, columns=[group_of(agent_id) for agent_id in self.agent_ids])

@@ -21,7 +21,7 @@ from camac_dra.environment.rewards.objective import Objective
 
 @dataclass(frozen=True)
 class Ledger:
-    """The accounts of one policy, summed over agents."""
+    """The per-step cost and work totals of one policy, summed over agents."""
 
     objective: np.ndarray  # (T, E) the efficiency objective, with the backlog booked
     cost: np.ndarray  # (T, E) in ``unit``, with the backlog and late work booked at the mean price
@@ -59,7 +59,7 @@ class Bookkeeper:
         self._steps.append((price[:, 0], step["values"].sum(axis=1), backlog_value, *amounts))
 
     def ledger(self) -> Ledger:
-        """Return the accounts of the steps so far."""
+        """Return the ledger of the steps recorded so far."""
         columns = map(np.stack, zip(*self._steps, strict=True))
         price, values, backlog_value, grants, served, lost, backlog = columns
         dynamics = self._dynamics
@@ -82,7 +82,7 @@ class Bookkeeper:
 
 
 def optimum_ledger(episodes: Episodes) -> Ledger:
-    """Return the accounts of the optimal clairvoyant plan, with the backlog booked at the mean price.
+    """Return the ledger of the optimal clairvoyant plan, with the backlog valued at the mean price.
 
     Raises:
         OutOfTimeError: the active time limit is exceeded.

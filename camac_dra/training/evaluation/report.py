@@ -140,15 +140,15 @@ def build_comparison_page(
     finding = Finding(
         f"{title}: {_describe_problem(problem)}, in {comparison.num_episodes} test episodes of "
         f"{problem.max_episode_length} steps{unseen}",
-        _title(row, baseline),
+        _headline(row, baseline),
         answer(row, baseline),
         [
             *caveats,
             *advice(row, baseline, comparison.run),
             *([_SINGLE_RUN_NOTE] if is_trained(row) and row.runs == 1 else []),
         ],
-        [*_facts(row)],
-        [_ranking(comparison, row), *sections, *_learning_sections(scores)],
+        [*_key_metrics(row)],
+        [_ranking_section(comparison, row), *sections, *_learning_sections(scores)],
     )
     return Page([finding], (), commands, settings, tables)
 
@@ -160,7 +160,7 @@ def _savings_finding(
     title: str,
     scores: Sequence[tuple[int, float]],
 ) -> Finding:
-    """Return the finding of a comparison on a price trace."""
+    """Return the report's content for a comparison on a price trace."""
     unknown = comparison.reference.unknown_because
     notes = [*([f"The optimum is not known: {unknown}"] if unknown else []), *remarks(comparison)]
     return Finding(
@@ -200,7 +200,7 @@ def _describe_problem(problem: EnvironmentConfig) -> str:
     return f"one agent uses {resources}" if alone else f"{problem.num_agents} agents share {resources}"
 
 
-def _title(row: Row, baseline: Row) -> list[str]:
+def _headline(row: Row, baseline: Row) -> list[str]:
     """Return the headline that ranks the policy and the baseline, with shares of the optimum if known."""
     subject = "Trained agents" if is_trained(row) else row.name
     does = "do" if is_trained(row) else "does"
@@ -229,7 +229,7 @@ def _title(row: Row, baseline: Row) -> list[str]:
     return lines if ahead else lines[::-1]
 
 
-def _facts(row: Row) -> Iterator[tuple[str, str]]:
+def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
     """Yield the scenario's own metrics, or else the served, lost and waiting shares of the demand."""
     measures = row.measures
     if row.figures:
@@ -243,7 +243,7 @@ def _facts(row: Row) -> Iterator[tuple[str, str]]:
         yield f"{100 * measures[name]:.0f} %", caption
 
 
-def _ranking(comparison: Comparison, evaluated: Row) -> Section:
+def _ranking_section(comparison: Comparison, evaluated: Row) -> Section:
     """Return the section that ranks all policies, best first."""
     headings, cells = comparison.cells()
     rows = sorted(
@@ -288,13 +288,13 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[Section]
         text = "Longer training (training.num_episodes) may improve them further."
     else:
         heading = f"{episodes[enough]:,.0f} training episodes were enough"
-        text = f"They account for nearly all of the improvement over {episodes[-1]:,.0f} episodes."
+        text = f"Training ran for {episodes[-1]:,.0f} episodes, but improved little after that point."
     caption = "Validation score by number of training episodes."
     yield Section(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))
 
 
 def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequence[Section]) -> Finding:
-    """Return the finding of a comparison in a third-party environment."""
+    """Return the report's content for a comparison in a third-party environment."""
     trained, *others = comparison.rows
     best = max(others, key=lambda row: row.per_agent.mean())
     trained_return = trained.per_agent.mean()

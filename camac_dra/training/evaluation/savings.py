@@ -38,7 +38,7 @@ _LABELS = {
 
 @dataclass(frozen=True)
 class Saving:
-    """One policy's saving per episode; a ratio is NaN unless its denominator is positive."""
+    """One policy's saving per episode. Ratios with a non-positive denominator are NaN."""
 
     name: str
     label: str  # in plain words
@@ -85,7 +85,7 @@ class Savings:
         baseline = at_once.ledger
         optimum = reference.ledger
         assert baseline is not None  # on a price trace
-        period, steps = _period(baseline)
+        period, steps = _choose_period(baseline)
         starts = np.arange(0, len(baseline.cost), steps)
         tolerance = _TOLERANCE * float(np.abs(baseline.objective).mean(axis=1).sum())
 
@@ -125,7 +125,7 @@ class Savings:
 
     @property
     def best_baseline(self) -> Saving | None:
-        """The rule or planner with the highest gain, excluding the subject; ties go to the first."""
+        """The rule or planner with the highest gain, other than the evaluated policy. The first wins ties."""
         excluded = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
         candidates = [row for row in self.rows.values() if row.name not in excluded]
         best = max((row.gain for row in candidates), default=0.0)
@@ -133,7 +133,7 @@ class Savings:
 
     @property
     def nothing_to_save(self) -> bool:
-        """Whether the optimum is known to do no better than running at once."""
+        """Whether the optimum is known and does no better than running all work immediately."""
         return OPTIMUM in self.rows and self.rows[OPTIMUM].gain <= self.tolerance
 
     def to_dict(self) -> dict[str, Any]:
@@ -151,7 +151,7 @@ class Savings:
         }
 
 
-def _period(ledger: Ledger) -> tuple[str, int]:
+def _choose_period(ledger: Ledger) -> tuple[str, int]:
     """Return the name and length in steps of the periods into which an episode is divided."""
     steps = len(ledger.cost)
     day = ledger.steps_per_day

@@ -33,7 +33,7 @@ _SAME_PRICE = 0.005  # mean prices within this relative difference count as equa
 
 
 def headline(savings: Savings) -> list[str]:
-    """Return the subject's result and that of the best rule or planner, the better one first."""
+    """Return headline sentences for the evaluated policy and the best baseline, the better one first."""
     row = savings.subject
     best_rule = savings.best_baseline
     if savings.nothing_to_save:
@@ -52,24 +52,31 @@ def headline(savings: Savings) -> list[str]:
 
 
 def lead(savings: Savings) -> str:
-    """Return the conclusion, followed by a statement of the baseline."""
+    """Return the report's opening paragraph: the conclusion, and the baseline that savings refer to."""
     return f"{conclusion(savings)} The baseline is to run everything at once."
 
 
 def facts(savings: Savings) -> Iterator[tuple[str, str]]:
-    """Yield the subject's key metrics as (value, description) pairs."""
+    """Yield the evaluated policy's key metrics as (value, description) pairs."""
     row = savings.subject
     unit = savings.subject.ledger.unit
     if not math.isnan(row.share):
         yield percent(row.share), "of the saving that perfect foresight achieves"
     baseline = f"{brief(savings.at_once.cost)} {unit.name}".strip()
-    yield f"{brief(row.cost)} {unit.name}".strip(), f"in total, against {baseline} when run at once"
+    yield (
+        f"{brief(row.cost)} {unit.name}".strip(),
+        f"in total, compared with {baseline} if all work runs at once",
+    )
     yield percent(row.ledger.on_time, 2), "of the work is on time"
 
 
 def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str]) -> list[Section]:
     """Return the report sections: price and usage over a few days, savings per period, and the ranking."""
-    return [_price_and_use(savings, problem), *_by_period(savings), _ranking(savings, remarks)]
+    return [
+        _price_and_use_section(savings, problem),
+        *_period_sections(savings),
+        _ranking_section(savings, remarks),
+    ]
 
 
 def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
@@ -90,7 +97,7 @@ def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
     }
 
 
-def _price_and_use(savings: Savings, problem: EnvironmentConfig) -> Section:
+def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Section:
     """Return a section that plots the costliest resource's usage in the middle of the first episode."""
     row = savings.subject
     baseline = savings.at_once
@@ -111,21 +118,22 @@ def _price_and_use(savings: Savings, problem: EnvironmentConfig) -> Section:
     if abs(paid - baseline_paid) > _SAME_PRICE * abs(baseline_paid):
         heading = f"Work moves to times of {'low' if paid < baseline_paid else 'high'} {signal}"
     text = (
-        f"With {noun(row)}, work runs at a mean {signal} of {brief(paid, 3)}{measured_in}, against "
-        f"{brief(baseline_paid, 3)} when run at once. The chart shows the middle of the held-out period."
+        f"With {noun(row)}, work runs at a mean {signal} of {brief(paid, 3)}{measured_in}, compared with "
+        f"{brief(baseline_paid, 3)} if all work runs at once. The chart shows the middle of the held-out "
+        "period."
     )
     curves = Curves(
         "price_and_use",
         f"Use of {problem.resource_ids[resource]} (left axis) and {signal} (right axis).",
         [Line(policy.label, use[steps], steps) for policy, use in zip((row, baseline), uses, strict=True)],
-        marks=[(step, f"{label} {step // unit + daily}", "") for step in _spaced(steps[::unit], 4)],
+        marks=[(step, f"{label} {step // unit + daily}", "") for step in _evenly_spaced(steps[::unit], 4)],
         backdrop=Line(f"{signal}, in{measured_in}" if measured_in else signal, price[steps], steps),
     )
     return Section(heading, [text], curves)
 
 
-def _by_period(savings: Savings) -> Iterator[Section]:
-    """Yield a section that plots per-period savings of the subject, best rule and frozen agents."""
+def _period_sections(savings: Savings) -> Iterator[Section]:
+    """Yield a section that plots per-period savings of the policy, the best rule and the frozen agents."""
     row = savings.subject
     best_rule = savings.best_baseline
     period = savings.period
@@ -138,7 +146,9 @@ def _by_period(savings: Savings) -> Iterator[Section]:
     caption = f"Share of the optimum's saving over running at once, {period} by {period}."
     values = [policy.share_by_period for policy in shown]
     if np.isnan(values).any():
-        caption = f"Reduction in {row.ledger.unit.subject} against running at once, {period} by {period}."
+        caption = (
+            f"Reduction in {row.ledger.unit.subject} compared with running at once, {period} by {period}."
+        )
         values = [policy.less_by_period for policy in shown]
     heading = f"The saving, {period} by {period}"
     text = [f"Work carried into the next {period} is booked at the mean price, so a value can exceed 100 %."]
@@ -151,11 +161,11 @@ def _by_period(savings: Savings) -> Iterator[Section]:
     lines = [
         Line(_legend(policy, best_rule), 100 * y, numbers) for policy, y in zip(shown, values, strict=True)
     ]
-    marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _spaced(numbers, _MAX_MARKS)]
+    marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _evenly_spaced(numbers, _MAX_MARKS)]
     yield Section(heading, text, Curves("savings", caption, lines, down="{:,.6g} %", marks=marks))
 
 
-def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
+def _ranking_section(savings: Savings, remarks: Sequence[str]) -> Section:
     """Return the section with the table of all policies."""
     headings, rows = cells(savings)
     subject = savings.subject
@@ -181,6 +191,6 @@ def _legend(row: Saving, best_rule: Saving | None) -> str:
     return f"best rule or planner: {row.label}" if row is best_rule else row.label
 
 
-def _spaced(values: np.ndarray, limit: int) -> list[int]:
+def _evenly_spaced(values: np.ndarray, limit: int) -> list[int]:
     """Return at most ``limit`` evenly spaced values, starting with the first."""
     return values[:: math.ceil(len(values) / limit)].tolist()

@@ -67,7 +67,7 @@ def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
 
 
 def full_name(row: Saving) -> str:
-    """Return a policy's label with the name that commands and JSON use."""
+    """Return a policy's display label, together with its name in commands and JSON."""
     return row.name if row.label == row.name else f"{row.label} ({row.name})"
 
 
@@ -124,7 +124,7 @@ def cost_change(row: Saving) -> str:
 
 
 def conclusion(savings: Savings) -> str:
-    """Return the sentences that compare the subject with the best rule or planner."""
+    """Return the sentences that compare the evaluated policy with the best rule or planner."""
     row = savings.subject
     best_rule = savings.best_baseline
     subject = noun(row).replace("the ", "The ", 1)
@@ -145,7 +145,7 @@ def conclusion(savings: Savings) -> str:
     reached = f"That is {percent(row.share)} of the optimum's saving, {relation} {best}"
     frozen = ""
     if row.name == LEARNING and TRAINED in savings.rows:
-        frozen = f" Frozen, they reach {percent(savings.rows[TRAINED].share)}."
+        frozen = f" Frozen agents reach {percent(savings.rows[TRAINED].share)}."
         if abs(savings.rows[TRAINED].gain - row.gain) <= 10.0 * savings.tolerance:
             frozen = " Learning made no difference in this period: frozen agents do equally well."
     return f"{result} {reached} ({percent(best_rule.share)}).{frozen}"
@@ -158,13 +158,11 @@ def cautions(savings: Savings, run: str) -> list[str]:
     messages = []
     if savings.at_once.ledger.on_time - row.ledger.on_time >= _MIN_EXTRA_LATENESS:
         baseline_on_time = percent(savings.at_once.ledger.on_time, 2)
-        messages.append(
-            f"More work is late than when everything runs at once, which has {baseline_on_time} on time."
-        )
+        messages.append(f"More work is late than when everything runs at once ({baseline_on_time} on time).")
         if (highest := row.ledger.price.max()) > row.ledger.late_cost:
             messages.append(
                 f"Prices reach {highest:.4g}, but late work costs only {row.ledger.late_cost:.4g}, so "
-                "dropping work counts as a saving: raise environment.loss_cost, and train again."
+                "dropping work counts as a saving. Raise environment.loss_cost and train again."
             )
     if savings.nothing_to_save:
         messages.append("Waiting pays only if the price varies and work can wait (environment.patience).")

@@ -67,7 +67,7 @@ def mirrored(open_store: Callable[[], Store], folder: Path, label: str) -> Itera
             with _run_periodically(PUSH_SECONDS, mirror.push, label):
                 yield
         finally:
-            _push_last(mirror, folder, label)
+            _final_upload(mirror, folder, label)
 
 
 def fetch(url: str, folder: Path) -> None:
@@ -85,7 +85,7 @@ def fetch(url: str, folder: Path) -> None:
             shutil.rmtree(folder / stale)
 
 
-def _push_last(mirror: _Mirror, folder: Path, label: str) -> None:
+def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
     """Upload the remaining changes. Wait even for a slow store, since the folder may not outlive the job."""
     local_note = f"the run is in {folder.absolute()}"
     pushed = _in_thread(lambda: mirror.push(last=True))
@@ -125,7 +125,8 @@ class _Lease:
                 break
             if current != initial:
                 raise CheckpointError(
-                    f"{label}: {_holder(current)} is working on this run: wait for it, or stop it"
+                    f"{label}: {_lease_holder(current)} is working on this run. "
+                    "Wait for it to finish, or stop it"
                 )
         _with_timeout(ANSWER_SECONDS, self._write)
 
@@ -137,7 +138,7 @@ class _Lease:
         lease = self._store.read(LEASE)
         if lease is not None and not lease.startswith(self._owner):
             raise CheckpointError(
-                f"{self._label}: {_holder(lease)} has taken over this run; uploads have stopped"
+                f"{self._label}: {_lease_holder(lease)} has taken over this run; uploads have stopped"
             )
 
     def renew(self) -> None:
@@ -153,7 +154,7 @@ class _Lease:
             self._store.delete(LEASE)
 
 
-def _holder(lease: bytes) -> str:
+def _lease_holder(lease: bytes) -> str:
     return lease.partition(b"\n")[0][:100].decode(errors="replace")
 
 
@@ -186,7 +187,7 @@ class _Mirror:
                 store.delete(partial)
 
     def _continues_store(self) -> bool:
-        """Return whether the folder is new, or its history includes every session of the stored run."""
+        """Return whether the local folder is new, or already includes every session of the stored run."""
         if not (self._folder / PROVENANCE).exists():
             return True
         stored = parse_sessions(self._store.read(PROVENANCE) or b"")
@@ -289,7 +290,7 @@ def _checkpoints(folder: Path) -> set[str]:
 
 
 def _is_run_file(name: str) -> bool:
-    """Return whether a file belongs to the run; locks and partial files start with a dot and do not."""
+    """Return whether a file is part of the run. Locks and partial files, which start with a dot, are not."""
     return not any(part.startswith(".") for part in PurePosixPath(name).parts)
 
 
@@ -315,7 +316,7 @@ def _run_periodically(seconds: float, work: Callable[[], None], label: str) -> I
                 failing = False
             except (OSError, CheckpointError) as error:
                 if not failing and not stopped.is_set():
-                    retry = f"{label}: {_first_line(error)}; trying again"
+                    retry = f"{label}: {_first_line(error)}; retrying"
                     logger.warning("%s", error if isinstance(error, CheckpointError) else retry)
                 failing = True
 

@@ -97,7 +97,7 @@ class CheckpointStore:
             return [retry_while_open(path.rename, aside / path.name) for path in later]
         except OSError as error:
             raise OutputError(
-                f"{aside}: later checkpoints cannot be moved there: {error.strerror}"
+                f"{aside}: cannot move the later checkpoints to this folder: {error.strerror}"
             ) from error
 
 
@@ -194,7 +194,7 @@ def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
 
 
 def has_only_startup_files(names: Iterable[str]) -> bool:
-    """Return whether all relative file ``names`` are files that a run writes before its first checkpoint."""
+    """Return whether ``names`` (relative paths) has only files written before a run's first checkpoint."""
     return all(name in (CONFIG, PROVENANCE, METRICS) or name.startswith("events.out.") for name in names)
 
 
@@ -242,8 +242,8 @@ def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
             ) from None
         except OSError as error:
             raise OutputError(
-                f"{path}: the run's folder cannot be created: {error.strerror}; "
-                "choose another location with --training.output_dir or --storage"
+                f"{path}: the run's folder cannot be created: {error.strerror}. Choose another location "
+                "with --training.output_dir or --storage"
             ) from error
         return path
     raise OutputError(f"{parent}: already has {MAX_NAME_ATTEMPTS} runs named {name}")
@@ -267,7 +267,9 @@ def lock_directory(path: Path) -> IO[str]:
         return file
     if not locked:
         file.close()
-        raise CheckpointError(f"{path}: another process is working in this folder: wait for it, or stop it")
+        raise CheckpointError(
+            f"{path}: another process is working in this folder. Wait for it to finish, or stop it"
+        )
     return file
 
 
@@ -292,6 +294,6 @@ def check_same_settings(folder: Path, before: Mapping[str, Any], now: Mapping[st
     ]
     if differing:
         raise ConfigurationError(
-            f"{folder}: was started with other settings, which differ in {', '.join(differing)}. Use the "
-            "original values, or choose another folder"
+            f"{folder}: was started with different values for {', '.join(differing)}. Use the original "
+            "values, or choose another folder"
         )

@@ -1,4 +1,4 @@
-"""The ``--storage`` option: a fixed location, local or remote, where the same command finds its run again."""
+"""The ``--storage`` option, which keeps a run at a fixed location so that repeating a command resumes it."""
 
 from __future__ import annotations
 
@@ -90,13 +90,13 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
 
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
-    """Map the old paths of the run's moved data files to their new ones; reject files that were modified."""
+    """Return a mapping from old to new paths for data files that have moved. Reject modified files."""
     sessions = parse_sessions((run_dir / PROVENANCE).read_bytes() if (run_dir / PROVENANCE).exists() else b"")
     before = {path: digest for session in sessions for path, digest in session.get("data", {}).items()}
     if edited := [path for path, digest in data.items() if before.get(path, digest) != digest]:
         raise ConfigurationError(
-            f"{edited[0]}: has changed since {run_dir} was started: restore it, "
-            "or choose another --training.name"
+            f"{edited[0]}: has changed since {run_dir} was started. Restore the file, or choose another "
+            "--training.name"
         )
     paths = {digest: path for path, digest in data.items()}
     return {path: paths[digest] for path, digest in before.items() if digest in paths and path not in data}

@@ -94,7 +94,7 @@ class _Worker:
             self._requests.flush()
             return pickle.load(self._replies)
         except (OSError, EOFError, ValueError, pickle.UnpicklingError) as error:  # ValueError: a closed pipe
-            raise OSError("the process that talks to the store has ended") from error
+            raise OSError("the store's worker process has exited") from error
 
     def close(self) -> None:
         self._process.kill()

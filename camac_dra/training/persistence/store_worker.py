@@ -41,7 +41,7 @@ class ArrowFolder:
             return None
 
     def write(self, name: str, data: bytes) -> None:
-        """Write a file; only an object store does that atomically."""
+        """Write a file. The write is atomic only on an object store."""
         with self._fs.open_output_stream(f"{self.root}/{name}", compression=None) as file:
             file.write(data)
 

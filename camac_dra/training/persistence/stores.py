@@ -33,8 +33,8 @@ def check_no_credentials(url: str, option: str) -> None:
         r"(?i)[?&][\w-]*(sig|token|secret|key|password)", url
     ):
         raise ConfigurationError(
-            f"{option}: must not contain keys, since runs record their command; set AWS_ACCESS_KEY_ID and "
-            "AWS_SECRET_ACCESS_KEY, or your storage provider's equivalent"
+            f"{option}: the URL must not contain credentials, because the command line is saved with the "
+            "run. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or your storage provider's equivalent"
         )
 
 

@@ -141,8 +141,8 @@ def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:
         return result.rewards
     if result.rewards_by_resource is None:
         raise ConfigurationError(
-            "training.factored_credit: the environment must return rewards by resource, got none; see "
-            "VectorEnvironment.set_rewards_by_resource"
+            "training.factored_credit: requires per-resource rewards, but the environment returned none. "
+            "See VectorEnvironment.set_rewards_by_resource"
         )
     return result.rewards_by_resource
 

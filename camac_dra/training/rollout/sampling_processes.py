@@ -79,8 +79,8 @@ class SamplingProcesses:
         count = len(self.actors)
         if free < count:
             logger.warning(
-                "%d cores are needed for sampling, and %d are free: starting with %d. The other processes "
-                "join as cores become free. Use --min_workers %d to wait for all of them",
+                "%d cores are needed for sampling, but only %d are free. Starting with %d of the processes; "
+                "the others will join as cores become free. Use --min_workers %d to wait for all of them",
                 *(count, free, max(free, 1), count),
             )
         ray.wait(list(self._pings), num_returns=min(max(free, 1), count), timeout=START_TIMEOUT)
@@ -122,7 +122,7 @@ class SamplingProcesses:
             del self._pending[refs[0]]
 
     def _should_replace(self, index: int, error: RayError) -> bool:
-        """Return whether a process is dead, or has long been unreachable while a core is free.
+        """Return whether to replace a process: it is dead, or has long been unreachable and a core is free.
 
         Ray itself takes much longer to give up on an unreachable process.
         """

@@ -84,7 +84,7 @@ Log = Callable[[str], None]
 
 @dataclass(frozen=True)
 class Run:
-    """One grid point: an algorithm, scenario and seed, or a scenario's baselines, which have no seed."""
+    """One benchmark run: an algorithm, a scenario and a seed. A scenario's baseline run has no seed."""
 
     scenario: str
     algorithm: str
@@ -137,7 +137,7 @@ def grid(
     if not 1 <= seeds <= MAX_SEEDS:
         raise ConfigurationError(f"--seeds: must be from 1 to {MAX_SEEDS}, got {seeds}")
     for name in _RESERVED_SETTINGS.keys() & overrides.keys():
-        raise ConfigurationError(f"--{name}: is set by the benchmark itself, see {_RESERVED_SETTINGS[name]}")
+        raise ConfigurationError(f"--{name}: is set by the benchmark itself. Use {_RESERVED_SETTINGS[name]}")
     for algorithm in algorithms:
         build_config({"model": {} if algorithm == OWN else {"type": algorithm}})  # validates the name
     _check_scenario_names([Path(scenario).stem for scenario in scenarios])
@@ -154,16 +154,15 @@ def grid(
                 config = _with_algorithm(base, algorithm, scenario, {**overrides, **place}, size)
                 check_training_setup(config, gpu_elsewhere=on_cluster)
             except CamacError as error:
-                incompatible.append(f"{algorithm} does not fit {name}: {error}")
+                incompatible.append(f"{algorithm} does not support {name}: {error}")
                 continue
             compatible += [
                 Run(name, algorithm, seed, config.with_value("training.seed", seed)) for seed in range(seeds)
             ]
         runs += [Run(name, RULES, None, base), *compatible] if compatible else []
     if not runs:
-        raise ConfigurationError(
-            "\n  ".join(["--algorithms: must fit a scenario:", *(incompatible or ["got none"])])
-        )
+        reasons = "\n  ".join(incompatible or ["the list of algorithms is empty"])
+        raise ConfigurationError(f"--algorithms: no algorithm supports any of the scenarios:\n  {reasons}")
     for line in incompatible:
         log(f"Left out: {line}")
     return runs
@@ -172,7 +171,7 @@ def grid(
 def _check_scenario_names(names: Sequence[str]) -> None:
     """Raise `ConfigurationError` unless there is at least one name and all are distinct folder names."""
     if not names:
-        raise ConfigurationError("--scenarios: must name at least one, got none")
+        raise ConfigurationError("--scenarios: is empty. Name at least one scenario")
     if wrong := [name for name in names if names.count(name) > 1 or not re.fullmatch(r"\w[\w.+=@-]*", name)]:
         raise ConfigurationError(
             "--scenarios: file names must be distinct and consist of letters, digits and . + = @ -, "
@@ -219,7 +218,7 @@ def execute_runs(
             )
     pending = {run.name: run for run in runs if run.result() is None}
     if len(pending) < len(runs):
-        log(f"{len(runs) - len(pending)} of {len(runs)} runs are done already")
+        log(f"{len(runs) - len(pending)} of {len(runs)} runs are already done")
     if not pending:
         return {}
     os.environ.setdefault("TUNE_DISABLE_AUTO_CALLBACK_LOGGERS", "1")  # runs write their own logs
@@ -357,7 +356,7 @@ def make_loggers(names: Sequence[str]) -> list[Callback]:
     for name in names:
         check_one_of("--loggers: each", name, LOGGERS, ConfigurationError)
         if find_spec(name) is None:
-            raise ConfigurationError(f"--loggers: {name} is not installed: pip install {name}")
+            raise ConfigurationError(f"--loggers: {name} is not installed. Run: pip install {name}")
         kind, argument, variable = LOGGERS[name]
         options = {argument: os.environ.get(variable) or "camac-dra"}
         try:

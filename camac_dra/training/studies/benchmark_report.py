@@ -84,24 +84,24 @@ class BenchmarkResults:
             if run.algorithm != RULES:
                 reached.setdefault(run.scenario, []).append(earned(result["measures"]))
         scales = {
-            run.scenario: _scale(result, reached.get(run.scenario, ()))
+            run.scenario: _score_scale(result, reached.get(run.scenario, ()))
             for run, result in finished
             if run.algorithm == RULES
         }
         finished = [(run, result) for run, result in finished if run.scenario in scales]
-        table = [row for run, result in finished for row in _rows(run, result, scales[run.scenario])]
+        table = [row for run, result in finished for row in _result_rows(run, result, scales[run.scenario])]
         trained = [row for row in table if row["kind"] == TRAINED]
         if not trained:
             raise OutputError("no scenario of the benchmark has both a finished run and finished baselines")
-        curves = [row for run, _ in finished if run.algorithm != RULES for row in _curve(run)]
-        together = _shared_scores(trained)
+        curves = [row for run, _ in finished if run.algorithm != RULES for row in _curve_rows(run)]
+        shared_scores = _shared_scores(trained)
         rng = np.random.default_rng(0)
         return cls(
             table,
             curves,
-            _summary(trained, together, rng),
-            _profiles(together, rng),
-            _improvement(together, rng),
+            _aggregate_scores(trained, shared_scores, rng),
+            _performance_profiles(shared_scores, rng),
+            _improvement_probabilities(shared_scores, rng),
         )
 
     def write(self, folder: Path, again: str) -> None:
@@ -126,15 +126,16 @@ class BenchmarkResults:
             return ""
         best = self.improvement[0]
         return (
-            f"{best['better']} is best, {best['than']} second: a run of the former beats a run of the "
-            f"latter with probability {best['probability']:.2f} [{best['low']:.2f}, {best['high']:.2f}]."
+            f"{best['better']} is best, followed by {best['than']}. A run of {best['better']} beats a run "
+            f"of {best['than']} with probability {best['probability']:.2f} [{best['low']:.2f}, "
+            f"{best['high']:.2f}]."
         )
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return headings, and a row for each scenario."""
         rows = []
         for scenario, group in _group_by("scenario", self.scores).items():
-            shown = {row["algorithm"]: _percent(row) for row in group}
+            shown = {row["algorithm"]: _format_score(row) for row in group}
             best = self._best_rule(scenario)
             rule = "" if best is None else f"{100 * best['score']:.1f} {best['algorithm']}"
             rows.append([scenario, *(shown.get(name, "-") for name in self.algorithms), rule])
@@ -167,14 +168,14 @@ class BenchmarkResults:
             trained = max(100 * row["score"] for row in group)
             if rule is not None and not self._has_optimum(scenario):
                 top = "rule" if rule["score"] > 0.0 else "training run"
-                cautions.append(f"{scenario}: no optimum is known, 100 % is the best {top}.")
+                cautions.append(f"{scenario}: no optimum is known, so 100 % is the best {top}.")
             if rule is not None and 100 * rule["score"] >= trained:
-                beside = f"{rule['algorithm']}, a simple rule, reaches {100 * rule['score']:.1f} %"
-                cautions.append(f"{scenario}: {beside}, trained agents {trained:.1f} %.")
+                rule_result = f"{rule['algorithm']}, a simple rule, reaches {100 * rule['score']:.1f} %"
+                cautions.append(f"{scenario}: {rule_result}, while trained agents reach {trained:.1f} %.")
         if (min_runs := min(row["runs"] for row in self.scores)) < MIN_RUNS:
             count = f"{min_runs} run{'s' * (min_runs > 1)}"
             cautions.append(f"Some algorithms have only {count}, so differences may be due to chance.")
-        sections = [self._scenario(name, rows) for name, rows in reversed(scenarios.items())]
+        sections = [self._scenario_section(name, rows) for name, rows in reversed(scenarios.items())]
         if self.improvement:
             pairs = [
                 [f"{row['better']}, {row['than']}", f"{100 * row['probability']:.0f} %"]
@@ -195,21 +196,21 @@ class BenchmarkResults:
         rules = [row for row in self.runs if row["scenario"] == scenario and row["kind"] == RULE]
         return max(rules, key=lambda row: float(row["score"]), default=None)
 
-    def _scenario(self, scenario: str, rows: Rows) -> Section:
+    def _scenario_section(self, scenario: str, rows: Rows) -> Section:
         """Return a scenario's section: its scores and learning curves."""
         rows = sorted(rows, key=lambda row: -row["score"])
         rule = self._best_rule(scenario)
         names = [row["algorithm"] for row in rows]
         if scenario == ALL:
-            lines = _lines(self.profiles, names, "threshold", "share")
+            lines = _chart_lines(self.profiles, names, "threshold", "share")
             curves = Curves("profiles", "Share of runs that exceed each score on the x-axis.", lines)
         else:
-            group = _bands([row for row in self.curves if row["scenario"] == scenario])
-            lines = _lines(group, names, "episodes", "earned")
+            group = _curve_bands([row for row in self.curves if row["scenario"] == scenario])
+            lines = _chart_lines(group, names, "episodes", "earned")
             curves = Curves(
                 f"learning_{scenario}", "Validation result by number of training episodes.", lines
             )
-        cells = [[row["algorithm"], _percent(row), str(row["runs"])] for row in rows]
+        cells = [[row["algorithm"], _format_score(row), str(row["runs"])] for row in rows]
         dots = [dot(row["score"], (row["low"], row["high"]), ours=row is rows[0]) for row in rows]
         if rule is not None:
             cells.append([f"{rule['algorithm']}, the best rule", f"{100 * rule['score']:.1f}", "none"])
@@ -222,7 +223,7 @@ class BenchmarkResults:
         )
 
 
-def _lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]:
+def _chart_lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]:
     """Return curves with confidence bands for the first few algorithms that have data."""
     by_name = _group_by("algorithm", rows)
     columns = {
@@ -234,7 +235,7 @@ def _lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]:
     return lines[: len(KINDS)]
 
 
-def _percent(row: Mapping[str, Any]) -> str:
+def _format_score(row: Mapping[str, Any]) -> str:
     """Format a score as a percentage, with its interval if there are several runs."""
     interval = f" [{100 * row['low']:.0f}, {100 * row['high']:.0f}]" if row["runs"] > 1 else ""
     return f"{100 * row['score']:.1f}{interval}"
@@ -253,7 +254,7 @@ def _group_by(name: str, rows: Rows) -> dict[Any, Rows]:
 Scale = tuple[float, float]  # the results that map to scores 0 and 1
 
 
-def _scale(rules: Mapping[str, Any], reached: Sequence[float]) -> Scale:
+def _score_scale(rules: Mapping[str, Any], reached: Sequence[float]) -> Scale:
     by_rule = {row["name"]: earned(row["measures"]) for row in rules["rows"]}
     random = by_rule["random"]
     best = max(by_rule.values())
@@ -262,7 +263,7 @@ def _scale(rules: Mapping[str, Any], reached: Sequence[float]) -> Scale:
     return random, best if best > random else max([best, *reached])
 
 
-def _rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[dict[str, Any]]:
+def _result_rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[dict[str, Any]]:
     """Yield a run's rows for ``runs.csv``."""
 
     def row(algorithm: str, kind: str, measures: Mapping[str, float], **more: Any) -> dict[str, Any]:
@@ -280,7 +281,7 @@ def _rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[dict[st
         yield row(OPTIMUM, OPTIMUM, {"efficiency": result["optimum"]})
 
 
-def _curve(run: Run) -> Iterator[dict[str, Any]]:
+def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:
     """Yield the evaluations that a run recorded during training."""
     for evaluation in json.loads((run.path / METRICS).read_text(encoding="utf-8"))["evaluations"]:
         del evaluation["score"]  # in a benchmark, "score" is the normalised result
@@ -312,7 +313,9 @@ def _shared_scores(trained: Rows) -> dict[str, np.ndarray]:
     return matrices if all(scores.size for scores in matrices.values()) else {}
 
 
-def _summary(trained: Rows, together: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
+def _aggregate_scores(
+    trained: Rows, shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator
+) -> Rows:
     """Return the interquartile mean scores, per scenario and over the shared scenarios."""
     groups = [
         (scenario, algorithm, np.array([row["score"] for row in runs]))
@@ -320,7 +323,7 @@ def _summary(trained: Rows, together: Mapping[str, np.ndarray], rng: np.random.G
         for algorithm, runs in _group_by("algorithm", group).items()
     ]
     if len(_group_by("scenario", trained)) > 1:
-        groups += [(ALL, algorithm, scores) for algorithm, scores in together.items()]
+        groups += [(ALL, algorithm, scores) for algorithm, scores in shared_scores.items()]
     return [
         {
             "scenario": scenario,
@@ -332,32 +335,36 @@ def _summary(trained: Rows, together: Mapping[str, np.ndarray], rng: np.random.G
     ]
 
 
-def _profiles(together: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
+def _performance_profiles(shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
     """Return performance profiles: the share of runs above each score threshold up to the optimum."""
-    lowest = min((float(scores.min()) for scores in together.values()), default=0.0)
+    lowest = min((float(scores.min()) for scores in shared_scores.values()), default=0.0)
     thresholds = np.linspace(min(0.0, max(lowest, MIN_THRESHOLD)), 1.0, THRESHOLDS).tolist()
     return [
         {"algorithm": name, "threshold": threshold, **_interval("share", share)}
-        for name, scores in together.items()
+        for name, scores in shared_scores.items()
         for threshold, share in zip(thresholds, performance_profile(scores, thresholds, rng), strict=True)
     ]
 
 
-def _improvement(together: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
+def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
     """Return the probability of improvement for each pair of algorithms, the better one first."""
-    ranked = sorted(together, key=lambda name: -float(interquartile_mean(together[name].ravel(), axis=0)))
+    ranked = sorted(
+        shared_scores, key=lambda name: -float(interquartile_mean(shared_scores[name].ravel(), axis=0))
+    )
     return [
         {
             "better": first,
             "than": second,
-            **_interval("probability", probability_of_improvement(together[first], together[second], rng)),
+            **_interval(
+                "probability", probability_of_improvement(shared_scores[first], shared_scores[second], rng)
+            ),
         }
         for first, second in combinations(ranked, 2)
     ]
 
 
-def _bands(curves: Rows) -> Rows:
-    """Return interquartile means over seeds, at points that all runs of an algorithm reached."""
+def _curve_bands(curves: Rows) -> Rows:
+    """Return learning curves as interquartile means over seeds, at the points that all seeds reached."""
     rows = []
     rng = np.random.default_rng(0)
     for algorithm, group in _group_by("algorithm", curves).items():

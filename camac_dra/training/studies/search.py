@@ -96,7 +96,7 @@ class Search:
             raise ConfigurationError(f"--resume: there is no search in {self._folder}")
         if started and not resume:
             raise ConfigurationError(
-                f"--output: there is a search in {self._folder} already. Use --resume, or another folder"
+                f"--output: {self._folder} already contains a search. Pass --resume, or choose another folder"
             )
         settings = {**comparable_settings(self._config, ("name", "output_dir")), "space": dict(self._space)}
         settings["search"] = {"samples": self._samples}
@@ -179,8 +179,10 @@ class Search:
         ]
         FileHandler.save(pd.DataFrame(rows), self._folder / RESULTS)
         if not trials or trials[0].score is None:
-            first = f"; the first error: {in_short(next(iter(errors.values())))}" if errors else ""
-            raise OutputError(f"{self._folder}: no trial was evaluated; look at {self._folder / TUNE}{first}")
+            first = f". The first error was: {in_short(next(iter(errors.values())))}" if errors else ""
+            raise OutputError(
+                f"{self._folder}: no trial was evaluated. See the logs in {self._folder / TUNE}{first}"
+            )
         best = build_config(
             self._folder / TRIALS / trials[0].name / CONFIG,
             {"training.name": None, "training.output_dir": self._config.training.output_dir},
@@ -280,11 +282,11 @@ def _check_domain(name: str, domain: Any, config: Config, file: str) -> None:
     """Raise `ConfigurationError` if a setting's domain is malformed or contains an invalid value."""
     head = f"{file}: {name}"
     if name in _RESERVED_SETTINGS:
-        raise ConfigurationError(f"{head}: is set by the search itself; leave it out")
+        raise ConfigurationError(f"{head}: is set by the search itself. Remove it from the search space")
     if not isinstance(domain, dict) or len(domain) != 1:
         raise ConfigurationError(
-            f"{head}: must be one of {', '.join(KINDS)} with its values, such as {{uniform: [0.0, 1.0]}}, "
-            f"got {domain!r}"
+            f"{head}: must be a mapping such as {{uniform: [0.0, 1.0]}}, got {domain!r}. The key must be "
+            f"one of {', '.join(KINDS)}"
         )
     (kind, values), *_ = domain.items()
     check_one_of(f"{head}:", kind, KINDS, ConfigurationError)
@@ -327,7 +329,8 @@ def _check_combinations(values: Mapping[str, list[Any]], config: Config, file: s
         except CamacError as error:
             drawn = ", ".join(f"{name} {shown(value)}" for name, value in settings.items())
             raise ConfigurationError(
-                f"{file}: has values that contradict each other or the configuration; with {drawn}: {error}"
+                f"{file}: some values conflict with each other or with the configuration. The combination "
+                f"{drawn} fails: {error}"
             ) from error
         checked.add(problem)
 

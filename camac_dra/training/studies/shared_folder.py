@@ -30,7 +30,7 @@ class SharedFolder:
 
     @contextmanager
     def working_copy(self, config: Config) -> Iterator[Config]:
-        """Yield the run's configuration, redirected to a temporary folder that is mirrored to the run's."""
+        """Yield the run's configuration with a temporary output folder, which is mirrored to this node."""
         name = str(config.training.name)
         run_dir = str(Path(config.training.output_dir) / name)
         with (

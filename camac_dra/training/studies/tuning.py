@@ -1,4 +1,4 @@
-"""Runs Ray Tune without lasting changes to this process."""
+"""Runs Ray Tune, and restores this process's signal handlers afterwards."""
 
 from __future__ import annotations
 
@@ -13,6 +13,6 @@ TUNE_SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGUSR1") if hasat
 
 
 def run_tuner(tuner: Tuner) -> ResultGrid:
-    """Return the results of ``tuner.fit()``, which returns as usual after Ctrl-C."""
+    """Return the results of ``tuner.fit()``. After Ctrl-C, Tune returns normally instead of raising."""
     with preserve_handlers(TUNE_SIGNALS):
         return tuner.fit()
