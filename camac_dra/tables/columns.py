@@ -125,7 +125,7 @@ def are_different_metrics(columns: Sequence[Column]) -> bool:
 
 
 def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str]]]:
-    """Combine two columns into one of "a / b" names; also return the pair behind each name."""
+    """Combine two columns into one with names such as "a / b"; also return the two parts of each name."""
     both = one.codes.astype(np.int64) * other.distinct + other.codes
     pairs, codes = np.unique(np.where((one.codes < 0) | (other.codes < 0), -1, both), return_inverse=True)
     codes = codes - int(pairs[0] < 0)
@@ -213,7 +213,8 @@ def _without(column: Column, texts: Sequence[str]) -> Column:
 def _read_numbers(column: Column, override: str | None, usual: str) -> bool:
     """Parse a column as numbers in place, and return whether that succeeded.
 
-    The decimal separator is the user's ``override``, else the column's own, else the file's ``usual`` one.
+    The decimal separator is the first available of: the user's ``override``, the column's own, and the file's
+    ``usual`` one.
     """
     unclear = numbers.may_be_thousands(column.texts)
     decimal = override or (unclear and numbers.own_decimal_sign(column.texts)) or usual

@@ -49,7 +49,7 @@ _COSTS = """\
 def read_and_ask(
     path: Path, columns: Columns, ask: Callable[[str], str], deadlines: Sequence[float] = ()
 ) -> Demand:
-    """Read the demand in a table, and prompt the user to settle each close call.
+    """Read the demand in a table, and prompt the user whenever a column's role is ambiguous.
 
     ``ask`` shows a question and returns the answer. Any answer but 2 keeps the best-scoring column.
     """
@@ -57,7 +57,7 @@ def read_and_ask(
     while demand.close:
         role, (best, other) = next(iter(demand.close.items()))
         try:
-            answer = ask(f"Which is right for --{role}? 1: {best!r}, 2: {other!r} [1] ")
+            answer = ask(f"Which value is right for --{role}? 1: {best!r}, 2: {other!r} [1] ")
         except EOFError:  # Ctrl-D
             answer = ""
         columns = replace(columns, **{role: other if answer.strip() == "2" else best})
@@ -92,7 +92,7 @@ class Costs:
 
 @dataclass(frozen=True)
 class Derived:
-    """The parts of a configuration that follow from patience, prices and the time zone."""
+    """The settings that are derived from deadlines, prices and the time zone."""
 
     schedule: Schedule | None = None  # None: the default for work without deadlines
     prices: Prices | None = None
@@ -155,12 +155,12 @@ class NewFiles:
 def close_calls(
     demand: Demand, source: Path, columns: Columns, extra_options: Sequence[str] = ()
 ) -> Iterator[str]:
-    """Yield a message for each close call, and a command for each choice, including ``extra_options``."""
+    """Yield a message for each ambiguous role, and an ``init`` command for each way to resolve it."""
     for role, names in demand.close.items():
         others = as_options(replace(columns, **{role: None}))
         arguments = ["init", source, *others, *extra_options, "--output", "FILE.yaml", f"--{role}"]
         either = " or ".join(map(repr, names))
-        yield f"A close call: {role} may be {either}. To choose, run one of these commands:"
+        yield f"The {role} is ambiguous: it may be {either}. To choose, run one of these commands:"
         for name in names:
             yield module_command("camac_dra.run", *arguments, name)
 
@@ -181,7 +181,7 @@ def configuration(
         trace: the path of the demand trace, as written in the configuration.
         known: settings of ``environment`` that need not be guessed: ``resource_limits``, ``patience``,
             ``weights``, ``constraints``.
-        derived: settings that follow from patience and prices; its weights replace the known ones.
+        derived: settings derived from deadlines and prices; these weights override those in ``known``.
         price: the path of the price trace, as written in the configuration.
     """
     derived = derived or Derived()
@@ -237,7 +237,7 @@ training:
 
 
 def _weights(known: Mapping[str, Any], costs: Costs | None) -> str:
-    """Return the YAML lines for the value of work: derived ``costs``, else the known weights, else none."""
+    """Return the YAML lines for the agents' weights, from ``costs`` if given, or else from ``known``."""
     if costs is None:
         return _lines("  ", weights=known.get("weights"))
     weights = inline_yaml(costs.weights)

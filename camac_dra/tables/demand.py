@@ -36,7 +36,7 @@ class Demand:
     step_seconds: float | None  # length of a step; None if unknown
     notes: list[str] = field(default_factory=list)  # lines for the user about how the table was read
     parts: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # by agent: its team and kind of work
-    # Close calls by role: the chosen column and the runner-up.
+    # Ambiguous roles: the chosen column and the runner-up.
     close: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     gaps: np.ndarray = field(default_factory=lambda: np.zeros(0, bool))  # (T,) steps with unknown demand
     quotas: Mapping[str, Mapping[str, float]] = field(default_factory=dict)  # by team and resource
@@ -120,7 +120,7 @@ class Demand:
         return {name: float(f"{value:.2g}") for name, value in zip(self.resources, peak, strict=True)}
 
     def counted(self) -> list[str]:
-        """Return the indivisible resources, judging by their names and integer amounts."""
+        """Return the resources that come only in whole units, judging by their names and amounts."""
         whole = (self.amounts == np.rint(self.amounts)).all(axis=(0, 1))  # (R,)
         return [
             name for name, one in zip(self.resources, whole, strict=True) if one and _INDIVISIBLE.search(name)

@@ -1,4 +1,4 @@
-"""Find Slurm's job steps, such as 4000.batch, which run on the units of their job and add no demand.
+"""Find Slurm's job steps, such as 4000.batch, which use their job's allocation and add no demand.
 
 ``sacct`` lists them right below their job, and ends an id that is too wide for its column with "+".
 
@@ -27,7 +27,7 @@ _SACCT_AMOUNT = "(Alloc|Req|N)(CPUS|Nodes|TRES)"
 _EXTERN_DELAY = 5.0  # seconds by which the extern step may end after its job
 _MANY_BATCHES = 0.2  # of the rows; fewer may be jobs that are called batch
 _MANY_COPIES = 0.4  # of the cut ids; if each job has a batch step, half of the rows are copies
-_ADVICE = "run sacct with --allocations, or with --parsable2"
+_ADVICE = "Run sacct with --allocations or --parsable2"
 
 
 def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
@@ -64,21 +64,22 @@ def _holds_slurm_ids(column: Column) -> bool:
 
 
 def _steps_of_listed_jobs(column: Column) -> np.ndarray:
-    """Return the steps (J,) whose job is listed too; under other headings, 4000.1 alone may be a job."""
+    """Return a mask (J,) of ids such as 4000.1 whose parent job, 4000, is also listed."""
     jobs = pc.replace_substring_regex(column.texts, r"\.[^.]*$", "")
     listed = pc.is_in(jobs, column.texts).to_numpy(zero_copy_only=False)
     return _matches(column, _STEP) & np.append(listed, False)[column.codes]
 
 
 def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
-    """Return the steps (J,) in the output of sacct without JobID, by the fields that they leave blank."""
+    """Return a mask (J,) of the job steps in sacct output without a JobID, based on their blank fields."""
     fields = {column.name: column for column in columns if column.kind is not Kind.NOTHING}
     if any(re.match(_SACCT_AMOUNT, heading) for heading in fields):
         if blank := [fields[heading].codes < 0 for heading in ("User", "Partition") if heading in fields]:
             return np.all(blank, axis=0)
         if "JobName" in fields and _matches(fields["JobName"], "^(batch|extern)$").mean() >= _MANY_BATCHES:
             raise TraceError(
-                f"{name}: must have a JobID to tell jobs from their steps: add it, or pass --allocations"
+                f"{name}: jobs cannot be distinguished from job steps without a JobID column. Add that "
+                "column, or run sacct with --allocations"
             )
     return np.zeros(len(columns[0].codes), bool)
 
@@ -87,14 +88,16 @@ def _check_one_row_per_job(name: str, ids: Column) -> None:
     """Reject a log that has only job steps, unless its ids may denote jobs, like HTCondor's 4000.1."""
     jobs = {text.partition(".")[0] for text in ids.texts.to_pylist()}
     if _matches(ids, _NAMED_STEP).any() and len(jobs) < ids.distinct:
-        got = f"got only job steps, such as {str(ids.texts[0])!r}"
-        raise TraceError(f"{name}: must have a row for each job, {got}: {_ADVICE}")
+        example = str(ids.texts[0])
+        raise TraceError(
+            f"{name}: lists only job steps, such as {example!r}, and not the jobs themselves. {_ADVICE}"
+        )
 
 
 def _with_cut_steps(
     name: str, columns: Sequence[Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> np.ndarray:
-    """Extend the mask ``steps`` (J,) with the steps whose id was ``cut`` (J,) off before the dot."""
+    """Add to the mask ``steps`` (J,) the job steps whose id was truncated before the dot (``cut``)."""
     fields = {column.name.casefold(): column for column in columns if column.kind is not Kind.NOTHING}
     if "jobname" in fields:
         steps = steps | (cut & _matches(fields["jobname"], f"^{_NAMES}$"))
@@ -105,16 +108,18 @@ def _with_cut_steps(
     if not steps.any() and copies.sum() < _MANY_COPIES * cut.sum():
         return steps  # a log of allocations only
     if unclear.any() or not steps.any():
-        got = str(ids.texts[int(ids.codes[(unclear | copies).argmax()])])
-        rule = "must be wide enough to tell jobs from their steps"
-        raise TraceError(f"{name}: {ids.name} {rule}, got {got!r}: {_ADVICE}")
+        example = str(ids.texts[int(ids.codes[(unclear | copies).argmax()])])
+        raise TraceError(
+            f"{name}: {ids.name} is truncated, as in {example!r}, so jobs cannot be distinguished from job "
+            f"steps. {_ADVICE}"
+        )
     return steps | copies
 
 
 def _classify_by_times(
     fields: dict[str, Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the certain steps, the rows with the same times as their job, and the unclear rows, (J,) each.
+    """Return three masks (J,): definite job steps, rows with their job's times, and undecidable rows.
 
     A step runs within the time of the job above it, and is submitted at the moment it starts.
     """
@@ -143,5 +148,5 @@ def _classify_by_times(
 
 
 def _seconds(column: Column | None, rows: int) -> np.ndarray:
-    """Return the times or durations of a column (J,), or NaN if it is missing or has none."""
+    """Return a column's times or durations in seconds (J,); all NaN if the column is missing or empty."""
     return column.rows() if column is not None and len(column.values) else np.full(rows, np.nan)

@@ -18,7 +18,7 @@ _OPTIONS = {
     "agent": "--agent",
     "resource": "--resource",
     "kind": "--kind",
-    "quota": "--quotas is not a file, so it",
+    "quota": "--quotas (if not a file)",
 }
 ORDERS = ("dmy", "mdy")  # of day, month and year, as in --time dmy:Date
 UNITS = {"microseconds": 1e-6, "milliseconds": 1e-3} | {
@@ -44,7 +44,7 @@ class Columns:
     decimal: str | None = None  # the decimal separator
     sheet: str | None = None  # of a workbook
     quota: str | None = None  # the column with each agent's quota
-    step: str | None = None  # such as 15min, or "auto": short enough for sessions and the patience
+    step: str | None = None  # such as 15min, or "auto": short enough for sessions and deadlines
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ class RoleOverrides:
     agent: str | None = None  # "": the table has no agent column
     resource: str | None = None
     amounts: Sequence[str] = ()
-    how: str = ""  # one of HOW
+    how: str = ""  # one of AGGREGATIONS
     kind: str | None = None
     quota: str | None = None
     unit: str = ""  # of the time, one of UNITS
@@ -93,7 +93,7 @@ def day_first(columns: Columns) -> bool | None:
 
 
 def _split_prefix(text: str, prefixes: Sequence[str]) -> tuple[str, str]:
-    """Return the prefix of an option's value, such as mean of mean:cpu, and the rest."""
+    """Split an option's value, such as "mean:cpu", into its prefix and the rest."""
     prefix, colon, rest = text.partition(":")
     return (prefix, rest) if colon and prefix in prefixes else ("", text)
 

@@ -81,7 +81,7 @@ def read_demand(
             with suppress(TraceError):
                 return _read(path, replace(columns, sheet=sheet), choice)
         if len(sheets) > 1:
-            raise TraceError(f"{error}. --sheet NAME takes one of {', '.join(sheets)}") from None
+            raise TraceError(f"{error}. Use --sheet NAME to select one of {', '.join(sheets)}") from None
         raise
 
 
@@ -107,9 +107,7 @@ def _roles_of(table: Table, overrides: RoleOverrides) -> Roles:
         )
     roles = infer_roles(table, overrides)
     if table.cut_amounts and roles.counts_rows and not overrides.amounts:
-        raise TraceError(
-            f"{table.name}: must not have truncated cells, got: {cut_note(table.cut_amounts[0])}"
-        )
+        raise TraceError(f"{table.name}: {cut_note(table.cut_amounts[0])}")
     return roles
 
 
@@ -145,7 +143,9 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
         )
     if not amounts.any():
         names = abridge(repr(one.name) for one in roles.amounts)
-        raise TraceError(f"{path}: must have an amount above 0, got none in {names}. Pass --amount COLUMN")
+        raise TraceError(
+            f"{path}: no amount in {names} is above 0. Select another column with --amount COLUMN"
+        )
     gaps = grid.gaps(number.sum(axis=(1, 2)) == 0, amounts.sum(axis=(1, 2)))
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
     demand.first_month = grid.first_month
@@ -167,7 +167,10 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
 
 
 def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
-    """Whether rows may be sessions that use up energy; the later time of a reading may be its download."""
+    """Return whether rows may be sessions that consume energy, such as EV charging sessions.
+
+    A second timestamp is not enough: for a meter reading, it may be the time of the download.
+    """
     energy = all(map(is_energy, roles.amounts))
     ends = roles.ends or any(has_topic(name, "end") for name in roles.when.end)
     used_up = not overrides.how or (overrides.how == "sum" and roles.ends)
@@ -184,7 +187,7 @@ def _renumbered(
 
 
 def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
-    """Record a close call if each row holds one unit: without an explicit end, the rows may be events."""
+    """Offer counting rows as an alternative to treating each row as a job that occupies one unit."""
     unnamed = (
         end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
     )
@@ -214,28 +217,32 @@ def _check_agents(name: str, columns: Sequence[Column]) -> None:
     """Raise `TraceError` if every candidate agent column has too many distinct names."""
     if columns and all(column.distinct > _MAX_AGENTS for column in columns):
         raise TraceError(
-            f"{name}: must have at most {_MAX_AGENTS:,} agents, got {columns[0].distinct:,} names in "
-            f"{columns[0].name!r}: choose another column with --agent COLUMN, or pass --agent none"
+            f"{name}: column {columns[0].name!r} has {columns[0].distinct:,} different names, but the limit "
+            f"is {_MAX_AGENTS:,} agents. Select another column with --agent COLUMN, or pass --agent none"
         )
 
 
 def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, stepped: bool) -> None:
-    """Raise `TraceError` if there are too few steps or too many cells; ``stepped``: --step made the steps."""
+    """Raise `TraceError` for too few steps or too many cells. ``stepped`` means that --step was used."""
     if shape[0] < MIN_STEPS:
-        got = f"got {shape[0]} in {abridge(map(repr, roles.when.names), ' and ')}"
-        advice = "is there another --time COLUMN? If each row is a step, add a column that numbers the rows"
-        advice = "try a shorter --step" if stepped else advice
-        raise TraceError(f"{name}: must have at least {MIN_STEPS} steps of time, {got}: {advice}")
+        columns = abridge(map(repr, roles.when.names), " and ")
+        advice = (
+            "Select another column with --time COLUMN. If each row is a step, add a column of row numbers"
+        )
+        advice = "Try a shorter --step" if stepped else advice
+        raise TraceError(
+            f"{name}: needs at least {MIN_STEPS} time steps, but has only {shape[0]} in {columns}. {advice}"
+        )
     if math.prod(shape) > _MAX_CELLS:
         size = " x ".join(f"{one:,}" for one in shape)
-        advice = "name a column with fewer agents with --agent COLUMN, or pass --agent none"
+        advice = "Select a column with fewer agents with --agent COLUMN, or pass --agent none"
         raise TraceError(
-            f"{name}: must have at most {_MAX_CELLS:,} steps x agents x resources, got {size}: "
-            f"{'try a longer --step' if stepped else advice}"
+            f"{name}: the demand has {size} values (steps x agents x resources), but the limit is "
+            f"{_MAX_CELLS:,}. {'Try a longer --step' if stepped else advice}"
         )
     if stepped and shape[0] > _MAX_STEPS:
         raise TraceError(
-            f"--step: must lead to at most {_MAX_STEPS:,} steps, got {shape[0]:,}: try a longer one"
+            f"--step: would produce {shape[0]:,} steps, but the limit is {_MAX_STEPS:,}. Try a longer step"
         )
 
 
@@ -337,7 +344,9 @@ def _without_sum(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
     for total in (one for one in named if one in sums):
         rest = [n for n in range(len(agents)) if n not in places and n not in sums[total]]
         if len(rest) == 1 and (amounts[:, rest[0]] <= (1 + _ROUNDED) * amounts[:, total]).all():
-            notes.append(f"{agents[rest[0]]!r} seems to overlap the parts of {agents[total]!r}: left out.")
+            notes.append(
+                f"{agents[rest[0]]!r} seems to be included in the other parts of {agents[total]!r}: left out."
+            )
             places += rest
     return [name for n, name in enumerate(agents) if n not in places], np.delete(amounts, places, axis=1)
 
@@ -363,23 +372,23 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
     values = np.nan_to_num(rows.amounts[:, 0])
     if not (lost := values[cut] @ beyond[cut]):
         return []
-    prefix = (
-        f"{cut.sum():,} of {len(cut):,} rows {'lasts' if cut.sum() == 1 else 'last'} beyond the last start"
-    )
+    prefix = f"{cut.sum():,} of {len(cut):,} rows {'runs' if cut.sum() == 1 else 'run'} past the final step"
     return [
-        f"{prefix}, where the steps end: {lost / (values @ rows.durations):.1%} of the demand is cut off."
+        f"{prefix}, in which the last row starts, so {lost / (values @ rows.durations):.1%} of the demand "
+        "is cut off."
     ]
 
 
 def _row_count_notes(grid: Grid, number: np.ndarray) -> list[str]:
-    """Return notes about steps without a row, and about cells (T, N, R) with more than one."""
+    """Return notes about missing and duplicate rows, given the number of rows per cell (T, N, R)."""
     notes = []
     missing = int((~number.any(axis=(1, 2))).sum())
     if (grid.form is Form.STEPS and missing) or (grid.form is Form.LEVELS and missing > len(number) / 2):
         steps = f"{missing:,} of {len(number):,} steps {'has' if missing == 1 else 'have'}"
-        notes.append(f"{steps} no row: there was no demand, or the table has gaps.")
+        notes.append(f"{steps} no row: either there was no demand, or the table has gaps.")
     if grid.form is Form.STEPS and (again := int(np.maximum(number - 1, 0).sum())):
         notes.append(
-            f"Rows with the same step, agent and resource as an earlier one are added to it: {again:,}."
+            f"Rows that repeat the step, agent and resource of an earlier row ({again:,}) are added to that "
+            "row."
         )
     return notes

@@ -43,12 +43,12 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
         for name in (*rows.end, *roles.when.began):
             roles.unused.pop(name, None)
     if grid.form is Form.STEPS and (between := int((grid.places(rows.times) % 1.0 > 2e-3).sum())):
-        lie = "lies between steps, and counts" if between == 1 else "lie between steps, and count"
-        notes.append(f"{between:,} of {len(rows.times):,} rows {lie} in the one before.")
+        fall = "falls between two steps and is" if between == 1 else "fall between two steps and are"
+        notes.append(f"{between:,} of {len(rows.times):,} rows {fall} counted in the earlier one.")
     if grid.form is Form.EVENTS and are_held(roles) and _names_held_units(roles):
         notes.append(
-            "No end or duration was found, so each row counts only in the step in which it begins. Jobs that "
-            "run longer need more: add a column with their end or runtime."
+            "No end or duration was found, so each row counts only in the step in which it begins. This "
+            "understates the demand of longer jobs. Add a column with their end or runtime."
         )
     return grid
 
@@ -58,7 +58,7 @@ def _names_held_units(roles: Roles) -> bool:
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
-    """Correct the form that the times alone suggest, by the amounts and durations."""
+    """Refine the form of the rows, first guessed from their times, using the amounts and durations."""
     used_up = rows.counted or any(
         column.has_topic("consumed") and not column.has_topic("gauge") for column in roles.amounts
     )
@@ -80,7 +80,7 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
 
 
 def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
-    """Return whether rows that come as evenly as readings have a duration that is not just their interval."""
+    """Return whether evenly spaced rows are jobs rather than readings, judging by their durations."""
     if rows.durations is None or not np.isfinite(rows.durations).any():
         return False
     gaps = gaps_within(rows.times, rows.series())
@@ -100,7 +100,7 @@ def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
     dates = roles.when.dates
     months = None
     if dates and (months := numbered_months(rows.times, rows.series())) is not None:
-        notes.append("There is a step for each month; they are numbered.")
+        notes.append("Each month is one step, and the steps are numbered.")
         rows.times = months - months.min()
         rows.durations = None
         dates = False
@@ -116,7 +116,7 @@ def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
     if grid.seconds and not (dates or roles.when.note or unit_of_time(roles.when.names[0], 0.0)):
         name = roles.when.names[0]
         other = shell.quote(",".join([f"hours:{name}", *(roles.when.end if roles.ends else ())]))
-        notes.append(f"{name!r} names no unit of time: seconds are assumed. For hours, pass --time {other}")
+        notes.append(f"{name!r} has no time unit, so seconds are assumed. For hours, pass --time {other}")
     if roles.when.unit_is_named:
         grid.seconds = grid.seconds or grid.step * roles.when.unit
     return grid
@@ -141,15 +141,15 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
 
 
 def _to_sizes(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
-    """Convert amounts such as GPU-hours to units held, by dividing by the runtime in ``seconds`` (J,)."""
+    """Convert amounts such as GPU-hours to GPUs, by dividing by the runtime in ``seconds`` (J,)."""
     for place, column in enumerate(roles.amounts):
         if (held := unit_time(column.name)) is not None:
             rows.amounts[:, place] *= held[1] / np.where(seconds > 0.0, seconds, np.inf)
-            notes.append(f"{column.name!r} is divided by each job's runtime, which gives its {held[0]}.")
+            notes.append(f"{column.name!r} is divided by each job's runtime to get its number of {held[0]}.")
 
 
 def _are_spread(grid: Grid, rows: Rows) -> bool:
-    """Return whether amounts are used up from each row's start to its end, which is not just one step."""
+    """Return whether each row's consumption should be spread over the time from its start to its end."""
     steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
     known = steps[np.isfinite(steps)]
     if rows.counted or (rows.sessions and not (len(known) and np.median(known) > 0.0)):
@@ -164,14 +164,14 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
     steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
     if unknown := int((~np.isfinite(steps)).sum()):
         end = abridge(map(repr, rows.end), " and ")
-        notes.append(f"Rows without a usable end in {end} count at their start: {unknown:,}.")
+        notes.append(f"Rows without a usable end in {end} ({unknown:,}) are counted at their start time.")
     steps = np.nan_to_num(steps, posinf=0.0).clip(_INSTANT)
     rows.durations = steps * grid.step
     rows.amounts = rows.amounts / steps[:, None]
 
 
 def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
-    """Return how long each row holds its units (J,); running jobs hold them until the table ends.
+    """Return each job's duration (J,), assuming that running jobs last until the table ends.
 
     A running job must have started recently. If most rows without an end are long overdue, all such rows are
     treated as cancelled.
@@ -184,14 +184,14 @@ def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
     cancelled = running & (overdue.sum() > max(_MAX_STRAYS, running.sum() / 2))
     running &= ~cancelled
     for affected, description in (
-        (running, "no end yet: their units are held until the table ends"),
+        (running, "no end yet: such jobs are assumed to run until the table ends"),
         (
             cancelled,
-            "no end, most of them long overdue: they are taken as cancelled and hold no units. "
-            f"--amount {ROWS} counts every request instead",
+            "no end, and most should have ended long ago: they are treated as cancelled and add no demand. "
+            f"To count every request instead, pass --amount {ROWS}",
         ),
-        (durations == 0.0, "no runtime, like a job that never started: no units are held"),
-        (unknown, "a missing or negative duration: no units are held"),
+        (durations == 0.0, "no runtime, like a job that never started: such rows add no demand"),
+        (unknown, "a missing or negative duration: such rows add no demand"),
     ):
         if number := int(affected.sum()):
             notes.append(

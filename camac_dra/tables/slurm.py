@@ -44,8 +44,12 @@ def without_cut_amounts(cells: Cells) -> tuple[Cells, list[str]]:
 
 def cut_note(heading: str) -> str:
     """Return the warning about a column that sacct cut short."""
-    effect = "it cannot be used" if re.fullmatch(_TRES, heading) else "different names may have become one"
-    return f"sacct cut cells of {heading!r} short, so {effect}. Export the jobs with --parsable2."
+    effect = (
+        "the column cannot be used"
+        if re.fullmatch(_TRES, heading)
+        else "different names may have been merged"
+    )
+    return f"sacct truncated cells in {heading!r}, so {effect}. Export the jobs with --parsable2."
 
 
 def memory_of_jobs(column: Column, columns: Sequence[Column], notes: list[str]) -> Column:
@@ -59,7 +63,10 @@ def memory_of_jobs(column: Column, columns: Sequence[Column], notes: list[str]) 
         if counts:  # a job that never started was allocated none
             factor[each] = np.fmax.reduce([*counts, factor])[each]
         elif each.any():
-            notes.append(f"{column.name!r} is for each {unit}, but no column counts {unit}s: 1 is assumed.")
+            notes.append(
+                f"{column.name!r} is given per {unit}, but no column has the number of {unit}s, so 1 is "
+                "assumed."
+            )
     if (factor == 1).all():
         return column
     return replace(numeric_column(column.name, column.rows() * factor), unit=column.unit)

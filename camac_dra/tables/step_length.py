@@ -47,7 +47,7 @@ class StepChoice:
             return cls(None, step == AUTO, deadlines)
         if not (seconds := in_seconds(step)):
             raise TraceError(
-                f"--step: must be {AUTO}, or a time above 0 such as 30s, 15min, 1h or 1d, got {step!r}"
+                f"--step: must be {AUTO}, or a positive duration such as 30s, 15min, 1h or 1d, got {step!r}"
             )
         return cls(seconds)
 
@@ -76,12 +76,12 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
     seconds = choice.seconds
     if seconds is not None and only_dates and seconds % DAY:
         raise TraceError(
-            f"--step: must be whole days, since the table has no times of day, got {_in_words(seconds)}"
+            f"--step: must be a whole number of days, got {_in_words(seconds)}. The table has no times of day"
         )
     readings = grid.readings and grid.form not in LASTING
     if seconds is not None and readings and not _is_multiple(seconds, grid.seconds):
         raise TraceError(
-            f"--step: must be a multiple of the time between readings, {_in_words(grid.seconds)}, got "
+            f"--step: must be a multiple of the time between readings ({_in_words(grid.seconds)}), got "
             f"{_in_words(seconds)}"
         )
     if seconds is not None and seconds > 2.0 * _session_step(grid, rows, roles.when.unit):
@@ -96,7 +96,7 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
 
 
 def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
-    """Return the longest step that divides the deadlines and resolves the sessions, within the limits."""
+    """Return the longest step that divides the deadlines and is short enough for the sessions."""
     unit = roles.when.unit
     current = grid.step * unit
     longest = min(current, _session_step(grid, rows, unit))
@@ -106,8 +106,10 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
     steps = [current, *(one for one in STEP_LENGTHS if finest <= one < current)]
     resolving = [one for one in steps if one <= longest]
     if not resolving:
-        affected = "results for pausable work" if grid.form is Form.JOBS else "peaks"
-        notes.append(f"The number of steps is capped, so {affected} are rough. --step sets the step length.")
+        affected = "results for pausable jobs" if grid.form is Form.JOBS else "peaks"
+        notes.append(
+            f"The number of steps is capped, so {affected} are approximate. Set the step length with --step."
+        )
         return steps[-1]
     dividing = (one for one in resolving if all(_is_multiple(deadline, one) for deadline in deadlines))
     within = (one for one in resolving if one <= min(deadlines, default=one))
@@ -115,7 +117,7 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
 
 
 def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
-    """Return the longest step, in seconds, that nearly all sessions fill; inf if rows are not sessions."""
+    """Return the longest step, in seconds, that fits inside nearly every session; inf without sessions."""
     if grid.form is not Form.SPREAD or not rows.sessions or rows.durations is None:
         return math.inf
     durations = rows.durations[np.isfinite(rows.durations) & (rows.durations > 0.0)]
@@ -138,29 +140,32 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     """
     if demand.first_month is not None:
         raise TraceError(
-            f"--step: must be left out, since the table has a step for each month, got {_in_words(seconds)}"
+            f"--step: cannot be set to {_in_words(seconds)}, because the table has monthly steps. Omit the "
+            "option"
         )
     if demand.step_seconds is None or demand.step_seconds == seconds:
         return replace(demand, step_seconds=seconds)
     if not _is_multiple(seconds, demand.step_seconds):
         own = _in_words(demand.step_seconds)
         raise TraceError(
-            f"--step: must be a multiple of the table's own step, {own}, got {_in_words(seconds)}"
+            f"--step: must be a multiple of the table's own step ({own}), got {_in_words(seconds)}"
         )
     parts = round(seconds / demand.step_seconds)
     steps, rest = divmod(len(demand.times), parts)
     if steps < MIN_STEPS:
         raise TraceError(
-            f"--step: must leave at least {MIN_STEPS} steps, got {steps} of {_in_words(seconds)}"
+            f"--step: a length of {_in_words(seconds)} leaves too few steps ({steps}); at least {MIN_STEPS} "
+            "are needed"
         )
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
         raise TraceError(
-            f"--step: cannot merge steps of {unknown[0]!r}, whose unit is unknown. "
-            "Pass --amount sum:COLUMN if it is used up, or --amount mean:COLUMN if it is held"
+            f"--step: cannot merge steps of {unknown[0]!r}, whose unit is unknown. Pass --amount sum:COLUMN "
+            "if it is consumable (like kWh), or --amount mean:COLUMN if it is a level (like GPUs in use)"
         )
     if rest:
         notes.append(
-            f"The last {rest:,} of the table's own steps do not fill {_in_words(seconds)}: left out."
+            f"The last {rest:,} of the table's own steps do not fill a whole step of {_in_words(seconds)}: "
+            "left out."
         )
     gaps = demand.gaps & demand.has_gaps
     known = (~gaps[: steps * parts]).reshape(steps, parts).sum(axis=1)  # (T,)

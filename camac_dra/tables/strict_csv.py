@@ -61,7 +61,7 @@ class Trace:
         self._first: list[str] = []  # the cells of the first row
         self._decimal_signs = self._survey()
         if not self._size:
-            raise TraceError(f"{path}: must have rows below its header, got none")
+            raise TraceError(f"{path}: has no rows below its header")
 
     def parts(self) -> Iterator[Trace]:
         """Yield the rows in chunks of a few thousand, each as a separate trace."""
@@ -102,7 +102,7 @@ class Trace:
 
         codes = self._convert_column(column, convert, np.int32)
         if twins := find_case_duplicates(names):
-            rule = "which differ only in case but count as two"
+            rule = "which differ only in case but are treated as different names"
             self.warn(f"{column} has {twins[0]!r} and {twins[1]!r}, {rule}.", codes == names[twins[1]])
         text = pd.Categorical.from_codes(codes, pd.Index(list(names), dtype=str))
         return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
@@ -159,7 +159,7 @@ class Trace:
             rule = f"must have {'no' if local else 'an'} offset from UTC, like the other rows"
             self._reject_cells(cells, present & (np.isnan(ahead) != local), column, rule)
             if not local and zone is None:
-                rule = "must have the same offset from UTC in all rows, unless there is a timezone"
+                rule = "must have the same offset from UTC in all rows unless a timezone is set"
                 self._reject_cells(cells, present & (ahead != first_offset), column, rule)
             if not local or zone is None:
                 return times
@@ -176,22 +176,22 @@ class Trace:
         head = head_of(next(with_line_feeds(self._file.chunks()), b""))
         header = find_header_with(head, required)
         if header is None:
-            raise TraceError(f"{self._path}: must have the columns {', '.join(required)}, got an empty file")
+            raise TraceError(f"{self._path}: the file is empty. It needs the columns {', '.join(required)}")
         if (line := data_above(head, header)) is not None:
-            rule = f"must be below the header, which is in line {header.line}"
-            raise TraceError(f"{self._path}, line {line}: {rule}, got a row of data above it")
+            problem = f"a row of data appears above the header, which is in line {header.line}"
+            raise TraceError(f"{self._path}, line {line}: {problem}")
         return header
 
     def _check_required(self, required: Sequence[str]) -> None:
         if wrong := [name for name in required if self.columns.count(name) != 1]:
             names = self._header.names
             raise TraceError(
-                f"{self._path}, line {self._header.line}: must have the column{'s' * (len(wrong) > 1)} "
-                f"{', '.join(wrong)} once each, got {', '.join(names)}.{did_you_mean(wrong[0], names)}"
+                f"{self._path}, line {self._header.line}: the header must contain {', '.join(wrong)} "
+                f"exactly once, got {', '.join(names)}.{did_you_mean(wrong[0], names)}"
             )
 
     def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
-        """Warn of ignored columns that repeat one that is read, or resemble a missing optional one."""
+        """Warn about ignored columns that duplicate a used column or look like a misspelled optional one."""
         requested = [*required, *optional]
         used = {self.columns.index(name): folded(name) for name in requested if name in self.columns}
         missing = [name for name in optional if name not in self.columns]

@@ -13,8 +13,8 @@ from camac_dra.tables.inference.steps import Form, format_step
 
 _WIDEST = 30  # characters to which column names are padded, at most
 _LISTED = 12  # up to this many names are all shown; a longer list is cut to half as many
-_OTHER_COLUMN = "Not your teams? --agent COLUMN takes another column; --agent none makes all rows one team."
-_FEWER_COLUMNS = "Not all teams? They are added up; --amount COLUMN,COLUMN takes only those columns."
+_OTHER_COLUMN = "Not your teams? --agent COLUMN selects another column; --agent none makes all rows one team."
+_FEWER_COLUMNS = "Every column counts as a team. To use only some of them, pass --amount COLUMN,COLUMN."
 
 
 def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> list[str]:
@@ -44,7 +44,7 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
 
 
 def _when(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
-    """Return the period, the steps, and the columns that end the rows."""
+    """Describe the time range, the number and length of the steps, and the end or duration columns."""
     length = format_step(demand.step_seconds)
     midnight = "T00:00:00" if length.endswith(("day", "days")) else ":00"
     first, last = (time.removesuffix(midnight).replace("T", " ") for time in demand.period)

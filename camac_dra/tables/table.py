@@ -41,7 +41,7 @@ class Table:
     ) -> Table:
         """Parse cells into a table, dropping empty rows, job steps, and rows without a time (totals)."""
         if decimal and decimal not in (",", "."):
-            raise TraceError(f"{name}: --decimal must be , or ., got {decimal!r}")
+            raise TraceError(f"{name}: --decimal must be ',' or '.', got {decimal!r}")
         cells, cut = without_cut_amounts(cells)
         columns = parse_columns(cells, decimal, day_first=day_first)
         lines = np.arange(len(columns[0].codes), dtype=np.int32)
@@ -50,7 +50,7 @@ class Table:
         table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names, cut)
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
         if (parts := find_job_steps(name, table.columns)).any():
-            table.notes.append(f"{parts.sum():,} of {len(parts):,} rows are parts of other jobs: left out.")
+            table.notes.append(f"{parts.sum():,} of {len(parts):,} rows are steps of other jobs: left out.")
             table = table.only(~parts)
         times = [column for column in table.columns if column.kind is Kind.TIME]
         timeless = (
@@ -85,12 +85,14 @@ class Table:
         """Raise `TraceError` if a column has an ambiguous date or number."""
         if column.unclear:
             dmy, mdy = (shell.quote(f"{order}:{column.name}") for order in ("dmy", "mdy"))
-            rule = {
-                Kind.TIME: f"may begin with the day or with the month: pass --time {dmy} or --time {mdy}",
-                Kind.NUMBER: "may mean thousands or decimals: pass --decimal , or --decimal .",
+            doubt = {
+                Kind.TIME: f"the day or the month could come first. Pass --time {dmy} or --time {mdy}",
+                Kind.NUMBER: "the separator may mark thousands or decimals. Pass --decimal , or --decimal .",
             }[column.kind]
             place = self._first_with(column, column.unclear)
-            raise TraceError(f"{self.name}, {place}: {column.name} {rule}, got {column.unclear!r}")
+            raise TraceError(
+                f"{self.name}, {place}: {column.unclear!r} in {column.name} is ambiguous: {doubt}"
+            )
 
     def refuse_mixed(self, column: Column) -> None:
         """Raise `TraceError` if some dates of a column begin with the day and others with the month."""
@@ -98,8 +100,8 @@ class Table:
         if unread and (texts := in_both_orders(column.texts)):
             day, month = (f"{text!r} ({self._first_with(column, text)})" for text in texts)
             raise TraceError(
-                f"{self.name}: {column.name!r} must have all dates in one order, got the day first in {day} "
-                f"and the month first in {month}: rewrite them like 2024-12-31"
+                f"{self.name}: {column.name!r} mixes date formats: the day comes first in {day}, but the "
+                f"month in {month}. Rewrite the dates in the form 2024-12-31"
             )
 
     def _first_with(self, column: Column, text: str) -> str:

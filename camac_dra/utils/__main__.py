@@ -32,7 +32,7 @@ def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _write(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if overrides:
-        raise ConfigurationError(f"{args.command}: takes no settings, got {', '.join(overrides)}")
+        raise ConfigurationError(f"{args.command}: does not accept settings, got {', '.join(overrides)}")
     text = GENERATORS[args.command]()
     if args.output is None:
         print(text)

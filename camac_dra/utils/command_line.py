@@ -140,7 +140,7 @@ def run_command(command: Callable[[], int]) -> int:
         except OSError as error:
             if error.errno != errno.ENOSPC or error.filename is not None:
                 raise
-            _print_error("error: a file cannot be written, the disk is full")
+            _print_error("error: a file cannot be written because the disk is full")
             return OutputError.exit_code
         except SystemExit as error:
             if not error.code and (code := _early_exit_code(error) or _stdout_exit_code(stdout)):
@@ -166,7 +166,7 @@ def _stdout_exit_code(stdout: TolerantStream) -> int:
     if error is None:
         return 0
     reason = "the disk is full" if getattr(error, "errno", None) == errno.ENOSPC else error
-    _print_error(f"error: standard output cannot be written, {reason}")
+    _print_error(f"error: standard output cannot be written: {reason}")
     return OutputError.exit_code
 
 
@@ -221,7 +221,7 @@ def parse_arguments(
         if not equals and rest and not rest[0].startswith("--"):
             text = rest.pop(0)
         if not text.strip():
-            raise ConfigurationError(f"{option}: needs a value, as in {option} VALUE; write null for none")
+            raise ConfigurationError(f"{option}: needs a value, as in {option} VALUE. To unset it, pass null")
         pairs.append((option[2:], read_value(option[2:], text)))
     args, unknown = parser.parse_known_args(parser_tokens)
     if unknown:
@@ -240,14 +240,16 @@ def parse_arguments(
 def check_no_settings(args: argparse.Namespace, overrides: Mapping[str, Any]) -> None:
     """Raise `ConfigurationError` if there are overrides; for commands that take no settings."""
     if overrides:
-        raise ConfigurationError(f"{args.command}: takes no settings, got --{', --'.join(overrides)}")
+        raise ConfigurationError(f"{args.command}: does not accept settings, got --{', --'.join(overrides)}")
 
 
 def _unknown_argument_error(option: str, args: Mapping[str, Any]) -> ConfigurationError:
     """Return the error for an unrecognized argument, with a suggestion if a similar name exists."""
     name = option.removeprefix("--")
     if name == option:
-        return ConfigurationError(f"command line: must be --section.setting VALUE, got {option!r}")
+        return ConfigurationError(
+            f"command line: unexpected argument {option!r}. Settings are passed as --section.setting VALUE"
+        )
     if name in settings():
         return ConfigurationError(f"{option}: is a section, not a setting. Use {option}.NAME VALUE")
     hint = nearest(name)

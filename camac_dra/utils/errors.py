@@ -83,7 +83,7 @@ class ClusterError(CamacError, RuntimeError):
 
 
 class PlantError(CamacError, RuntimeError):
-    """A real plant's measurements have the wrong shape, or are negative or not finite."""
+    """Measurements from the controlled system have the wrong shape, or are negative or not finite."""
 
     exit_code = 1
 
@@ -268,5 +268,5 @@ def check_rows(name: str, value: Any, columns: tuple[str, ...], error: type[Exce
     rows = check_list(name, value, of, error)
     for row in rows:
         if not isinstance(row, tuple | list) or len(row) != len(columns):
-            raise error(f"{name} must be a list of {of}, got {row!r} in it")
+            raise error(f"{name} must be a list of {of}, but contains {row!r}")
     return rows

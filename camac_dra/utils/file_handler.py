@@ -69,7 +69,7 @@ class FileHandler:
             raise
         except (OSError, ValueError, RecursionError, MemoryError) as error:
             reason = getattr(error, "strerror", None) or str(error).partition("\n")[0] or type(error).__name__
-            raise TraceError(f"{path}: must be a readable {suffix} file, got: {reason}") from None
+            raise TraceError(f"{path}: cannot be read as a {suffix} file: {reason}") from None
 
     @staticmethod
     def save(data: Any, path: StrPath) -> None:
@@ -87,7 +87,7 @@ class FileHandler:
             else:
                 content = _arrays_bytes(data)
         except (TypeError, AttributeError) as error:
-            raise OutputError(f"{path}: data must fit a {suffix} file, got: {error}") from None
+            raise OutputError(f"{path}: the data cannot be saved as a {suffix} file: {error}") from None
         atomic_write_bytes(path, content)
 
 
@@ -142,7 +142,7 @@ def _suffix(path: StrPath) -> str:
 
 
 def _reject_non_finite(name: str) -> None:
-    raise ValueError(f"{name}, which is not valid JSON. Use null instead")
+    raise ValueError(f"{name} is not valid JSON. Use null instead")
 
 
 def _read_arrays(path: StrPath, dataset: str | None) -> Any:
@@ -155,8 +155,8 @@ def _read_arrays(path: StrPath, dataset: str | None) -> Any:
             return {f"/{name}": file[name][()] for name in names}
         if dataset.strip("/") not in names:
             raise TraceError(
-                f"{path}: must have a dataset {dataset!r}, got {len(names)} others."
-                f"{did_you_mean(dataset, [f'/{name}' for name in names])}"
+                f"{path}: has no dataset {dataset!r} (it has {len(names)} with other "
+                f"names).{did_you_mean(dataset, [f'/{name}' for name in names])}"
             )
         return file[dataset][()]
 
@@ -268,7 +268,7 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
     with output_errors(path):
         recover_directory(target)
         if os.path.lexists(target) and not (replace and target.is_dir()):
-            raise OutputError(f"{path}: must not exist yet, or be a folder that is to be replaced")
+            raise OutputError(f"{path}: already exists, and is not a folder that may be replaced")
         try:
             temporary.mkdir(parents=True)
             yield temporary

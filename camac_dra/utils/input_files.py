@@ -15,10 +15,10 @@ def checked_size(path: str | os.PathLike[str], max_bytes: int) -> int:
     """
     status = os.stat(path)
     if not stat.S_ISREG(status.st_mode):
-        reason = "it is a folder" if stat.S_ISDIR(status.st_mode) else "it is not a regular file"
+        reason = "the path is a folder" if stat.S_ISDIR(status.st_mode) else "the path is not a regular file"
         raise OSError(errno.EINVAL, reason)
     if status.st_size > max_bytes:
-        raise OSError(errno.EFBIG, f"it has {status.st_size} bytes, but the limit is {max_bytes}")
+        raise OSError(errno.EFBIG, f"the file has {status.st_size} bytes, but the limit is {max_bytes}")
     return status.st_size
 
 

@@ -17,8 +17,8 @@ class Logger:
         self._logger = logging.getLogger(name)
         try:
             self._logger.setLevel(level.upper() if isinstance(level, str) else level)
-        except (TypeError, ValueError) as error:
-            raise ConfigurationError(f"level: must be DEBUG, INFO, WARNING or ERROR, got: {error}") from None
+        except (TypeError, ValueError):
+            raise ConfigurationError(f"level: must be DEBUG, INFO, WARNING or ERROR, got {level!r}") from None
         if not any(type(handler) is logging.StreamHandler for handler in self._logger.handlers):
             self._add_handler(logging.StreamHandler())
 
@@ -52,7 +52,7 @@ class Logger:
             path.parent.mkdir(parents=True, exist_ok=True)
             handler = logging.FileHandler(path, encoding="utf-8")
         except OSError as error:
-            raise OutputError(f"{log_file}: the log cannot be written there: {error.strerror}") from error
+            raise OutputError(f"{log_file}: cannot write the log file: {error.strerror}") from error
         self._add_handler(handler)
 
     def _add_handler(self, handler: logging.Handler) -> None:

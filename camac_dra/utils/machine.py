@@ -182,7 +182,7 @@ def _cgroup_folders(controller: str) -> Iterator[Path]:
 
 
 def _is_limit(words: list[str], count: int) -> bool:
-    """Return whether these are ``count`` positive numbers; ``max`` and ``-1`` mean no limit."""
+    """Return whether a cgroup file holds ``count`` positive numbers; ``max`` and ``-1`` mean no limit."""
     return len(words) == count and all(word.isdecimal() and int(word) > 0 for word in words)
 
 

@@ -27,15 +27,19 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
-    """Yield the ``py_modules`` of a run that reads these files; they exist until the block ends."""
+    """Yield Ray's ``py_modules`` for the code and data ``files``; the copies last until the block ends."""
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder) / DATA
         remaining = MOST_BYTES
         for file in sorted(set(files), key=os.path.getsize):
             remaining -= os.path.getsize(file)
             if remaining < 0:
-                rule = f"only {MOST_BYTES // 2**20} MiB of data travel with a run"
-                logger.warning("%s must be at this path on every node: %s (gzip helps)", file, rule)
+                reason = f"at most {MOST_BYTES // 2**20} MiB of data are uploaded with a run"
+                logger.warning(
+                    "%s must exist at this path on every node, because %s. Compressing it with gzip may help",
+                    file,
+                    reason,
+                )
                 continue
             with output_errors(data):
                 data.mkdir(exist_ok=True)

@@ -59,9 +59,11 @@ def check_time_left(needed: float = 0.0) -> None:
     """Raise `OutOfTimeError` if the deadline has passed or fewer than ``needed`` seconds remain."""
     left = seconds_left()
     if left < 0.0:
-        raise OutOfTimeError("it exceeded the time limit")
+        raise OutOfTimeError("the time limit was exceeded")
     if needed > left:
-        raise OutOfTimeError(f"it would take about {duration(needed)}, but only {duration(left)} remain")
+        raise OutOfTimeError(
+            f"the remaining work would take about {duration(needed)}, but only {duration(left)} remain"
+        )
 
 
 def duration(seconds: float) -> str:

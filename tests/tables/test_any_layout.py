@@ -110,9 +110,7 @@ def random_table(rng: np.random.Generator) -> pd.DataFrame:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(100), 251, 307])
-def test_random_tables_are_read_or_rejected_and_close_calls_can_be_resolved(
-    tmp_path: Path, seed: int
-) -> None:
+def test_random_tables_and_their_suggested_options_never_crash_the_reader(tmp_path: Path, seed: int) -> None:
     random_table(np.random.default_rng(seed)).to_csv(path := tmp_path / "table.csv", index=False)
     try:
         demand = read_demand(path)
@@ -138,16 +136,19 @@ def test_options_accept_column_numbers(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("time," + ",".join(f"c{n}" for n in range(20_000)) + "\n", "at most 10,000 columns, got 20,001"),
+        (
+            "time," + ",".join(f"c{n}" for n in range(20_000)) + "\n",
+            "has 20,001 columns, but the limit is 10,000",
+        ),
         (
             "time,user,n\n" + "".join(f"{n // 9000},u{n // 2},1\n" for n in range(220_000)),
-            "at most 100,000 agents, got 110,000",
+            "110,000 different names, but the limit is 100,000 agents",
         ),
         (
             "time,user,n\n" + "".join(f"{n // 4000},u{n},1\n" for n in range(110_000)),
-            "at most 100,000 agents",
+            "the limit is 100,000 agents",
         ),
-        ("a" * 2**21, "must be a table"),
+        ("a" * 2**21, "cannot be read as a table"),
     ],
     ids=["columns", "agents", "agents with a row each", "one word"],
 )
@@ -160,5 +161,5 @@ def test_oversized_tables_are_rejected_with_the_limit(tmp_path: Path, text: str,
 def test_gzip_bomb_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
     (tmp_path / "table.csv.gz").write_bytes(gzip.compress(b"2024-01-01,1\n" * 2**18))
-    with pytest.raises(TraceError, match=r"at most 1,048,576 bytes when it is unpacked"):
+    with pytest.raises(TraceError, match=r"limit of 1,048,576 bytes when decompressed"):
         read_demand(tmp_path / "table.csv.gz")

@@ -1,4 +1,4 @@
-"""Columns that are easily taken for the end, the amount or the agent."""
+"""Columns that are easily mistaken for the end time, the amount or the agent."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def sites(*names: str) -> pd.DataFrame:
     return table.assign(**{name: counts(seed=seed) for seed, name in enumerate(names)})
 
 
-def test_the_summary_names_the_end_or_the_duration(tmp_path: Path) -> None:
+def test_summary_names_the_end_or_duration_column(tmp_path: Path) -> None:
     table = jobs().assign(cpus=counts(most=9))
     assert demand_of(tmp_path, table).notes[0].endswith("; rows end at end")
     table = table.drop(columns="end").assign(runtime=9 * counts())
@@ -50,7 +50,7 @@ def test_complementary_end_columns_are_merged(tmp_path: Path) -> None:
     np.testing.assert_allclose(demand.amounts, demand_of(tmp_path, table).amounts)
 
 
-def test_average_job_memory_is_only_offered_as_an_alternative(tmp_path: Path) -> None:
+def test_average_job_memory_is_not_the_default_amount(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, jobs().assign(avg_mem=counts(seed=4)))
     assert (demand.resources, demand.close) == (["units"], {"amount": ("held:rows", "avg_mem")})
 
@@ -71,18 +71,18 @@ def test_counting_rows_is_offered_if_the_end_heading_is_unknown(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("name", ["customer_id", "payment_id"])
-def test_identifier_is_not_taken_for_money(tmp_path: Path, name: str) -> None:
+def test_identifier_is_not_mistaken_for_money(tmp_path: Path, name: str) -> None:
     demand = demand_of(tmp_path, orders().assign(**{name: counts(seed=5)}))
     assert (demand.amounts.sum(), demand.close.get("amount")) == (400, None)
 
 
-def test_only_one_statistic_of_a_metric_is_used_and_its_capacity_is_ignored(tmp_path: Path) -> None:
+def test_only_one_column_is_used_among_statistics_of_the_same_metric(tmp_path: Path) -> None:
     table = sites("beds_used_avg", "beds_used_sum", "beds_used_coverage", "beds_avg")
     table["beds_avg"] += table["beds_used_avg"]
     assert demand_of(tmp_path, table).resources == ["beds_used_avg"]
 
 
-def test_simplest_of_many_metrics_is_used_and_the_alternative_lists_column_numbers(tmp_path: Path) -> None:
+def test_shortest_heading_is_chosen_among_many_metrics(tmp_path: Path) -> None:
     kinds = ("beds", "icu_beds", "rooms", "icu_rooms", "seats", "machines")
     names = [*(f"adult_and_paediatric_{kind}_occupied" for kind in kinds), "beds_used"]
     table = sites(*names)
@@ -91,7 +91,7 @@ def test_simplest_of_many_metrics_is_used_and_the_alternative_lists_column_numbe
     assert demand_of(tmp_path, table, amount=demand.close["amount"][1]).resources == names
 
 
-def test_many_product_columns_are_all_used_with_one_as_the_alternative(tmp_path: Path) -> None:
+def test_every_product_column_becomes_a_resource_by_default(tmp_path: Path) -> None:
     names = ["tea", "milk", "bread", "rice", "eggs", "soap", "salt"]
     demand = demand_of(tmp_path, sites(*names))
     assert (demand.resources, demand.close["amount"][1]) == (names, "tea")
@@ -111,7 +111,8 @@ def test_per_capita_amount_is_not_a_resource(tmp_path: Path) -> None:
 def test_an_agent_outside_all_subtotals_is_kept(tmp_path: Path) -> None:
     names = ["ash", "elm", "pike", "eel", "bee"]
     table = sites(*names).drop(columns="site").assign(date=HOURS)
-    table["trees"], table["fish"] = table["ash"] + table["elm"], table["pike"] + table["eel"]
+    table["trees"] = table["ash"] + table["elm"]
+    table["fish"] = table["pike"] + table["eel"]
     assert demand_of(tmp_path, table).agents == names
 
 
@@ -126,7 +127,7 @@ def test_foreign_consumption_heading_outranks_unknown_columns(tmp_path: Path) ->
     assert demand_of(tmp_path, table).agents == ["Tarbimine"]
 
 
-def test_times_of_one_day_may_be_out_of_order(tmp_path: Path) -> None:
+def test_unsorted_times_of_day_are_read_as_one_day(tmp_path: Path) -> None:
     clock = pd.date_range("2024-01-01", periods=400, freq="min").strftime("%H:%M")
     table = pd.DataFrame({"time": clock, "requests": counts()}).sample(frac=1, random_state=0)
     np.testing.assert_array_equal(demand_of(tmp_path, table).amounts.ravel(), counts())
@@ -168,13 +169,13 @@ def test_mean_column_is_not_an_agent(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == ["Pod 0", "Pod 1", "Pod 2"]
 
 
-def test_special_ward_is_kept_as_an_agent(tmp_path: Path) -> None:
+def test_column_named_special_ward_is_kept_as_an_agent(tmp_path: Path) -> None:
     wards = ["General Ward", "Special Ward", "Rehabilitation Ward"]
     table = pd.DataFrame({"day": DAYS} | {ward: counts(200, 9, seed) for seed, ward in enumerate(wards)})
     assert sorted(demand_of(tmp_path, table).agents) == sorted(wards)
 
 
-def test_months_with_unknown_names_are_not_dropped(tmp_path: Path) -> None:
+def test_rows_with_foreign_month_names_are_never_silently_dropped(tmp_path: Path) -> None:
     names = "Januari Februari Maret April Mei Juni Juli Agustus September Oktober November Desember".split()
     table = pd.DataFrame({"year": np.repeat([2022, 2023], 12), "month": names * 2, "m3": counts(24)})
     assert demand_of(tmp_path, table).amounts.sum() == table["m3"].sum()

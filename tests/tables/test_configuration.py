@@ -1,4 +1,4 @@
-"""Close calls: the user is prompted, or is shown the option that resolves them."""
+"""If a column's role is ambiguous, the user is prompted or is shown the option that resolves it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ def ambiguous_table(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize(("answer", "first"), [("2", 3.0), ("", 2.0)])
-def test_user_is_prompted_to_resolve_a_close_call(ambiguous_table: Path, answer: str, first: float) -> None:
+def test_user_is_prompted_to_choose_between_ambiguous_columns(
+    ambiguous_table: Path, answer: str, first: float
+) -> None:
     asked = []
 
     def ask(question: str) -> str:
@@ -34,7 +36,7 @@ def test_user_is_prompted_to_resolve_a_close_call(ambiguous_table: Path, answer:
         return answer
 
     assert read_and_ask(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == first
-    assert asked == ["Which is right for --amount? 1: 'running', 2: 'pending' [1] "]
+    assert asked == ["Which value is right for --amount? 1: 'running', 2: 'pending' [1] "]
 
 
 def test_end_of_input_keeps_the_best_column(ambiguous_table: Path) -> None:

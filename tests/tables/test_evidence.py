@@ -53,7 +53,7 @@ def test_sensor_state_holds_until_the_next_change(tmp_path: Path) -> None:
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(held, rel=0.02)
 
 
-def test_column_order_does_not_decide_a_close_call(tmp_path: Path) -> None:
+def test_choice_between_ambiguous_columns_ignores_their_order(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"time": HOURS.repeat(4), "team": ["a", "a", "b", "b"] * 400})
     table["jobs"] = ["large", "small"] * 800
@@ -85,7 +85,7 @@ def test_date_with_start_and_end_times_gives_a_duration(tmp_path: Path) -> None:
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(lasts.total_seconds())
 
 
-def test_duration_is_not_an_amount_and_subteams_are_not_resources(tmp_path: Path) -> None:
+def test_job_log_roles_are_inferred_from_values_alone(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     begins = HOURS[0] + pd.to_timedelta(np.arange(600) * 1700, unit="s")
     minutes = rng.integers(9, 200, 600)

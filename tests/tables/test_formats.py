@@ -57,7 +57,7 @@ def test_text_that_starts_like_another_format_is_read_as_text(tmp_path: Path) ->
     assert read_text(tmp_path, [f"200,{hour}" for hour in HOURS]).amounts.sum() == 200.0 * len(HOURS)
 
 
-def test_bracketed_timestamps_are_not_taken_for_json(tmp_path: Path) -> None:
+def test_bracketed_timestamps_are_not_mistaken_for_json(tmp_path: Path) -> None:
     demand = read_text(tmp_path, [f"[{hour}],{'ab'[n % 2]},{n % 5 + 1}" for n, hour in enumerate(HOURS)])
     assert (demand.agents, demand.amounts.sum()) == (["a", "b"], 213.0)
 
@@ -67,7 +67,7 @@ def test_parquet_file_with_too_many_cells_is_rejected(tmp_path: Path) -> None:
     """Constant columns are tiny on disk but large in memory."""
     rows = pa.array(np.zeros(3_000_000, np.int8))
     parquet.write_table(pa.table({f"c{n}": rows for n in range(40)}), tmp_path / "table")
-    with pytest.raises(TraceError, match="at most 100,000,000 cells, got 3,000,000 rows x 40 columns"):
+    with pytest.raises(TraceError, match="3,000,000 rows x 40 columns, but the limit is 100,000,000 cells"):
         read_demand(tmp_path / "table")
 
 
@@ -98,7 +98,7 @@ def test_prometheus_response_is_read(tmp_path: Path) -> None:
     assert (demand.agents, demand.step_seconds, demand.amounts.sum()) == (["db-0", "web-0"], 60.0, 240.0)
 
 
-def test_plain_records_under_data_result_are_not_taken_for_prometheus(tmp_path: Path) -> None:
+def test_plain_json_records_are_not_mistaken_for_a_prometheus_response(tmp_path: Path) -> None:
     records = (
         hourly_table().assign(time=lambda table: table["time"].astype(str), metric="cpu").to_dict("records")
     )
@@ -127,7 +127,7 @@ def test_json_charging_sessions_count_their_energy_at_the_start(tmp_path: Path, 
     np.testing.assert_allclose(demand.amounts.sum(axis=(1, 2)), 3.25 + np.arange(len(begins)))
 
 
-def test_the_standard_workload_format_holds_processors_from_submission_on(tmp_path: Path) -> None:
+def test_swf_jobs_demand_processors_from_their_submit_time(tmp_path: Path) -> None:
     lines = ["; Version: 2.2", "; UnixStartTime: 1709251200", ";"]
     lines += [
         f"{n} {900 * n} 60 1800 {n % 4 + 1} -1 -1 {n % 4 + 1} 3600 -1 1 {n % 2 + 1} 1 1 1 1 -1 -1"
@@ -246,15 +246,15 @@ def test_grafana_columns_are_converted_to_one_unit(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"PAR1nothing", "must be a valid Parquet file"),
-        (b"{" * 100_000, "must be valid JSON"),
-        (b'{"a": 1}', "must have a list of records"),
-        (b'{"data": {"result": [{"metric": {}, "values": [[1, 2, 3]]}]}}', "must be valid JSON"),
-        (b'{"data": {"result": [{"metric": {}, "values": 5}]}}', "must be valid JSON"),
-        (b"[{}]", "must have a list of records"),
-        (b"200,NMI7,E1,E1,E1,N1,7,KWH,30,\n300,20240301,0.5,0.5\n", "line 2: must be a valid NEM12 record"),
-        (gzip.compress(b"time,a\n1,2\n", mtime=0)[:-9], "must be"),
-        (b"%PDF-1.7\n\x00\x01\x02\xff\xfe", "must be text in UTF-8"),
+        (b"PAR1nothing", "cannot be read as a Parquet file"),
+        (b"{" * 100_000, "is not valid JSON"),
+        (b'{"a": 1}', "contains no list of records"),
+        (b'{"data": {"result": [{"metric": {}, "values": [[1, 2, 3]]}]}}', "is not valid JSON"),
+        (b'{"data": {"result": [{"metric": {}, "values": 5}]}}', "is not valid JSON"),
+        (b"[{}]", "contains no list of records"),
+        (b"200,NMI7,E1,E1,E1,N1,7,KWH,30,\n300,20240301,0.5,0.5\n", "line 2: is not a valid NEM12 record"),
+        (gzip.compress(b"time,a\n1,2\n", mtime=0)[:-9], "damaged or incomplete .gz file"),
+        (b"%PDF-1.7\n\x00\x01\x02\xff\xfe", "is not valid UTF-8 text"),
     ],
 )
 def test_damaged_files_are_rejected(tmp_path: Path, content: bytes, message: str) -> None:
@@ -267,7 +267,7 @@ def test_null_and_nested_parquet_columns_are_ignored(tmp_path: Path) -> None:
     hourly_table().assign(note=None).to_parquet(tmp_path / "table")
     assert read_demand(tmp_path / "table").amounts.sum() == hourly_table()["cpus"].sum()
     parquet.write_table(pa.table({"lists": [[1], [2]]}), tmp_path / "table")
-    with pytest.raises(TraceError, match="must have columns of numbers, times or texts, got none"):
+    with pytest.raises(TraceError, match="has no column of numbers, times or text"):
         read_demand(tmp_path / "table")
 
 

@@ -76,7 +76,7 @@ def test_steps_of_a_missing_job_add_no_demand(tmp_path: Path, id_fields: Sequenc
     np.testing.assert_array_equal(demand.amounts, expected.amounts)
 
 
-def test_ids_that_all_have_a_dot_are_jobs(tmp_path: Path) -> None:
+def test_rows_are_read_as_jobs_if_every_job_id_contains_a_dot(tmp_path: Path) -> None:
     expected = read_sacct(tmp_path, sacct_rows(IDS["short"], ()))
     demand = read_sacct(tmp_path, sacct_rows(lambda n: f"{70 + n // 3}.{n % 3}", ()))
     np.testing.assert_array_equal(demand.amounts, expected.amounts)
@@ -84,7 +84,7 @@ def test_ids_that_all_have_a_dot_are_jobs(tmp_path: Path) -> None:
 
 def test_steps_indistinguishable_from_jobs_are_rejected(tmp_path: Path) -> None:
     rows = sacct_rows(IDS["array cut before the dot"], STEPS)
-    with pytest.raises(TraceError, match=r"JobID must be wide.*--allocations"):
+    with pytest.raises(TraceError, match=r"JobID is truncated.*--allocations"):
         read_sacct(tmp_path, rows, ("JobID", "Account", "Start", "End", "AllocCPUS"))
 
 
@@ -129,7 +129,7 @@ def test_allocated_processors_replace_an_unknown_request(tmp_path: Path) -> None
     np.testing.assert_array_equal(demand.amounts, expected.amounts)
 
 
-def test_an_old_log_has_dates_and_keeps_its_time_limits(tmp_path: Path) -> None:
+def test_swf_log_from_before_2000_keeps_its_dates_and_time_limits(tmp_path: Path) -> None:
     demand = read_swf(tmp_path, [swf_line(n) for n in range(60)])
     assert demand.times[0] == "1996-01-01T00:00:00"
     assert demand.amounts[:4].sum(axis=(1, 2)).tolist() == [2, 5, 7, 6]
@@ -142,7 +142,7 @@ def test_swf_times_are_in_seconds(tmp_path, header, time) -> None:
     (tmp_path / "log.swf").write_text("\n".join([header, *map(swf_line, range(60))]))
     demand = read_demand(tmp_path / "log.swf", Columns(time=time))
     assert demand.step_seconds == 3600
-    assert not any("names no unit" in note for note in demand.notes)
+    assert not any("has no time unit" in note for note in demand.notes)
 
 
 def sizes_in(folder: Path, lines: Sequence[str]) -> list[float]:
@@ -161,11 +161,11 @@ def test_steps_without_job_ids_are_left_out_or_rejected(tmp_path) -> None:
         return [f"{field}|Account|Submit|Elapsed|AllocCPUS", *rows]
 
     assert sizes_in(tmp_path, log("User", "")) == [4] * 60
-    with pytest.raises(TraceError, match="must have a JobID"):
+    with pytest.raises(TraceError, match="without a JobID column"):
         sizes_in(tmp_path, log("JobName", "batch"))
 
 
-def test_the_tasks_of_a_parallel_job_add_nothing_in_grid_engine(tmp_path) -> None:
+def test_grid_engine_parallel_tasks_add_no_extra_demand(tmp_path) -> None:
     lines = []
     for n in range(60):
         for task in ("NONE", "1.node7"):

@@ -32,20 +32,20 @@ def notes_of(demand: Demand) -> str:
     return "\n".join(demand.notes)
 
 
-def test_utilization_is_ignored_with_a_rating_and_a_close_call_without(tmp_path: Path) -> None:
+def test_utilization_column_is_ignored_only_if_rated_power_is_given(tmp_path: Path) -> None:
     power = counts() / 30
     table = {"time": HOURS, "power": power, "utilization": (power / 35.5).round(4)}
     assert demand_of(tmp_path, table | {"rated": 35.5}).agents == ["power"]
     assert demand_of(tmp_path, table).close == {"amount": ("utilization", "power")}
 
 
-def test_letters_in_product_codes_are_not_vocabulary_words(tmp_path: Path) -> None:
+def test_product_codes_in_headings_are_read_as_agent_names(tmp_path: Path) -> None:
     names = ["A10BC", "N02XY", "N07Z", "R11"]
     demand = demand_of(tmp_path, {"time": HOURS} | {one: counts(seed=n) for n, one in enumerate(names)})
     assert (demand.agents, demand.close) == (names, {})
 
 
-def test_adjusted_copies_are_a_close_call_and_months_are_shown_as_dates(tmp_path: Path) -> None:
+def test_seasonally_adjusted_columns_are_left_out_by_default(tmp_path: Path) -> None:
     plain = {"north": 900 + counts(48), "south": 3000 + counts(48, seed=1)}
     copies = {f"{name}_sa": values + counts(48, 200, seed=2) - 100 for name, values in plain.items()}
     demand = demand_of(tmp_path, {"month": pd.date_range("2019-03", periods=48, freq="MS")} | plain | copies)
@@ -69,7 +69,7 @@ def test_readings_are_averaged_although_they_were_fetched_later(tmp_path: Path) 
     assert demand.amounts.mean() == pytest.approx(550, rel=0.05)
 
 
-def test_a_gauge_that_is_added_up_is_a_close_call(tmp_path: Path) -> None:
+def test_gauge_in_an_event_log_offers_both_sum_and_mean(tmp_path: Path) -> None:
     table = {"time": event_times(), "record": [f"r{n}" for n in range(400)], "occupied": counts()}
     assert demand_of(tmp_path, table).close == {"amount": ("sum:occupied", "mean:occupied")}
 
@@ -87,7 +87,9 @@ def test_sparse_agent_is_not_mistaken_for_a_total(tmp_path: Path) -> None:
 def test_mixed_date_orders_are_rejected_with_an_example_of_each(tmp_path: Path, swapped: int) -> None:
     days = pd.date_range("2022-01-01", periods=400)
     dates = [*days[:swapped].strftime("%d/%m/%Y"), *days[swapped:].strftime("%m/%d/%Y")]
-    with pytest.raises(TraceError, match=r"one order, got the day first in '13/01/2022' \(line 14\) and the"):
+    with pytest.raises(
+        TraceError, match=r"formats: the day comes first in '13/01/2022' \(line 14\), but the"
+    ):
         demand_of(tmp_path, {"date": dates, "calls": counts()})
 
 
@@ -100,15 +102,15 @@ def test_skipped_hour_is_filled_in_hour_ending_tables(tmp_path: Path) -> None:
     assert load[place] == (load[place - 1] + load[place + 1]) / 2
 
 
-def test_summary_reports_truncated_jobs_and_separates_the_means(tmp_path: Path) -> None:
+def test_summary_reports_demand_cut_off_at_the_end_of_the_table(tmp_path: Path) -> None:
     hours = np.append(np.full(399, 2), 402)  # 401 of 1,200 hours come after the last step
     table = {"submit": HOURS, "user": "a", "cpus": 2000, "gpus": 4, "duration": 3600 * hours}
     notes = notes_of(demand_of(tmp_path, table, amount="cpus,gpus"))
-    assert "1 of 400 rows lasts beyond the last start, where the steps end: 33.4% of the demand" in notes
+    assert "1 of 400 rows runs past the final step, in which the last row starts, so 33.4% of the" in notes
     assert "3,995; 7.99 on average" in notes
 
 
-def test_the_jobs_of_an_array_all_count(tmp_path: Path) -> None:
+def test_identical_array_jobs_are_all_counted(tmp_path: Path) -> None:
     cpus = counts(most=64).repeat(3)
     assert demand_of(tmp_path, {"submit": event_times().repeat(3), "cpus": cpus}).amounts.sum() == cpus.sum()
 
@@ -119,9 +121,7 @@ def test_small_numeric_column_does_not_replace_the_submit_time(tmp_path: Path) -
     demand = demand_of(tmp_path, {**table, "interval": 4 + counts(most=22, seed=4)})
     assert demand.notes[0].startswith("when      submit_time")
     assert "duration (" not in notes_of(demand)
-    note = (
-        "'submit_time' names no unit of time: seconds are assumed. For hours, pass --time hours:submit_time"
-    )
+    note = "'submit_time' has no time unit, so seconds are assumed. For hours, pass --time hours:submit_time"
     assert note in demand.notes
 
 
@@ -139,7 +139,7 @@ def test_energy_is_spread_until_the_selected_end_column(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, table, time="plugin,plugout")
     assert demand.amounts.ravel()[[0, 1, 2, 10, 11]] == pytest.approx([5, 10, 10, 15, 5], abs=0.01)
     assert demand.amounts.sum() == pytest.approx(500, abs=0.01)
-    assert "Rows without a usable end in 'plugout' count at their start: 1." in demand.notes
+    assert "Rows without a usable end in 'plugout' (1) are counted at their start time." in demand.notes
 
 
 def test_unused_time_option_column_is_reported(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_slurm_memory_is_binary_and_may_be_per_node_or_core(
     assert demand_of(tmp_path, table, amount="ReqMem").amounts[0].sum() == mebibytes
 
 
-def test_meter_values_of_ocpp_count_up_for_each_charge_point(tmp_path: Path) -> None:
+def test_ocpp_meter_values_are_cumulative_per_charge_point(tmp_path: Path) -> None:
     used = counts(800).reshape(400, 2)
     table = {"timestamp": HOURS.repeat(2).strftime("%Y-%m-%dT%H:%M:%SZ"), "connectorId": 1}
     table |= {"chargePointId": ["CP1", "CP2"] * 400, "measurand": "Energy.Active.Import.Register"}
@@ -167,7 +167,7 @@ def test_meter_values_of_ocpp_count_up_for_each_charge_point(tmp_path: Path) -> 
     assert demand.amounts.sum() == used[1:].sum()
 
 
-def test_transactions_of_ocpp_use_the_difference_of_their_meter_readings(tmp_path: Path) -> None:
+def test_ocpp_transactions_use_the_difference_of_their_meter_readings(tmp_path: Path) -> None:
     point = counts() % 4
     used = 20 * counts(seed=1)
     start = event_times()
@@ -179,7 +179,7 @@ def test_transactions_of_ocpp_use_the_difference_of_their_meter_readings(tmp_pat
     assert demand.amounts.sum() == used.sum()
 
 
-def test_init_repeats_options_in_suggested_commands_and_lists_the_aggregations(
+def test_commands_suggested_by_init_keep_the_original_options(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     demand_of(tmp_path, {"time": HOURS, "power": counts(), "utilization": counts() / 1000})
@@ -197,18 +197,18 @@ def test_empty_cells_are_counted_and_estimated_unless_they_mean_zero(tmp_path: P
     demand = demand_of(tmp_path, {"time": HOURS, "north": broken, "south": counts(seed=1), "west": rare})
     assert demand.amounts[:, 0, 0] == pytest.approx(flow)
     assert demand.amounts[:, 2, 0] == pytest.approx(np.nan_to_num(rare))
-    assert "50 of 1,200 cells have no amount: taken as missing readings" in notes_of(demand)
-    assert "200 of 1,200 cells have no amount: taken as no demand" in notes_of(demand)
+    assert "50 of 1,200 cells have no amount: treated as missing readings" in notes_of(demand)
+    assert "200 of 1,200 cells have no amount: treated as zero demand" in notes_of(demand)
 
 
-def test_scattered_rows_without_an_end_are_cancelled_and_can_be_counted(tmp_path: Path) -> None:
+def test_old_rows_without_an_end_time_are_treated_as_cancelled(tmp_path: Path) -> None:
     ends = (event_times() + pd.to_timedelta(60 + counts(most=60), unit="min")).where(np.arange(400) % 2 == 0)
     table = {"start": event_times(), "end": ends, "zone": np.array(["a", "b"])[counts(seed=3) % 2]}
     demand = demand_of(tmp_path, table)
     assert demand.amounts.sum() == pytest.approx(
         (ends - event_times()).total_seconds().dropna().to_numpy().sum() / 3600
     )
-    assert "200 of 400 rows have no end, most of them long overdue" in notes_of(demand)
+    assert "200 of 400 rows have no end, and most should have ended long ago" in notes_of(demand)
     assert demand_of(tmp_path, table, amount="rows").amounts.sum() == 400
 
 
@@ -220,16 +220,16 @@ def test_total_and_overlapping_category_are_not_resources(tmp_path: Path) -> Non
     long = frame.melt(["time", "site"], var_name="type", value_name="kWh")
     demand = demand_of(tmp_path, {str(name): cells for name, cells in long.items()}, agent="site")
     assert demand.resources == ["homes", "mills", "shops"]
-    assert "'regulated' seems to overlap the parts of 'Total'" in notes_of(demand)
+    assert "'regulated' seems to be included in the other parts of 'Total'" in notes_of(demand)
 
 
-def test_coordinate_is_ignored_and_units_next_to_a_capacity_may_be_free(tmp_path: Path) -> None:
+def test_column_next_to_a_capacity_can_be_read_as_free_units(tmp_path: Path) -> None:
     table = {"time": HOURS.repeat(2), "garage": ["a", "b"] * 400, "geometry.y": [47.61, 47.65] * 400}
     spaces = table | {"fs": counts(800)}
     limited = spaces | {"capacity": [900, 950] * 400}
     assert demand_of(tmp_path, limited).close == {"amount": ("fs", "free:fs")}
     assert demand_of(tmp_path, limited, amount="free:fs").amounts.sum() == 1850 * 400 - counts(800).sum()
-    with pytest.raises(TraceError, match="--amount free: needs one column of free units"):
+    with pytest.raises(TraceError, match=r"--amount free: no capacity .* one column of free units"):
         demand_of(tmp_path, spaces, amount="free:fs")
 
 
@@ -248,13 +248,13 @@ def test_year_first_dates_are_recognized_despite_a_gap(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).times[0].startswith("2024-04-10")
 
 
-def test_reporter_count_is_ignored_and_a_broader_count_is_a_close_call(tmp_path: Path) -> None:
+def test_overall_count_is_offered_as_an_alternative_to_the_icu_count(tmp_path: Path) -> None:
     table = {"date": HOURS.repeat(2), "province": ["a", "b"] * 400, "nr_reporting": counts(800, 9, seed=1)}
     beds = {"total_in": counts(800) + counts(800, seed=2), "total_in_icu": counts(800)}
     assert demand_of(tmp_path, table | beds).close == {"amount": ("total_in_icu", "total_in")}
 
 
-def test_a_tiny_count_among_agents_is_a_close_call(tmp_path: Path) -> None:
+def test_tiny_count_column_is_not_an_agent_by_default(tmp_path: Path) -> None:
     sectors = {name: counts(seed=n) for n, name in enumerate(["Retail", "Telecom", "Banking"])}
     demand = demand_of(tmp_path, {"time": HOURS, **sectors, "#lines": counts(most=5, seed=5)})
     assert demand.agents == [*sectors]
@@ -265,7 +265,7 @@ def test_pbs_accounting_uses_only_finished_jobs(tmp_path: Path) -> None:
     path = tmp_path / "20240410"
     queued = "04/10/2024 00:00:00;Q;1.head;queue=batch\n"
     path.write_text(queued)
-    with pytest.raises(TraceError, match="Torque or PBS must have records of ended jobs"):
+    with pytest.raises(TraceError, match="Torque or PBS accounting file has no finished job"):
         read_demand(path)
     jobs = [
         f"04/10/2024 00:00:00;E;{n}.head;user=u{n % 3} qtime={time} start={time + 5} end={time + 3605} "
@@ -282,7 +282,7 @@ def test_a_file_that_is_too_large_is_rejected_with_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(files, "MOST_BYTES", 1000)
-    with pytest.raises(TraceError, match=r"must have at most 1,000 bytes, got [\d,]+: export fewer"):
+    with pytest.raises(TraceError, match=r"has [\d,]+ bytes, but the limit is 1,000\. Export fewer"):
         demand_of(tmp_path, {"time": HOURS, "kWh": counts()})
 
 
@@ -301,7 +301,7 @@ def test_job_nodes_and_state_are_not_agents(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == ["cpus"]
 
 
-def test_a_job_holds_its_units_for_as_long_as_it_ran(tmp_path: Path) -> None:
+def test_job_demand_lasts_as_long_as_its_runtime(tmp_path: Path) -> None:
     running = event_times() + pd.to_timedelta(counts(most=50), unit="h")
     done = running + pd.to_timedelta(counts(most=200, seed=1), unit="min")
     demand = demand_of(tmp_path, {"Submit": event_times(), "Running": running, "Done": done, "gpus": 1})
@@ -309,13 +309,13 @@ def test_a_job_holds_its_units_for_as_long_as_it_ran(tmp_path: Path) -> None:
     assert not demand.close
 
 
-def test_a_stay_begins_at_the_date_that_mostly_comes_first(tmp_path: Path) -> None:
+def test_date_column_that_is_usually_earlier_is_the_start(tmp_path: Path) -> None:
     came = event_times(days=200).normalize()
     left = came + pd.to_timedelta(np.where(np.arange(400) % 10, counts(most=30), -9), unit="D")
     assert notes_of(demand_of(tmp_path, {"D.O.D": left, "D.O.A": came})).split()[1] == "D.O.A"
 
 
-def test_dates_and_other_units_are_recognized_in_any_language(tmp_path: Path) -> None:
+def test_date_parts_and_converted_columns_are_ignored_in_any_language(tmp_path: Path) -> None:
     hours = pd.date_range("2024-11-25", periods=1000, freq="h")
     energy = counts(1000) / 50
     table = {"Ura": hours, "Leto": hours.year, "Mesec": hours.month, "Energija": energy}
@@ -401,7 +401,7 @@ def test_approximate_total_among_agents_gives_a_warning(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "arrival", [40_000 + np.arange(400), np.sort(counts(most=40_000)) / 100], ids=["even", "uneven"]
 )
-def test_the_unit_of_plain_numbers_can_be_named(tmp_path: Path, arrival: np.ndarray) -> None:
+def test_time_option_sets_the_unit_of_numeric_times(tmp_path: Path, arrival: np.ndarray) -> None:
     table = {"arrival": arrival, "tokens": counts(seed=1)}
     demand = demand_of(tmp_path, table, time="hours:arrival")
     assert (demand.step_seconds, demand.amounts.sum()) == (3600, counts(seed=1).sum())
@@ -411,7 +411,7 @@ def test_the_unit_of_plain_numbers_can_be_named(tmp_path: Path, arrival: np.ndar
 def test_time_unit_is_suggested_for_numbers_and_rejected_for_dates(tmp_path: Path) -> None:
     table = {"arrival time": np.sort(counts(most=40_000)) / 100, "tokens": counts(seed=1)}
     assert "--time 'hours:arrival time'" in notes_of(demand_of(tmp_path, table))
-    with pytest.raises(TraceError, match="'days:' needs plain numbers, got dates or times of day in 'at'"):
+    with pytest.raises(TraceError, match="'days:' applies only to plain numbers, but 'at' contains dates"):
         demand_of(tmp_path, {"at": HOURS, "tokens": counts()}, time="days:at")
 
 

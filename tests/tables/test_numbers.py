@@ -39,7 +39,7 @@ def test_columns_may_use_different_decimal_separators(tmp_path: Path) -> None:
 
 
 def test_invalid_decimal_separator_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(TraceError, match=r"--decimal must be , or \., got 'comma'"):
+    with pytest.raises(TraceError, match=r"--decimal must be ',' or '\.', got 'comma'"):
         demand_of(tmp_path, {"time": HOURS, "kWh": "1,5"}, decimal="comma")
 
 
@@ -70,7 +70,9 @@ def test_hour_columns_are_converted_to_one_unit(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_ambiguous_decimals_in_hour_columns_are_rejected(tmp_path: Path) -> None:
-    with pytest.raises(TraceError, match=r"line 2: amount may mean thousands or decimals.* got '1\.500'"):
+    with pytest.raises(
+        TraceError, match=r"line 2: '1\.500' in amount is ambiguous: .* thousands or decimals"
+    ):
         demand_of(tmp_path, hour_columns("1.500", "2.500"))
     assert demand_of(tmp_path, hour_columns("1.500", "2.500"), decimal=",").amounts[0, 0, 0] == 1500
 
@@ -84,6 +86,6 @@ def test_text_cell_in_hour_columns_is_reported(tmp_path: Path) -> None:
 def test_ambiguous_date_headings_are_rejected(tmp_path: Path) -> None:
     days = [f"{day:02d}/{month:02d}/2024" for month in (1, 2, 3) for day in (1, 2, 4, 5, 8, 9, 11)]
     table = {"team": ["a", "b"], **{day: [n % 5 + 1, 2] for n, day in enumerate(days)}}
-    with pytest.raises(TraceError, match="pass --time dmy:headings or --time mdy:headings, got '02/01/2024'"):
+    with pytest.raises(TraceError, match=r"'02/01/2024' .* Pass --time dmy:headings or --time mdy:headings"):
         demand_of(tmp_path, table)
     assert demand_of(tmp_path, table, time="dmy:headings").times[-1] == "2024-03-11T00:00:00"

@@ -117,7 +117,7 @@ def test_single_week_of_prices_repeats_aligned_by_weekday(lines: list[str]) -> N
     assert values(aligned(lines)) == PEAK + [2.0] * 48 + PEAK
 
 
-def test_finer_prices_are_averaged_and_coarser_ones_hold() -> None:
+def test_prices_are_resampled_to_the_step_length() -> None:
     assert values(aligned(dated([1, 2, 3, 6] * 96, step="15min"))) == [3.0] * 96
     assert values(aligned(dated([1, 2, 3, 4], step="D"))) == np.repeat([1.0, 2, 3, 4], 24).tolist()
     assert values(aligned(dated([5, 6, 7], "2024-02-01", "MS"))) == [6.0] * 96
@@ -142,14 +142,15 @@ def test_step_price_is_the_time_weighted_mean(seed: int) -> None:
 def test_prices_from_another_year_are_used_if_none_overlap() -> None:
     prices = aligned(dated(range(120), "2021-02-28"))
     assert values(prices) == list(range(24, 120))
-    assert "those of the same dates in 2021 are used" in notes_of(prices)
+    assert "the prices for the same dates in 2021 are used" in notes_of(prices)
 
 
 def test_short_gaps_and_edges_are_filled() -> None:
     lines = dated(range(2, 96), "2024-03-01 02:00")
     prices = aligned(lines[:10] + lines[13:])
     assert values(prices) == [2, 2, *range(2, 96)]
-    assert "5 of 96, at most 3 in a row, from 2024-03-01 11:00" in notes_of(prices)
+    assert "Steps without a price (5 of 96)" in notes_of(prices)
+    assert "The longest gap has 3 of them and begins at 2024-03-01 11:00" in notes_of(prices)
 
 
 @pytest.mark.parametrize(
@@ -161,7 +162,7 @@ def test_gaps_are_filled_up_to_one_day_and_ten_percent(gap: int, steps: int, fil
     if filled:
         assert values(aligned(lines, demand(steps))) == list(range(steps))
     else:
-        with pytest.raises(TraceError, match=f"{gap} steps in a row from 2024-03-02 05:00"):
+        with pytest.raises(TraceError, match=f"{gap} consecutive steps from 2024-03-02 05:00"):
             aligned(lines, demand(steps))
 
 
@@ -169,7 +170,7 @@ def test_gaps_are_filled_up_to_one_day_and_ten_percent(gap: int, steps: int, fil
 def test_negative_prices_count_as_zero(negative: str) -> None:
     prices = aligned(dated([negative, 0, 1, 2, 3, 4] * 16))
     assert values(prices) == [0, 0, 1, 2, 3, 4] * 16
-    assert "savings are understated: 16 of 96" in notes_of(prices)
+    assert "(16 of 96 in 'price') count as 0, so savings are understated" in notes_of(prices)
 
 
 @pytest.mark.parametrize(
@@ -187,7 +188,7 @@ def test_a_local_tariff_follows_daylight_saving(lines: list[str]) -> None:
     assert np.flatnonzero(np.diff(values(prices)) > 0).tolist() == [5, 24 + 4]  # from 06:00, then 05:00 UTC
 
 
-def test_a_missing_zone_is_noted() -> None:
+def test_missing_time_zone_is_reported() -> None:
     prices = aligned(dated(range(96), zone="-05:00"))
     assert values(prices) == list(range(96))
     assert "demand have no zone: UTC-05:00 is assumed" in notes_of(prices)
@@ -216,18 +217,21 @@ def test_price_column_is_chosen_for_each_resource(
     [
         (
             dated(range(96), "2024-06-01"),
-            "2024-03-01 00:00 to 2024-03-04 23:00, .* 2024-06-01 00:00 to 2024-06-04 23:00",
+            "2024-06-01 00:00 to 2024-06-04 23:00.* 2024-03-01 00:00 to 2024-03-04 23:00",
         ),
-        (dated([0, -1] * 48), "only zero or negative"),
-        (["hour,north,south", "0,1,2", "12,3,4"], "'north' or 'south': choose one with --price_column"),
+        (dated([0, -1] * 48), "all prices are zero or negative"),
+        (["hour,north,south", "0,1,2", "12,3,4"], "'north' or 'south'. Select one with --price_column"),
         (["hour,season,price", "0,dry,1", "0,wet,2", "12,dry,3", "12,wet,4"], "1 in line 2 and 2 in line 3"),
-        (["day,price", *(f"{day},1" for day in DAYS[:5])], "got no Saturday, Sunday"),
-        (["hour,price", *(f"{hour},1" for hour in range(12))], "50% of the demand's time has none"),
-        (["hours,price", "07:00-12:00,1", "12:00-19:00,2"], "50% of the demand's time has none"),
-        (["step,price", *(f"{step},1" for step in range(96))], "plain numbers in 'step'"),
+        (["day,price", *(f"{day},1" for day in DAYS[:5])], "has no row for Saturday, Sunday"),
+        (["hour,price", *(f"{hour},1" for hour in range(12))], "50% of the time has no price"),
+        (["hours,price", "07:00-12:00,1", "12:00-19:00,2"], "50% of the time has no price"),
+        (["step,price", *(f"{step},1" for step in range(96))], "in 'step' are plain numbers"),
         (["date,price", "01/03/2024,1", "02/04/2024,2"], "--price_time dmy:date"),
-        (["day,price", "Mon-Fri,1", "weekend,2", "holiday,3"], "line 4: 'day' must have days .* 'holiday'"),
-        (["hour,price", "0,low", "12,high"], "a column of numbers with the price"),
+        (
+            ["day,price", "Mon-Fri,1", "weekend,2", "holiday,3"],
+            "line 4: 'day' must contain days .* 'holiday'",
+        ),
+        (["hour,price", "0,low", "12,high"], "no numeric price column"),
     ],
 )
 def test_bad_tables_are_rejected(lines: list[str], message: str) -> None:
@@ -246,7 +250,7 @@ def test_undated_demand_needs_numbered_prices_or_a_step_length() -> None:
         4,
         0,
     ]
-    with pytest.raises(TraceError, match=r"only numbered .* --time hours:COLUMN"):
+    with pytest.raises(TraceError, match=r"has step numbers .* --time hours:COLUMN"):
         aligned(tariff, numbered)
     numbered.step_seconds = 3600.0
     assert values(aligned(tariff, numbered)) == PEAK * 2

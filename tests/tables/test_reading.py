@@ -139,7 +139,7 @@ def test_missing_row_in_a_wide_table_is_zero_and_reported(tmp_path: Path) -> Non
     assert (demand.agents, demand.resources) == (["north", "south"], ["units"])
     assert (len(demand.times), demand.times[6]) == (30, "2024-05-07T00:00:00")
     assert demand.amounts[5:8, :, 0].tolist() == [[6, 12], [0, 0], [8, 16]]
-    assert "1 of 30 steps has no row: there was no demand, or the table has gaps." in demand.notes
+    assert "1 of 30 steps has no row: either there was no demand, or the table has gaps." in demand.notes
 
 
 @pytest.mark.parametrize(
@@ -178,11 +178,11 @@ def test_total_team_in_split_headings_is_left_out(tmp_path: Path) -> None:
     assert (demand.agents, demand.resources) == (["maps", "search"], ["GPU", "memory", "cpu"])
 
 
-def test_months_are_numbered_but_four_week_steps_keep_their_dates(tmp_path: Path) -> None:
+def test_monthly_steps_are_numbered_but_four_week_steps_keep_their_dates(tmp_path: Path) -> None:
     months = [f"{2000 + month // 12}-{1 + month % 12:02d}-01,{month}" for month in range(80) if month != 7]
     demand = demand_of(tmp_path, "month,north\n" + "\n".join(months))
     assert demand.amounts[:, 0, 0].tolist() == [0 if month == 7 else month for month in range(80)]
-    assert "There is a step for each month; they are numbered." in demand.notes
+    assert "Each month is one step, and the steps are numbered." in demand.notes
     weeks = [f"{datetime(2024, 1, 1, tzinfo=UTC) + timedelta(days=28 * n):%Y-%m-%d},1" for n in range(39)]
     assert demand_of(tmp_path, "date,north\n" + "\n".join(weeks)).step_seconds == 28 * 86_400
 
@@ -245,7 +245,7 @@ def test_repeated_and_skipped_hours_get_normal_demand(
     back, forward = (note for note in demand.notes if "Clocks" in note)
     assert f"went back on {twice[:10]}: the hour from {twice[11:]} occurs twice" in back
     assert f"went forward on {never[:10]}: the hour from {never[11:]} is missing" in forward
-    assert not [note for note in demand.notes if "no row" in note or "earlier one" in note]
+    assert not [note for note in demand.notes if "no row" in note or "earlier row" in note]
 
 
 def test_mean_of_a_repeated_hour_is_rounded_for_integer_resources(tmp_path: Path) -> None:
@@ -317,7 +317,7 @@ def test_demand_of_a_cumulative_meter_is_its_increase(tmp_path: Path) -> None:
     rows = [f"{hour},{28480 + total}" for hour, total in enumerate(np.append(0, used.cumsum()))]
     demand = demand_of(tmp_path, "\n".join(["step,kWh", *rows]))
     assert demand.amounts[:, 0, 0].tolist() == used.tolist()
-    assert "'kWh' counts up: the increase is the demand." in demand.notes
+    assert "'kWh' is cumulative, so the increase is used as the demand." in demand.notes
 
 
 @pytest.mark.parametrize("names", ["cpus,memory", "Energy (kWh),Revenue ($)"])
@@ -361,7 +361,7 @@ def test_gap_on_an_ordinary_night_is_not_a_clock_change(tmp_path: Path) -> None:
     rows = [f"{hour},1" for hour in hours if hour != "2024-04-02 02:00"]
     demand = demand_of(tmp_path, "time,a\n" + "\n".join(rows))
     assert demand.amounts.sum() == 399.0
-    assert "1 of 400 steps has no row: there was no demand, or the table has gaps." in demand.notes
+    assert "1 of 400 steps has no row: either there was no demand, or the table has gaps." in demand.notes
 
 
 def test_events_are_summed_and_the_summary_says_so(tmp_path: Path) -> None:
@@ -412,13 +412,13 @@ def test_a_bad_row_is_left_out_and_counted(tmp_path: Path, wrong: str, right: st
     assert demand.amounts.sum() == 240.0 - 1.5
 
 
-def test_a_row_between_steps_may_be_long_before_the_others(tmp_path: Path) -> None:
+def test_early_off_grid_row_does_not_misalign_the_steps(tmp_path: Path) -> None:
     rows = ["0.3,9", *(f"{step},{step % 7}" for step in range(5, 135))]
     demand = demand_of(tmp_path, "time,a\n" + "\n".join(rows))
     assert demand.amounts[:, 0, 0].tolist() == [9, 0, 0, 0, *(step % 7 for step in range(5, 135))]
 
 
-def test_agents_may_be_numbered_like_hours(tmp_path: Path) -> None:
+def test_numbered_agents_are_not_mistaken_for_hours(tmp_path: Path) -> None:
     names = [str(number) for number in range(1, 25)]
     rows = [f"{hour},{','.join(names)}" for hour in HOURS]
     demand = demand_of(tmp_path, "\n".join([f"time,{','.join(names)}", *rows]))
@@ -433,15 +433,15 @@ def test_column_selected_by_an_option_gets_no_other_role(tmp_path: Path) -> None
     assert (len(demand.agents), len(demand.times)) == (24, 30)
     with pytest.raises(TraceError, match=r"--resource must be one of date, site, kWh, got 'note'"):
         demand_of(tmp_path, text, resource="note")
-    with pytest.raises(TraceError, match="must have a column of times"):
+    with pytest.raises(TraceError, match="no time column was found"):
         demand_of(tmp_path, text, resource="date")
 
 
-def test_a_row_between_steps_counts_in_the_one_before(tmp_path: Path) -> None:
+def test_row_between_two_steps_is_counted_in_the_earlier_one(tmp_path: Path) -> None:
     rows = [f"{4.3 if step == 4 else step},{step % 7}" for step in range(130)]
     demand = demand_of(tmp_path, "time,a\n" + "\n".join(rows))
     assert demand.amounts[:, 0, 0].tolist() == [step % 7 for step in range(130)]
-    assert "1 of 130 rows lies between steps, and counts in the one before." in demand.notes
+    assert "1 of 130 rows falls between two steps and is counted in the earlier one." in demand.notes
 
 
 @pytest.mark.parametrize(
@@ -453,21 +453,21 @@ def test_a_row_between_steps_counts_in_the_one_before(tmp_path: Path) -> None:
         ),
         (
             "day,a\n" + "\n".join(f"0{d}/02/2024,1" for d in range(1, 9)),
-            r"line 2: .* the day or with the month: pass --time dmy:day or --time mdy:day, got '01/02/2024'",
+            r"line 2: '01/02/2024' .* the day or the month .* Pass --time dmy:day or --time mdy:day",
         ),
         ("day,a\n13/02/2024,1\n02/14/2024,1", r"1 of 2 rows has no time in 'day', such as line 2 \('13/02"),
         (
             "time;a\n1;2.500\n" + "\n".join(f"{step};1" for step in range(2, 30)),
-            r"line 2: a may mean thousands or decimals: pass --decimal , or --decimal \., got '2\.500'",
+            r"line 2: '2\.500' in a .* thousands or decimals\. Pass --decimal , or --decimal \.",
         ),
         (
             "time,a\n2024-03-01T00:00Z,1\n2024-03-01T01:00,1",
             r"no time in 'time', such as line 3 \('2024-03-01T01:00'\)",
         ),
-        ("time,a\n0,1\n1,1", r"at least 20 steps of time, got 2"),
-        ("hello", r"line 1: must be a table with names above its columns.* got 'hello'"),
-        ("time,team,amount\n", r"and rows below, got 'time,team,amount'"),
-        ("", r"must be a table .* got an empty file"),
+        ("time,a\n0,1\n1,1", r"at least 20 time steps, but has only 2"),
+        ("hello", r"line 1: cannot be read as a table, starting with 'hello'\. Expected a header"),
+        ("time,team,amount\n", r"starting with 'time,team,amount'.* followed by rows of data"),
+        ("", r"the file is empty\. Expected a header"),
     ],
 )
 def test_ambiguous_or_malformed_tables_are_rejected_with_their_line(
@@ -487,7 +487,7 @@ def test_generated_configuration_replays_the_trace(
     text = long_table().replace("maps", odd) + f"{HOURS[0]},search,cpu,3\n{HOURS[0]},idle,cpu,0\n"
     Path("demand.csv").write_text(text)
     assert main(["init", "demand.csv"]) == 0
-    assert "as an earlier one are added to it: 1." in capsys.readouterr().out
+    assert "of an earlier row (1) are added to that row." in capsys.readouterr().out
     Path("elsewhere").mkdir()
     monkeypatch.chdir("elsewhere")  # the trace is looked for beside the configuration
     env = VectorEnvironment(build_config("../demand.yaml").environment.held_out(), 1)
@@ -507,7 +507,7 @@ def test_generated_configuration_replays_the_trace(
     [
         (["demand.csv", "--output", "demand.json"], "--output: must end in .yaml, got 'demand.json'"),
         (["demand.csv", "--output", f"{'n' * 300}.yaml"], "cannot be written: File name too long"),
-        (["/dev/null"], "/dev/null: must be a readable file, got: it is not a regular file"),  # /dev/zero
+        (["/dev/null"], "/dev/null: cannot be read: the path is not a regular file"),  # /dev/zero
         (["demand.csv"], "demand.yaml: cannot be written, the disk is full"),
     ],
 )

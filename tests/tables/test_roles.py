@@ -24,7 +24,7 @@ def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     return read_demand(folder / "table.csv", Columns(**columns))
 
 
-def test_key_column_is_the_agent_under_any_heading(tmp_path: Path) -> None:
+def test_column_that_identifies_each_series_is_the_agent_under_any_heading(tmp_path: Path) -> None:
     table = pd.DataFrame({"x": HOURS.repeat(3), "state": np.array([*"uv"])[counts(1200) % 2]})
     table["kohde"], table["maara"] = [4, 7, 9] * 400, counts(1200)
     demand = demand_of(tmp_path, table)
@@ -54,7 +54,7 @@ def test_agent_is_kept_if_its_suffix_resembles_a_unit(tmp_path: Path) -> None:
     assert demand_of(tmp_path, pd.DataFrame({"time": HOURS, **zones})).agents == [*zones]
 
 
-def test_teams_are_agents_even_if_services_are_the_key(tmp_path: Path) -> None:
+def test_team_column_is_preferred_to_service_column_as_the_agent(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "service": ["EC2", "S3"] * 400, "usage": counts(800)})
     demand = demand_of(tmp_path, table.assign(team=np.array([*"abc"])[counts(800, seed=1) % 3]))
     assert (demand.agents, demand.resources) == ([*"abc"], ["EC2", "S3"])
@@ -69,12 +69,12 @@ def test_a_unit_column_names_resources(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "other", ["OAT (F)", "buitentemperatuur", "Projected demand", "wind_mw", "Energy capacity", "import"]
 )
-def test_context_and_secondary_columns_are_left_out(tmp_path: Path, other: str) -> None:
+def test_columns_that_only_give_context_are_not_read_as_demand(tmp_path: Path, other: str) -> None:
     table = pd.DataFrame({"time": HOURS, other: counts(seed=1), "Demand (MW)": counts()})
     assert demand_of(tmp_path, table).amounts.ravel().tolist() == counts().tolist()
 
 
-def test_an_unknown_column_next_to_the_demand_is_a_close_call(tmp_path: Path) -> None:
+def test_unknown_column_next_to_the_demand_is_reported_as_ambiguous(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, pd.DataFrame({"time": HOURS, "load": counts(), "xq": counts(seed=1)}))
     assert demand.close == {"amount": ("load", "load,xq")}
     others = {name: counts(seed=seed) for seed, name in enumerate(["xa", "xb", "xc"], 1)}
@@ -82,13 +82,13 @@ def test_an_unknown_column_next_to_the_demand_is_a_close_call(tmp_path: Path) ->
     assert demand.close == {"amount": ("load,xa,xb,xc", "load")}
 
 
-def test_a_number_of_tasks_is_held_for_the_wall_time(tmp_path: Path) -> None:
+def test_task_count_is_demanded_for_the_whole_wall_time(tmp_path: Path) -> None:
     table = pd.DataFrame({"submit": event_times(), "wall_time": 7200, "n_tasks": counts(600, 9)})
     assert demand_of(tmp_path, table).amounts.sum() == pytest.approx(2 * table["n_tasks"].sum())
 
 
 @pytest.mark.parametrize("name", ["Number of flights", "reattends_day"])
-def test_a_heading_does_not_rule_out_the_only_amount(tmp_path: Path, name: str) -> None:
+def test_only_numeric_column_is_the_amount_under_any_heading(tmp_path: Path, name: str) -> None:
     table = pd.DataFrame({"time": HOURS, name: 100 + counts()})
     assert demand_of(tmp_path, table).amounts.sum() == table[name].sum()
 
@@ -125,12 +125,12 @@ def test_event_identifiers_and_coordinates_are_not_amounts(tmp_path: Path) -> No
     assert demand_of(tmp_path, table).amounts.sum() == 600
 
 
-def test_unknown_numeric_column_in_an_event_log_is_a_close_call(tmp_path: Path) -> None:
+def test_unknown_numeric_column_in_an_event_log_is_reported_as_ambiguous(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, pd.DataFrame({"time": event_times(), "xq": counts(600)}))
     assert demand.close == {"amount": ("xq", "rows")}
 
 
-def test_uneven_rows_that_may_be_readings_or_events_are_a_close_call(tmp_path: Path) -> None:
+def test_rows_that_may_be_readings_or_events_are_reported_as_ambiguous(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": event_times(), "value": np.convolve(counts(601), [1, 1], "valid")})
     assert {*demand_of(tmp_path, table).close["amount"]} == {"mean:value", "sum:value"}
     assert demand_of(tmp_path, table, amount="sum:value").amounts.sum() == table["value"].sum()
@@ -138,14 +138,14 @@ def test_uneven_rows_that_may_be_readings_or_events_are_a_close_call(tmp_path: P
     assert (np.median(means.amounts), means.close) == (pytest.approx(900, rel=0.1), {})
 
 
-def test_readings_of_the_parts_of_an_agent_add_up(tmp_path: Path) -> None:
+def test_simultaneous_pod_readings_are_summed_per_team(tmp_path: Path) -> None:
     times = HOURS + pd.to_timedelta(counts(most=300), unit="s")
     table = pd.DataFrame({"time": times.repeat(2), "pod": [*"ab"] * 400, "team": "web", "cpu": [1, 2] * 400})
     assert {*demand_of(tmp_path, table, agent="team").amounts.ravel()} == {3.0}
 
 
 @pytest.mark.slow
-def test_a_counter_may_drop_out_or_be_corrected(tmp_path: Path) -> None:
+def test_counter_dropouts_and_corrections_are_tolerated(tmp_path: Path) -> None:
     readings = 5000 + (10 + counts(most=9)).cumsum()
     readings[100:104], readings[200] = 0, readings[199] - 1
     demand = demand_of(tmp_path, pd.DataFrame({"time": HOURS, "meter": readings}))
@@ -177,9 +177,9 @@ def test_time_prefix_selects_the_date_order(tmp_path: Path, order: str, first: s
 @pytest.mark.parametrize(
     ("columns", "message"),
     [
-        ({"time": "team"}, r"--time must be a column of different times or numbers .* got 'team' \(names\)"),
-        ({"time": "time", "agent": "time"}, r"--time must be .* that no other option names, got 'time'"),
-        ({"amount": "held:cpus"}, "--amount held: needs an end or a duration, got none"),
+        ({"time": "team"}, r"--time must name a column of varying times or numbers .* got 'team' \(names\)"),
+        ({"time": "time", "agent": "time"}, r"--time must name .* that no other option uses, got 'time'"),
+        ({"amount": "held:cpus"}, "--amount held: needs an end or duration column, but none was found"),
     ],
 )
 def test_inapplicable_option_is_rejected(tmp_path: Path, columns: dict[str, str], message: str) -> None:

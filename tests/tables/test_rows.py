@@ -43,7 +43,7 @@ def test_sawtooth_level_is_not_a_counter(tmp_path: Path) -> None:
     assert demand_of(tmp_path, pd.DataFrame({"time": HOURS, "memory": leaked})).amounts.sum() == leaked.sum()
 
 
-def test_short_series_is_a_counter_only_if_far_above_its_increases(tmp_path: Path) -> None:
+def test_short_rising_series_is_a_counter_only_if_it_starts_high(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(5, 20, 30)
     days = pd.date_range("2024-03-01", periods=30)
     demand = demand_of(tmp_path, pd.DataFrame({"date": days, "kWh": 28480 + used.cumsum() - used}))
@@ -67,7 +67,7 @@ def jobs(ends: pd.Series | pd.DatetimeIndex, name: str = "end") -> pd.DataFrame:
     return pd.DataFrame({"start": HOURS[::3], name: ends, "pod": "web", "cpus": 2})
 
 
-def test_jobs_of_equal_length_are_held_but_a_second_time_zone_is_not_an_end(tmp_path: Path) -> None:
+def test_end_time_is_distinguished_from_the_start_in_another_time_zone(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, jobs(HOURS[::3] + pd.Timedelta(hours=6)))
     assert demand.amounts[1:134, 0, 0].tolist() == [4.0] * 133
     clocks = demand_of(tmp_path, jobs(HOURS[::3] + pd.Timedelta(hours=6), "UTC"))
@@ -97,14 +97,14 @@ def test_range_labels_are_not_agents(tmp_path: Path) -> None:
     assert (demand.agents, demand.amounts[:, 0, 0].tolist()) == (["n"], used.tolist())
 
 
-def test_jobs_without_an_end_are_held_until_the_table_ends(tmp_path: Path) -> None:
+def test_jobs_without_an_end_run_until_the_table_ends(tmp_path: Path) -> None:
     ends = pd.Series(HOURS[::3] + pd.Timedelta(hours=3))
     ends[1::2] += pd.Timedelta(hours=3)
     ends[100], ends[7] = pd.NaT, ends[0]
     demand = demand_of(tmp_path, jobs(ends))
     assert demand.amounts[120:134, 0, 0].tolist() == [6.0, 4.0] * 7
-    assert "1 of 134 rows has no end yet: their units are held until the table ends." in demand.notes
-    assert "1 of 134 rows has a missing or negative duration: no units are held." in demand.notes
+    assert "1 of 134 rows has no end yet: such jobs are assumed to run until the table ends." in demand.notes
+    assert "1 of 134 rows has a missing or negative duration: such rows add no demand." in demand.notes
     assert "not used" not in "\n".join(demand.notes)
 
 
@@ -156,7 +156,7 @@ def test_requests_without_amounts_count_as_1(tmp_path: Path) -> None:
     assert "No amount column was found: each row counts as 1." in demand.notes
 
 
-def test_orders_are_not_held_until_shipping(tmp_path: Path) -> None:
+def test_shipping_date_does_not_give_orders_a_duration(tmp_path: Path) -> None:
     days = pd.Series(HOURS[::12]).repeat(20).reset_index(drop=True)
     sent = days + pd.to_timedelta(np.arange(len(days)) % 6, unit="D")
     table = pd.DataFrame({"fecha_pedido": days, "fecha_envio": sent, "region": "Sur", "cantidad": 3})
@@ -224,7 +224,7 @@ def test_meter_reading_and_its_consumption_count_once(tmp_path: Path) -> None:
     assert demand.amounts.sum(axis=(1, 2)).tolist() == used.tolist()
 
 
-def test_ends_of_months_are_steps(tmp_path: Path) -> None:
+def test_month_end_dates_give_monthly_steps(tmp_path: Path) -> None:
     ends = pd.date_range("2020-01-31", periods=40, freq="ME")
     demand = demand_of(tmp_path, pd.DataFrame({"date": ends, "calls": 1 + np.arange(40) % 7}))
     assert demand.amounts[:, 0, 0].tolist() == [1 + n % 7 for n in range(40)]
@@ -278,7 +278,7 @@ def rides() -> pd.DataFrame:
     return table.assign(guests=rng.integers(0, 90, 400), members=rng.integers(0, 300, 400))
 
 
-def test_total_identifies_the_amounts_and_calendar_columns_are_not_agents(tmp_path: Path) -> None:
+def test_columns_that_add_up_to_a_total_are_the_agents(tmp_path: Path) -> None:
     table = rides()
     table["cnt"] = table["guests"] + table["members"]
     demand = demand_of(tmp_path, table)
@@ -291,7 +291,7 @@ def test_duplicate_rows_count_once(tmp_path: Path) -> None:
     again = table[::7]
     demand = demand_of(tmp_path, pd.concat([table, again]).sort_values("time"))
     assert demand.amounts[:, 0, 0].tolist() == table["traffic"].tolist()
-    assert f"{len(again)} of {400 + len(again)} rows repeat others: they count once." in demand.notes
+    assert f"{len(again)} of {400 + len(again)} rows are duplicates of other rows: left out." in demand.notes
 
 
 def test_date_is_joined_with_the_time_of_day_and_not_the_agent_id(tmp_path: Path) -> None:
@@ -364,7 +364,7 @@ def test_percentages_next_to_their_counts_are_ignored(tmp_path: Path) -> None:
 
 
 def test_meters_with_widely_separated_levels_are_agents(tmp_path: Path) -> None:
-    """The names follow from the values, as range labels do, but the ranges are far apart."""
+    """Each name has its own range of values, like a size class, but the ranges are far apart."""
     rng = np.random.default_rng(0)
     names = np.tile(["pump", "oven", "car"], 300)
     when = np.sort(rng.uniform(1.71e9, 1.7102e9, 900))
@@ -436,7 +436,7 @@ def test_separate_start_and_end_date_and_time_columns_give_durations(tmp_path: P
 
 @pytest.mark.parametrize("names", [["Total"], ["Subtotal"], ["Subtotal", "Grand total"]], ids=" ".join)
 def test_totals_with_a_date_are_not_agents(tmp_path: Path, names: list[str]) -> None:
-    """A subtotal follows each week, and a total the last day."""
+    """A subtotal row follows each week, and a grand total follows the last day."""
     days = pd.date_range("2024-03-04", periods=35).repeat(2)
     table = pd.DataFrame({"date": days, "team": [*"ab"] * 35})
     table["kWh"] = np.random.default_rng(0).integers(1, 99, 70)
@@ -458,14 +458,14 @@ def test_a_customer_may_be_called_total(tmp_path: Path) -> None:
 
 
 def test_store_1_and_store_1_point_0_are_one_agent(tmp_path: Path) -> None:
-    """This happens when exports are concatenated, and an empty cell made one write floats."""
+    """This happens in concatenated exports, if an empty cell caused one of them to write IDs as floats."""
     stores = ["1", "2"] * 200 + ["1.0", "2.0"] * 200
     table = pd.DataFrame({"time": HOURS.repeat(2), "store": stores, "jobs": "small", "sales": 3})
     assert demand_of(tmp_path, table).agents == ["1", "2"]
     assert demand_of(tmp_path, table, kind="jobs").agents == ["1 / small", "2 / small"]
 
 
-def test_any_number_of_rows_without_an_amount_is_only_reported(tmp_path: Path) -> None:
+def test_many_rows_without_an_amount_give_a_note_instead_of_an_error(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "team": [*"ab"] * 400, "kWh": [1, 2, 3, None] * 200})
     assert (
         "200 of 800 rows have no amount in 'kWh', such as line 5: left out."

@@ -120,7 +120,7 @@ EXPECTED = {
         (
             "how much NCPUS",
             "held from start to end",
-            "2 of 28 rows are parts of other jobs",
+            "2 of 28 rows are steps of other jobs",
         ),
     ),
     "negative_in_unused": Expected(
@@ -290,7 +290,7 @@ def test_reformatted_sample_gives_the_same_demand(tmp_path: Path, name: str, way
         demand = read_demand(path)
     except TraceError as error:  # in a tab-separated file, 14.131 is ambiguous
         assert way == "Unicode text"
-        assert "pass --decimal" in str(error)
+        assert "Pass --decimal" in str(error)
         demand = read_demand(path, Columns(decimal="."))
     assert (demand.times[0], len(demand.times)) == (expected.first, expected.steps)
     assert sorted(map(str.casefold, demand.agents)) == expected.agents.casefold().split(",")

@@ -41,7 +41,11 @@ def sites(path: str) -> None:
 @pytest.mark.parametrize(
     ("load", "text", "message"),
     [
-        (sessions, SESSIONS.replace("amount", "energy"), "line 1: must have the column amount once"),
+        (
+            sessions,
+            SESSIONS.replace("amount", "energy"),
+            "line 1: the header must contain amount exactly once",
+        ),
         (
             sessions,
             SESSIONS + "b,2024-03-01T08:00Z,2024-03-01T07:00Z,7\n",
@@ -106,7 +110,7 @@ def test_chunked_reading_keeps_values_and_line_numbers(
         trace.refuse([False, True, False], "who", "must be b")
     rows[-1] = "2024-03-01T09:00+02:00,b,3,4"
     (tmp_path / "trace.csv").write_text("\n".join(rows))
-    with pytest.raises(TraceError, match="line 6: must have at most 3 cells, as line 1 has, got 4"):
+    with pytest.raises(TraceError, match="line 6: has 4 cells, but the header in line 1 has only 3"):
         Trace(str(tmp_path / "trace.csv"), ["when"])
 
 

@@ -74,7 +74,7 @@ def test_month_headings_with_year_rows_are_unpivoted(tmp_path: Path) -> None:
     assert demand_of(tmp_path, Year=range(2016, 2024), **months).amounts.ravel().tolist() == AMOUNTS.tolist()
 
 
-def test_bills_on_different_days_are_monthly(tmp_path: Path) -> None:
+def test_monthly_bills_on_varying_days_give_monthly_steps(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, billed=MONTHS + pd.to_timedelta(20 + AMOUNTS % 5, unit="D"), kWh=AMOUNTS)
     assert demand.amounts.ravel().tolist() == AMOUNTS.tolist()
 
@@ -109,7 +109,9 @@ def test_irregular_months_are_not_treated_as_seconds(tmp_path: Path) -> None:
 
 
 def test_row_numbers_do_not_replace_unparsable_times(tmp_path: Path) -> None:
-    with pytest.raises(TraceError, match=r"'week' must have times such as .* got 'no. 0 of 24'.* --time row"):
+    with pytest.raises(
+        TraceError, match=r"'week' must contain times such as .* got 'no. 0 of 24'.* --time row"
+    ):
         demand_of(tmp_path, row=range(96), week=[f"no. {n} of 24" for n in range(96)], load=AMOUNTS)
 
 
@@ -153,14 +155,14 @@ def test_japanese_and_cyrillic_windows_encodings_are_detected(
 @pytest.mark.parametrize(
     ("note", "open_"), [('x;"to do', True), ('x;5" disk', False), ('"a;";5" disk', False)]
 )
-def test_a_stray_quotation_mark_swallows_no_rows(tmp_path: Path, note: str, open_: bool) -> None:
+def test_stray_quotation_mark_causes_no_rows_to_be_lost(tmp_path: Path, note: str, open_: bool) -> None:
     lines = [f"{line};{note if n == 60 else 'x;y'}" for n, line in enumerate(LINES)]
     demand = read_text(tmp_path, "\n".join(["time;north;south;comment;note", *lines]))
     assert demand.amounts[:, 0, 0].tolist() == (AMOUNTS + 0.5).tolist()
-    assert ("A quotation mark in line 62 is never closed: it is ignored." in demand.notes) == open_
+    assert ("A quotation mark in line 62 is never closed, so it is ignored." in demand.notes) == open_
 
 
-def test_a_bad_row_after_a_very_long_cell_is_named(tmp_path: Path) -> None:
+def test_bad_row_after_a_very_long_cell_is_reported(tmp_path: Path) -> None:
     notes = ["x" * 200_000 * (n == 250) for n in range(300)]
     load = [3] * 299 + [-1]
     demand = demand_of(tmp_path, time=pd.date_range("2024", periods=300), load=load, note=notes)

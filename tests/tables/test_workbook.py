@@ -81,7 +81,9 @@ def test_sheets_are_read_by_name(tmp_path: Path) -> None:
         "2024-03-01T01:00:00",
     )
     assert demand.amounts[:3, 0, 0].tolist() == [1.5, 2.5, 3.5]
-    assert any("'March' is read; --sheet NAME takes one of notes, April" in note for note in demand.notes)
+    assert any(
+        "'March' is read; use --sheet NAME to select one of notes, April" in note for note in demand.notes
+    )
     assert read_demand(tmp_path / "book.xlsx", Columns(sheet="April")).amounts[0, 0, 0] == 4.5
     with pytest.raises(TraceError, match=r"--sheet must be one of notes, March, April, got 'May'"):
         read_demand(tmp_path / "book.xlsx", Columns(sheet="May"))
@@ -97,10 +99,11 @@ def test_legacy_xls_file_is_read() -> None:
 def test_cover_sheet_is_skipped(tmp_path: Path, cover: list[list[str | float]]) -> None:
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"Index": cover, "March": hours(1.5)}))
     assert (
-        "Sheet 'March' is read; --sheet NAME takes one of Index." in read_demand(tmp_path / "book.xlsx").notes
+        "Sheet 'March' is read; use --sheet NAME to select one of Index."
+        in read_demand(tmp_path / "book.xlsx").notes
     )
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"Index": cover, "March": hours(1.5)[:9]}))
-    with pytest.raises(TraceError, match=r"must .*\. --sheet NAME takes one of Index, March"):
+    with pytest.raises(TraceError, match=r"book\.xlsx.*\. Use --sheet NAME to select one of Index, March"):
         read_demand(tmp_path / "book.xlsx")
 
 
@@ -119,7 +122,7 @@ def test_workbook_over_the_unpacked_size_limit_is_rejected(
 ) -> None:
     monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 350_000)
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": hours(1.0) * 200}))
-    with pytest.raises(TraceError, match=r"must have at most 700,000 bytes unpacked"):
+    with pytest.raises(TraceError, match=r"unpacks to .* bytes, but the limit is 700,000"):
         read_demand(tmp_path / "book.xlsx")
 
 
@@ -127,7 +130,7 @@ def test_shared_strings_count_towards_the_text_limit(tmp_path: Path, monkeypatch
     monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
     rows = [[45352 + hour / 24, "x" * 30_000, 1] for hour in range(48)]
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": [["Date", "Team", "GPUs"], *rows]}))
-    with pytest.raises(TraceError, match="at most 1,048,576 bytes of text in a sheet"):
+    with pytest.raises(TraceError, match="bytes of text, but the limit is 1,048,576"):
         read_demand(tmp_path / "book.xlsx")
 
 
@@ -135,7 +138,7 @@ def test_a_value_in_the_far_corner_of_a_sheet_is_rejected(tmp_path: Path) -> Non
     book = a_workbook({"all": hours(1.0)}, last='<row r="90000"><c r="ZZ90000"><v>1</v></c></row>')
     (tmp_path / "book.xlsx").write_bytes(book)
     with pytest.raises(
-        TraceError, match="at most 30,000,000 cells in a sheet, got 90,000 rows x 702 columns"
+        TraceError, match="spans 90,000 rows x 702 columns, but the limit is 30,000,000 cells"
     ):
         read_demand(tmp_path / "book.xlsx")
 
@@ -144,7 +147,7 @@ def test_workbook_with_an_excessive_compression_ratio_is_rejected(tmp_path: Path
     with zipfile.ZipFile(tmp_path / "book.xlsx", "w", zipfile.ZIP_DEFLATED) as file:
         file.writestr("xl/worksheets/sheet1.xml", "<row>" * 4_000_000)
     with pytest.raises(
-        TraceError, match=r"at most 16,777,216 bytes unpacked, got 20,000,000: .* 100 times its size"
+        TraceError, match=r"unpacks to 20,000,000 bytes, but the limit is 16,777,216\. .* 100 times its size"
     ):
         read_demand(tmp_path / "book.xlsx")
 
@@ -168,5 +171,5 @@ def test_workbooks_with_damaged_parts_are_read_or_rejected(tmp_path: Path, seed:
 @pytest.mark.parametrize("cut", [30, 400, -30])
 def test_damaged_workbooks_are_rejected(tmp_path: Path, cut: int) -> None:
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"March": hours(1.5)})[:cut])
-    with pytest.raises(TraceError, match=r"must be an undamaged workbook"):
+    with pytest.raises(TraceError, match=r"cannot be read as a workbook"):
         read_demand(tmp_path / "book.xlsx")

@@ -96,7 +96,7 @@ def test_tariff_hours_in_a_dotted_path_become_integer_keys() -> None:
     assert config.value_at("environment.dynamics.sessions.tariff") == {16: 0.5}
 
 
-def test_sizes_may_be_named_by_numbers(tmp_path: Any) -> None:
+def test_size_presets_may_have_numeric_names(tmp_path: Any) -> None:
     path = tmp_path / "config.yaml"
     path.write_text("sizes: {200: {environment: {num_agents: 200}}}\n")
     assert build_config(path, size="200").environment.num_agents == 200
@@ -109,10 +109,10 @@ def test_negative_numbers_are_not_mistaken_for_options() -> None:
 @pytest.mark.parametrize(
     ("tokens", "message"),
     [
-        (["run", "stray"], r"command line: must be --section\.setting VALUE, got 'stray'"),
+        (["run", "stray"], r"command line: unexpected argument 'stray'.* --section\.setting VALUE"),
         (["--training.seed"], r"--training\.seed: needs a value"),
         (["--training.seed", "--training.name", "a"], r"--training\.seed: needs a value"),
-        (["--training.seed="], r"--training\.seed: needs a value, .*; write null for none"),
+        (["--training.seed="], r"--training\.seed: needs a value, .*\. To unset it, pass null"),
         (["--training.seed", "1", "--training.seed", "2"], r"--training\.seed: is given twice"),
         (["--training.num_workers=1", "--workers", "2"], r"--training\.num_workers: is given twice"),
         (["--num_workers", "4"], r"--num_workers: is not a setting\. Did you mean 'training\.num_workers'\?"),
@@ -158,7 +158,7 @@ def test_override_below_a_scalar_is_rejected() -> None:
 @pytest.mark.parametrize(
     "base", [None, ConfigLoader.get_default_config(), {"environment": {"mechanism": "equal"}}]
 )
-def test_resolver_and_mechanism_are_two_names_of_one_setting(base: dict[str, Any] | None) -> None:
+def test_overriding_the_mechanism_also_overrides_its_alias(base: dict[str, Any] | None) -> None:
     config = build_config(base, {"coordination.conflict_resolver": "drf"})
     assert config.environment.mechanism == "drf"
     config = build_config(config, {"environment.mechanism": "max_min"})

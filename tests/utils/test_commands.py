@@ -38,7 +38,7 @@ def test_valid_file_exits_with_0(root: Path, capsys: pytest.CaptureFixture[str])
         ("environment: [\n", [], "line 2, column 1: not valid YAML"),
         ("", [], "the file is empty"),
         ("{}", ["--training.gama", "1"], "training.gama: is not a setting"),
-        ("{}", ["stray"], "must be --section.setting VALUE, got 'stray'"),
+        ("{}", ["stray"], "argument 'stray'. Settings are passed as --section.setting VALUE"),
     ],
 )
 def test_bad_input_exits_with_2_and_one_message(
@@ -92,7 +92,7 @@ def test_stray_arguments_are_rejected(capsys: pytest.CaptureFixture[str]) -> Non
     assert main(["schema", "--outptu=x"]) == 2
     assert "--outptu: is not a setting. Did you mean '--output'?" in capsys.readouterr().err
     assert main(["settings", "--training.seed=3"]) == 2
-    assert "settings: takes no settings, got training.seed" in capsys.readouterr().err
+    assert "settings: does not accept settings, got training.seed" in capsys.readouterr().err
 
 
 def test_usage_error_exits_with_2(capsys: pytest.CaptureFixture[str]) -> None:
@@ -108,7 +108,7 @@ def test_closed_pipe_is_not_an_error(root: Path) -> None:
     assert (result.returncode, result.stderr) == (0, "")
 
 
-FULL = "error: standard output cannot be written, the disk is full\n"
+FULL = "error: standard output cannot be written: the disk is full\n"
 
 
 @pytest.mark.slow
@@ -145,7 +145,7 @@ def test_exceptions_map_to_exit_codes(
 
 @pytest.mark.slow
 def test_error_comes_last_in_a_combined_log(root: Path, monkeypatch) -> None:
-    """Ray, for example, reports lost nodes without flushing."""
+    """Earlier output may still be buffered: Ray, for example, reports lost nodes without flushing."""
     program = """
 from camac_dra.utils.command_line import ConfigurationError, run_command
 def command():

@@ -93,7 +93,7 @@ def test_merge_combines_mappings_and_replaces_other_values() -> None:
 
 
 @given(TWO_LEVELS, TWO_LEVELS, TWO_LEVELS)
-def test_merging_is_associative_idempotent_and_has_a_unit(
+def test_merging_is_associative_and_idempotent_with_an_identity(
     one: dict[str, Any], two: dict[str, Any], three: dict[str, Any]
 ) -> None:
     merge = ConfigLoader.merge_configs
@@ -150,7 +150,7 @@ def test_only_module_level_functions_are_importable() -> None:
     for unimportable in (inner, lambda a, b, c: 1.0):
         text = as_yaml(build_config({"environment": {"reward_fn": unimportable}}))
         with pytest.raises(
-            ConfigurationError, match=r"reward_fn: was .*, which cannot be imported: pass the func"
+            ConfigurationError, match=r"reward_fn: was .*, which cannot be imported\. Either pass the func"
         ):
             build_config(parse_yaml(text, "saved"))
 
@@ -161,7 +161,7 @@ def test_build_config_accepts_none_and_config_objects() -> None:
     assert build_config(Config(), {"training.seed": 3}).training.seed == 3
 
 
-def test_a_file_may_describe_other_sizes_of_its_problem(tmp_path: Path) -> None:
+def test_size_preset_applies_its_overrides(tmp_path: Path) -> None:
     file = tmp_path / "problem.yaml"
     file.write_text(
         "environment: {num_agents: 4, max_episode_length: 9}\n"
@@ -177,7 +177,9 @@ def test_a_file_may_describe_other_sizes_of_its_problem(tmp_path: Path) -> None:
         build_config(file, size="wrong")
 
 
-def test_built_in_files_load_by_name_and_about_is_validated(root: Path, tmp_path: Path) -> None:
+def test_built_in_configurations_load_by_name_with_a_validated_about_section(
+    root: Path, tmp_path: Path
+) -> None:
     assert build_config("edge") == build_config(root / "rllib_configs" / "edge.yaml")
     with pytest.raises(ConfigurationError, match=r"must end in \.yaml.* got 'egde'\. Did you mean 'edge'\?"):
         build_config("egde")
@@ -217,7 +219,7 @@ def test_relative_paths_resolve_against_the_configuration_file(
         ("environment.dynamics.sessions.sessions", {"environment.dynamics.kind": "sessions"}),
     ],
 )
-def test_a_tilde_is_the_home_folder(
+def test_tilde_expands_to_the_home_folder(
     path: str, beside: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -241,7 +243,7 @@ def test_data_file_is_found_after_the_project_moves(
     topology = {"topology": "graphml", "topology_options": {"file": str(tmp_path / "old/data/net.graphml")}}
     saved = as_dict(build_config({"environment": topology}))
     (tmp_path / "old").rename(tmp_path / "new")
-    with pytest.raises(ConfigurationError, match="must be a file"):
+    with pytest.raises(ConfigurationError, match=r"the file .* does not exist"):
         build_config(saved)
     monkeypatch.chdir(tmp_path / "new")
     found = build_config(saved).environment.topology_options.file
@@ -268,13 +270,13 @@ def test_nested_class_is_importable_by_path() -> None:
     assert import_callable(import_path(Outer.Inner), "model.type") is Outer.Inner
 
 
-def test_missing_script_name_is_rejected_with_advice() -> None:
+def test_path_to_an_undefined_script_object_is_rejected_with_advice() -> None:
     with pytest.raises(ConfigurationError, match=r"environment\.factory: .* script .* move it into a module"):
         import_callable("__main__.Elsewhere", "environment.factory")
 
 
 def test_class_given_instead_of_a_path_is_rejected_with_advice() -> None:
-    with pytest.raises(ConfigurationError, match=r"dynamics\.kind: .* give its dotted path"):
+    with pytest.raises(ConfigurationError, match=r"dynamics\.kind: .* pass its dotted path"):
         build_config({"environment": {"dynamics": {"kind": Outer}}})
 
 

@@ -56,16 +56,16 @@ def test_every_file_format_round_trips(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "content", "match"),
     [
-        ("a.json", b"{'a': 1}", "must be a readable .json file, got: Expecting property name .* line 1"),
-        ("a.json", b'{"a": NaN}', "got: NaN, which is not valid JSON. Use null instead"),
-        ("a.json", b"\xff", "must be a readable .json file, got: 'utf-8' codec"),
+        ("a.json", b"{'a': 1}", "cannot be read as a .json file: Expecting property name .* line 1"),
+        ("a.json", b'{"a": NaN}', "file: NaN is not valid JSON. Use null instead"),
+        ("a.json", b"\xff", "cannot be read as a .json file: 'utf-8' codec"),
         ("a.json", b"[1]", "must contain a JSON object, got list"),
-        ("a.json", b'{"a": ' + b"9" * 5000 + b"}", "must be a readable .json file"),
-        ("a.json", b"[" * 100_000, "must be a readable .json file"),
-        ("a.csv", b"", "must be a readable .csv file, got: No columns"),
-        ("a.csv", b"a\n1,2\n1,2,3\n", "must be a readable .csv file, got: Error tokenizing"),
-        ("a.hdf5", b"a,b", "must be a readable .hdf5 file"),
-        ("a.json", None, "a.json: must be a readable .json file, got: No such file"),
+        ("a.json", b'{"a": ' + b"9" * 5000 + b"}", "cannot be read as a .json file"),
+        ("a.json", b"[" * 100_000, "cannot be read as a .json file"),
+        ("a.csv", b"", "cannot be read as a .csv file: No columns"),
+        ("a.csv", b"a\n1,2\n1,2,3\n", "cannot be read as a .csv file: Error tokenizing"),
+        ("a.hdf5", b"a,b", "cannot be read as a .hdf5 file"),
+        ("a.json", None, "a.json: cannot be read as a .json file: No such file"),
     ],
 )
 def test_bad_files_are_rejected_with_a_reason(
@@ -82,15 +82,13 @@ def test_bad_files_are_rejected_with_a_reason(
 def test_missing_dataset_error_suggests_a_name(tmp_path: Path) -> None:
     FileHandler.save({"/actions/agent_0": np.zeros(2)}, tmp_path / "a.hdf5")
     for name in ("/actions/agent_1", "/actions"):
-        with pytest.raises(
-            TraceError, match=rf"must have a dataset '{name}'.* Did you mean '/actions/agent_0'"
-        ):
+        with pytest.raises(TraceError, match=rf"has no dataset '{name}'.* Did you mean '/actions/agent_0'"):
             DataLoader(tmp_path).load_hdf5("a.hdf5", name)
 
 
 def test_data_or_suffix_that_does_not_match_the_format_is_rejected(tmp_path: Path) -> None:
     for data, name in (({"a": {1}}, "a.json"), ({"a": 1}, "a.csv"), ([1], "a.hdf5")):
-        with pytest.raises(OutputError, match=f"{name}: data must fit"):
+        with pytest.raises(OutputError, match=f"{name}: the data cannot be saved as"):
             FileHandler.save(data, tmp_path / name)
     with pytest.raises(ConfigurationError, match=r"must end in .json, .csv, .hdf5, got '.xml'"):
         FileHandler.load(tmp_path / "a.xml")
@@ -132,14 +130,14 @@ def test_trajectory_plot_labels_only_the_top_agents_if_there_are_many(tmp_path: 
 
 
 @pytest.mark.slow
-def test_many_curves_of_one_kind_share_a_panel(tmp_path: Path) -> None:
+def test_related_curves_share_a_plot_panel(tmp_path: Path) -> None:
     metrics = {"loss": [1.0, 0.5], **{f"reward/agent_{i}": [float(i), 2.0 * i] for i in range(70)}}
     Visualizer.plot_training_curves(metrics, tmp_path / "a.svg")
     assert {"loss", "reward/agent_*", "reward/agent_69", "median"} <= set(svg_texts(tmp_path / "a.svg"))
 
 
 @pytest.mark.slow
-def test_networks_show_weights(tmp_path: Path) -> None:
+def test_network_plot_shows_edge_weights(tmp_path: Path) -> None:
     topology = Topology(["a", "b", "c", "d"], [("a", "b", 2.5), ("b", "c", 0.25)])  # d is isolated
     Visualizer.create_network_graph(topology, tmp_path / "few.svg")
     assert {"a", "b", "c", "d", "2.5", "0.25", "weight"} <= set(svg_texts(tmp_path / "few.svg"))
@@ -160,7 +158,7 @@ def test_longer_edges_are_drawn_longer() -> None:
     assert 1.4 < drawn[-1] / min(drawn) < 2.1
 
 
-def test_pictures_are_dark_on_white_in_any_style(tmp_path: Path) -> None:
+def test_plots_have_a_white_background_in_any_matplotlib_style(tmp_path: Path) -> None:
     with style.context("dark_background"):
         Visualizer.plot_training_curves(METRICS, tmp_path / "a.png")
     assert imread(tmp_path / "a.png")[0, 0].tolist() == [1.0, 1.0, 1.0, 1.0]

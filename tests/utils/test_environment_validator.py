@@ -18,7 +18,7 @@ def test_validate_returns_a_typed_configuration() -> None:
 
 
 @pytest.mark.parametrize("kind", ["dqnn", "package.", ".Model", "my model.Class"])
-def test_unknown_model_is_refused(kind: str) -> None:
+def test_unknown_model_is_rejected(kind: str) -> None:
     with pytest.raises(
         ConfigurationError, match=r"must be one of dqn, .*, or the dotted path of a class, got"
     ):
@@ -39,23 +39,24 @@ def test_basic_settings_are_valid() -> None:
     [
         (
             {"groups": [{"name": "a", "agents": [0, 10], "limits": {}}]},
-            r"groups\.0\.agents\.1: .* 0 to 9 or .*, got 10",
+            r"groups\.0\.agents\.1: .* \(0 to 9\) or .*, got 10",
         ),
         (
             {"groups": [{"name": "a", "agents": [-1], "limits": {}}]},
-            r"groups\.0\.agents\.0: .* 0 to 9 or .*, got -1",
+            r"groups\.0\.agents\.0: .* \(0 to 9\) or .*, got -1",
         ),
         (
             {"groups": [{"name": "a", "agents": ["agnt_0"], "limits": {}}]},
-            r"must be an agent, 0 to 9 or agent_0 to agent_9, got 'agnt_0'",
+            r"must be an agent index \(0 to 9\) or id \(agent_0 to agent_9\), got 'agnt_0'",
         ),
         (
             {"groups": [{"name": "a", "agents": [0], "limits": {"cpus": 1}}]},
-            r"groups\.0\.limits\.cpus: must be a resource, one of cpu, .*, got 'cpus'\. Did you mean 'cpu'\?",
+            r"groups\.0\.limits\.cpus: must be one of the resources \(cpu, .*, got 'cpus'\. "
+            r"Did you mean 'cpu'\?",
         ),
-        ({"agent_limits": {"disk": 1}}, r"agent_limits\.disk: must be a resource, one of .*, got 'disk'"),
-        ({"access": {"disk": [0]}}, r"access\.disk: must be a resource"),
-        ({"access": {"cpu": [99]}}, r"access\.cpu\.0: must be an agent, 0 to 9 or .*, got 99"),
+        ({"agent_limits": {"disk": 1}}, r"agent_limits\.disk: must be one of the resources .*, got 'disk'"),
+        ({"access": {"disk": [0]}}, r"access\.disk: must be one of the resources"),
+        ({"access": {"cpu": [99]}}, r"access\.cpu\.0: must be an agent index \(0 to 9\) or .*, got 99"),
     ],
 )
 def test_names_of_agents_and_resources_must_exist(constraints: dict[str, Any], message: str) -> None:
@@ -76,15 +77,13 @@ def test_files_must_exist(tmp_path: Path) -> None:
     trace = tmp_path / "trace.csv"
     replay = {"kind": "replay", "replay": {"demand": str(trace), "price": "builtin:price"}}
     config = {"environment": {"dynamics": replay}}
-    with pytest.raises(
-        ConfigurationError, match=r"dynamics\.replay\.demand: must be a file, got .*, which does not exist"
-    ):
+    with pytest.raises(ConfigurationError, match=r"dynamics\.replay\.demand: the file .* does not exist"):
         EnvironmentValidator(config).validate()
     trace.touch()
     EnvironmentValidator(config).validate()
     replay["replay"] = {"demand": str(trace), "evaluation": {"demand": "nowhere.csv"}}
     with pytest.raises(
-        ConfigurationError, match=r"replay\.evaluation\.demand: must be a file, got 'nowhere\.csv'"
+        ConfigurationError, match=r"replay\.evaluation\.demand: the file 'nowhere\.csv' does not exist"
     ):
         EnvironmentValidator(config).validate()
 

@@ -41,11 +41,11 @@ NAN = float("nan")
         (lambda e: check_list("agents", None, "ids", e), "agents must be a list of ids, got None"),
         (
             lambda e: check_rows("items:", [(1, 2), (1,)], ("a", "b"), e),
-            r"items: must be a list of \(a, b\), got \(1,\) in it",
+            r"items: must be a list of \(a, b\), but contains \(1,\)",
         ),
         (
             lambda e: check_rows("items:", ["ab"], ("a", "b"), e),
-            r"items: must be a list of \(a, b\), got 'ab' in it",
+            r"items: must be a list of \(a, b\), but contains 'ab'",
         ),
     ],
 )

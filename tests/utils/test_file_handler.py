@@ -134,7 +134,7 @@ def test_disk_filling_up_mid_write_leaves_the_old_file(tmp_path: Path, root: Pat
     assert contents(tmp_path) == {"file": "old"}
 
 
-def test_folder_appears_when_it_is_complete(tmp_path: Path) -> None:
+def test_folder_appears_only_once_it_is_complete(tmp_path: Path) -> None:
     path = tmp_path / "checkpoints" / "one"
     with atomic_directory(path) as folder:
         (folder / "sub").mkdir()
@@ -170,17 +170,17 @@ def test_full_disk_during_fsync_is_an_output_error(tmp_path: Path, monkeypatch: 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_existing_folder_is_replaced_only_when_asked(tmp_path: Path) -> None:
+def test_existing_folder_is_replaced_only_on_request(tmp_path: Path) -> None:
     path = tmp_path / "best"
     for text, replace in (("one", False), ("two", True)):
         with atomic_directory(path, replace=replace) as folder:
             (folder / text).write_text(text)
     assert contents(tmp_path) == {"best/two": "two"}
-    with pytest.raises(OutputError, match="best: must not exist yet, or be a folder that is to be replaced"):
+    with pytest.raises(OutputError, match="best: already exists, and is not a folder that may be replaced"):
         with atomic_directory(path):
             pass
     (tmp_path / "file").touch()
-    with pytest.raises(OutputError, match="file: must not exist yet"):
+    with pytest.raises(OutputError, match="file: already exists"):
         with atomic_directory(tmp_path / "file", replace=True):
             pass
     assert contents(tmp_path) == {"best/two": "two", "file": ""}

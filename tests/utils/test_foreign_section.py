@@ -75,15 +75,15 @@ def test_allocation_settings_are_ignored_with_a_factory(
 
 
 def test_graph_model_is_rejected_with_a_factory() -> None:
-    with pytest.raises(ConfigurationError, match=r"model\.type: must accept flat observations"):
+    with pytest.raises(ConfigurationError, match=r"model\.type: .* a model that accepts flat observations"):
         foreign(model={"type": "gnn"})
 
 
-def test_the_length_of_episodes_must_be_given() -> None:
-    with pytest.raises(ConfigurationError, match=r"environment\.max_episode_length: must be given"):
+def test_factory_requires_max_episode_length() -> None:
+    with pytest.raises(ConfigurationError, match=r"environment\.max_episode_length: is required"):
         build_config({"environment": {"factory": "package.module.make"}})
 
 
-def test_the_example_is_valid(root: Path) -> None:
+def test_example_factory_configuration_is_valid(root: Path) -> None:
     config = build_config(root / "rllib_configs" / "simple_spread.yaml")
     assert config.environment.factory == "mpe2.simple_spread_v3.parallel_env"

@@ -79,8 +79,8 @@ def test_random_saved_frames_match_pandas(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a;b\nx;1\ny;1,250\n", "line 3: b may mean thousands"),
-        ("a;b\nx;1;2\n", "line 2: must have at most 2 cells"),
+        ("a;b\nx;1\ny;1,250\n", "line 3: b must be unambiguous"),
+        ("a;b\nx;1;2\n", "line 2: has 3 cells, but the header in line 1 has only 2"),
     ],
 )
 def test_ambiguous_or_extra_cells_are_rejected(tmp_path: Path, text: str, message: str) -> None:

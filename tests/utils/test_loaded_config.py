@@ -122,7 +122,7 @@ def test_removed_settings_reset_but_removed_sections_stay_removed(config: dict[s
     assert (config["num_agents"], config["environment"]["agreement"]) == (3, "proportional")
 
 
-def test_the_number_of_agents_can_be_set_at_the_top(config: dict[str, Any]) -> None:
+def test_num_agents_can_be_set_at_the_top_level(config: dict[str, Any]) -> None:
     config["num_agents"] = 5
     assert (config["num_agents"], len(Environment(config).agent_ids)) == (5, 5)
     config.update(num_agents=6)
@@ -188,7 +188,7 @@ def resized(builds: list[int]) -> dict[str, Any]:
     return config
 
 
-def test_an_environment_is_built_only_when_the_size_is_read(
+def test_environment_is_built_only_when_the_observation_size_is_read(
     resized: dict[str, Any], builds: list[int]
 ) -> None:
     environment = resized["environment"]
@@ -227,7 +227,7 @@ READERS: dict[str, Callable[[dict[str, Any], str], Any]] = {
 
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize(("section", "name"), [("model", "state_size"), ("environment", "observation_size")])
-def test_every_read_of_a_section_returns_the_current_size(
+def test_every_way_of_reading_a_section_returns_the_current_observation_size(
     resized: dict[str, Any], section: str, name: str, reader: str
 ) -> None:
     size = READERS[reader](resized[section], name)
@@ -250,18 +250,18 @@ COPIERS: dict[str, Callable[[dict[str, Any]], Any]] = {
 
 
 @pytest.mark.parametrize("copier", COPIERS)
-def test_every_copy_of_a_configuration_has_the_current_size(resized: dict[str, Any], copier: str) -> None:
+def test_copied_configuration_has_the_current_observation_size(resized: dict[str, Any], copier: str) -> None:
     copied = COPIERS[copier](resized)
     for size in (copied["model"]["state_size"], copied["environment"]["observation_size"]):
         assert (size, type(size)) == (FULL_SIZE, int)
 
 
-def test_a_saved_file_has_the_current_size(resized: dict[str, Any], tmp_path: Path) -> None:
+def test_saved_file_has_the_current_observation_size(resized: dict[str, Any], tmp_path: Path) -> None:
     FileHandler.save(resized, tmp_path / "config.json")
     assert json.loads((tmp_path / "config.json").read_text())["model"]["state_size"] == FULL_SIZE
 
 
-def test_equality_uses_the_current_size(resized: dict[str, Any]) -> None:
+def test_equality_uses_the_current_observation_size(resized: dict[str, Any]) -> None:
     model = resized["model"]
     expected = {name: FULL_SIZE if name == "state_size" else model[name] for name in model}
     assert model == expected
@@ -269,18 +269,18 @@ def test_equality_uses_the_current_size(resized: dict[str, Any]) -> None:
     assert model != {**expected, "state_size": 64}
 
 
-def test_a_view_taken_before_a_change_shows_the_new_size(resized: dict[str, Any]) -> None:
+def test_existing_dict_view_shows_the_updated_observation_size(resized: dict[str, Any]) -> None:
     items = resized["model"].items()
     resized["num_agents"] = 3
     assert json.loads(json.dumps(dict(items)))["state_size"] == 45 * (1 + 3)
 
 
-def test_the_size_stays_that_of_the_last_valid_settings(resized: dict[str, Any]) -> None:
+def test_state_size_is_unchanged_by_an_invalid_edit(resized: dict[str, Any]) -> None:
     resized["environment"]["num_agents"] = -1
     assert resized["model"]["state_size"] == FULL_SIZE
 
 
-def test_assigning_the_current_size_does_not_pin_it(resized: dict[str, Any]) -> None:
+def test_assigning_the_current_observation_size_does_not_pin_it(resized: dict[str, Any]) -> None:
     resized["model"]["state_size"] = FULL_SIZE
     resized["environment"]["observation_type"] = "partial"
     assert resized["model"]["state_size"] == 64

@@ -59,8 +59,8 @@ def test_messages_below_the_level_are_left_out(tmp_path: Path) -> None:
 
 
 def test_bad_level_and_unwritable_log_file_are_rejected(tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationError, match=r"level: must be DEBUG, .*, got: .*'DEBGU'"):
+    with pytest.raises(ConfigurationError, match=r"level: must be DEBUG, .*, got 'DEBGU'"):
         Logger(NAME, level="DEBGU")
     (tmp_path / "file").touch()
-    with pytest.raises(OutputError, match="file/log: the log cannot be written there"):
+    with pytest.raises(OutputError, match="file/log: cannot write the log file"):
         Logger(NAME).configure_file_handler(tmp_path / "file" / "log")

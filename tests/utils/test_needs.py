@@ -53,14 +53,16 @@ def test_many_agents_fit_in_32_gib(monkeypatch: pytest.MonkeyPatch, agents: int)
     check_requirements(build_config(None, {"environment.num_agents": agents}), estimate_training)
 
 
-def test_settings_that_fit_one_by_one_need_not_fit_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_settings_that_exceed_memory_only_in_combination_are_rejected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     many = {"training__num_envs": 5000}
     long = {"training__fragment_length": 2000}
     assert rejection_message(monkeypatch, 4 * GIB, **many) == ""
     assert rejection_message(monkeypatch, 4 * GIB, **long) == ""
     both = rejection_message(monkeypatch, 4 * GIB, **many, **long)
     assert "would need about" in both
-    assert "must be at most 80% of this machine's 4.0 GiB" in both
+    assert "the limit is 80% of this machine's 4.0 GiB" in both
 
 
 @pytest.mark.parametrize(
@@ -70,7 +72,7 @@ def test_settings_that_fit_one_by_one_need_not_fit_together(monkeypatch: pytest.
         ({"training__num_envs": 64, "model__hidden_sizes": [10**6, 10**6]}, "model.hidden_sizes [1000000, 1"),
     ],
 )
-def test_the_setting_to_blame_is_named(
+def test_error_names_the_setting_that_exceeds_the_limit(
     monkeypatch: pytest.MonkeyPatch, settings: dict[str, Any], blamed: str
 ) -> None:
     assert rejection_message(monkeypatch, 8 * GIB, **settings).startswith(f"{blamed}")
@@ -86,7 +88,7 @@ def test_replay_memory_grows_with_training_length(monkeypatch: pytest.MonkeyPatc
 
 def test_only_time_is_checked_if_memory_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     assert rejection_message(monkeypatch, None, training__num_envs=20_000) == ""
-    assert "hours until" in rejection_message(monkeypatch, None, training__num_epochs=10**6)
+    assert "hours to produce" in rejection_message(monkeypatch, None, training__num_epochs=10**6)
 
 
 def test_oversized_standalone_environment_is_rejected() -> None:
@@ -132,7 +134,7 @@ def pictures(settings: dict[str, Any], **options: Any) -> Any:
 
 
 @pytest.mark.parametrize("nested", [False, True])
-def test_pictures_are_refused_with_their_size_and_the_settings_to_lower(
+def test_oversized_image_observations_are_rejected_with_advice(
     monkeypatch: pytest.MonkeyPatch, nested: bool
 ) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
@@ -142,7 +144,9 @@ def test_pictures_are_refused_with_their_size_and_the_settings_to_lower(
     check_requirements(pictures({"training.num_envs": 4}, agents=20), estimate_training)
 
 
-def test_pictures_that_fit_keep_the_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_image_observations_that_fit_in_memory_keep_the_default_sampling_sizes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
     check_requirements(pictures({}), estimate_training)
     assert sampled(pictures({})) == (32, 50)
@@ -170,7 +174,7 @@ def test_estimate_includes_the_action_space() -> None:
     assert estimate_training(pictures(ONE_ROW, side=1, actions=10**7)).memory > 4 * 4 * 128 * 10**7
 
 
-def test_sampling_processes_count_unless_they_are_on_a_cluster() -> None:
+def test_estimate_includes_sampling_processes_unless_they_run_on_a_cluster() -> None:
     config = pictures({"training.num_workers": 4})
     fragment = 50 * 32 * 4 * PICTURE
     assert (
@@ -179,7 +183,7 @@ def test_sampling_processes_count_unless_they_are_on_a_cluster() -> None:
     )
 
 
-def test_a_short_training_needs_only_the_replay_that_it_fills(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_run_counts_only_the_filled_part_of_the_replay_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
     config = pictures({**ONE_ROW, "model.type": "dqn", "training.num_episodes": 1})
     monkeypatch.setattr(needs, "physical_memory_bytes", lambda: 64 * GIB)
     assert estimate_training(config).memory < GIB

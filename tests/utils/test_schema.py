@@ -91,7 +91,7 @@ def test_page_says_when_a_setting_applies_and_whether_it_can_change(name: str, e
     assert row.endswith(ending)
 
 
-def test_every_condition_is_distinct_and_tests_something_that_exists() -> None:
+def test_setting_conditions_are_distinct_and_refer_to_existing_paths() -> None:
     assert len({str(condition) for condition in If}) == len(If.__members__)
     assert {condition.path for condition in If} - settings().keys() == {"learns", "model.network"}
 
@@ -101,7 +101,7 @@ def test_every_setting_has_a_description() -> None:
         assert re.fullmatch(r"[A-Z].*\.", setting["description"]), path
 
 
-def test_every_specified_setting_exists() -> None:
+def test_every_setting_in_the_specification_exists() -> None:
     for section, names in GUIDE.items():
         for name in names.split():
             assert f"{section}.{name}" in settings()
@@ -129,7 +129,7 @@ def test_accepted_values_are_described_in_words() -> None:
         ("enviroment", " Did you mean 'environment'?"),
         ("model.seed", " Did you mean 'environment.topology_options.seed' or"),
         ("environment.burst_sise", " Did you mean 'environment.dynamics.synthetic.burst_size'?"),
-        ("coordination.xyz", " Known here: protocol, objective,"),
+        ("coordination.xyz", " Valid names here: protocol, objective,"),
         ("environment.xyz", ""),
     ],
 )
@@ -163,7 +163,7 @@ def test_defaults_are_not_shared() -> None:
     assert "gpu" not in Config().environment.resource_limits
 
 
-def test_conflict_resolver_is_another_name_of_the_mechanism() -> None:
+def test_conflict_resolver_is_an_alias_of_mechanism() -> None:
     assert (
         Config.model_validate({"coordination": {"conflict_resolver": "drf"}}).environment.mechanism == "drf"
     )

@@ -41,7 +41,7 @@ def broken(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, Callable[[]
 @pytest.mark.parametrize("writer", WRITERS)
 @pytest.mark.parametrize("name", ["stdout", "stderr"])
 @pytest.mark.parametrize("broken", ["pipe", "terminal", "full disk"], indirect=True)
-def test_command_finishes_on_a_broken_stream_and_fails_only_if_results_are_lost(
+def test_broken_stream_fails_a_command_only_if_results_are_lost(
     broken: tuple[TextIO, Callable[[], None]], name: str, writer: str, request: pytest.FixtureRequest
 ) -> None:
     stream, close_reader = broken

@@ -29,7 +29,7 @@ def test_inner_limit_never_exceeds_the_outer_limit(clock: list[float]) -> None:
             assert seconds_left() == 3.0
         clock[0] = 4.0
         assert seconds_left() == -1.0
-        with pytest.raises(OutOfTimeError, match="exceeded the time limit"):
+        with pytest.raises(OutOfTimeError, match="the time limit was exceeded"):
             check_time_left()
     check_time_left(1e9)
 

@@ -70,11 +70,11 @@ def test_message_names_path_rule_and_value(path: str, value: Any, message: str) 
     [
         (
             {"environment": {"dynamics": {"kind": "replay"}}},
-            r"dynamics\.replay: is needed with dynamics\.kind",
+            r"dynamics\.replay: is required when dynamics\.kind",
         ),
         (
             {"training": {"early_stopping": True, "evaluation_interval": None}},
-            r"training\.evaluation_interval: must be a number when early_stopping is true, got null",
+            r"training\.evaluation_interval: is required when early_stopping is true",
         ),
         (
             {"environment": {"mechanism": "equal"}, "coordination": {"conflict_resolver": "drf"}},
@@ -90,31 +90,31 @@ def test_message_names_path_rule_and_value(path: str, value: Any, message: str) 
         ),
         (
             {**GRAPH, "model": {"type": "attention", "num_heads": 4, "attention_width": 6}},
-            r"model\.num_heads: must divide model\.attention_width, 6, got 4$",
+            r"model\.num_heads: must divide model\.attention_width \(6\), got 4$",
         ),
         (
             {**GRAPH, "model": {"type": "communication", "num_heads": 5}},
-            r"model\.num_heads: must divide model\.attention_width, 64, got 5$",
+            r"model\.num_heads: must divide model\.attention_width \(64\), got 5$",
         ),
         (
             {**GRAPH, "model": {"type": "communication", "attention_width": 6}},
-            r"model\.num_heads: must divide model\.attention_width, 6, got 4$",
+            r"model\.num_heads: must divide model\.attention_width \(6\), got 4$",
         ),
         (
             {**GRAPH, "model": {"type": "gnn", "num_heads": 5, "hidden_sizes": [10, 12]}},
-            r"model\.num_heads: must divide model\.hidden_sizes, \[10, 12\], got 5$",
+            r"model\.num_heads: must divide model\.hidden_sizes \(\[10, 12\]\), got 5$",
         ),
         (
             {**GRAPH, "model": {"type": "gnn", "hidden_sizes": [10, 12]}},
-            r"model\.num_heads: must divide model\.hidden_sizes, \[10, 12\], got 4$",
+            r"model\.num_heads: must divide model\.hidden_sizes \(\[10, 12\]\), got 4$",
         ),
         (
             {"environment": {"action_size": 5}, "model": {"action_size": 12}},
-            r"model\.action_size: 12 contradicts environment\.action_size 5: set only one of them",
+            r"model\.action_size: 12 contradicts environment\.action_size 5\. Set only one of them",
         ),
     ],
 )
-def test_settings_that_contradict_each_other_are_refused(data: dict[str, Any], message: str) -> None:
+def test_contradictory_settings_are_rejected(data: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         validated(data)
 
@@ -194,7 +194,7 @@ def test_num_heads_need_not_divide_layers_without_attention() -> None:
     validated({"model": {"hidden_sizes": [10]}})
 
 
-def test_all_problems_are_listed_each_with_its_place() -> None:
+def test_every_problem_is_listed_with_its_location() -> None:
     origin = Origin(
         "a.yaml", {"environment": "line 1", "environment.num_agents": "line 2", "training": "line 5"}
     )
@@ -208,7 +208,9 @@ def test_all_problems_are_listed_each_with_its_place() -> None:
     assert lines[1].startswith("  environment.topology: must be one of ")
     assert lines[1].endswith("(line 1)")
     assert lines[2] == "  training.seeed: is not a setting. Did you mean 'training.seed'? (line 5)"
-    assert lines[3] == "  extra: is not a setting. Known here: environment, model, training, coordination."
+    assert (
+        lines[3] == "  extra: is not a setting. Valid names here: environment, model, training, coordination."
+    )
 
 
 def test_contradictions_of_one_section_are_listed_together() -> None:
@@ -217,15 +219,15 @@ def test_contradictions_of_one_section_are_listed_together() -> None:
 
 
 @pytest.mark.parametrize("wrong", [None, 3, "text", [], [("environment", {})]])
-def test_only_mappings_are_configurations(wrong: Any) -> None:
+def test_non_mapping_configuration_is_rejected(wrong: Any) -> None:
     with pytest.raises(ConfigurationError, match="Invalid configuration: must be a mapping of sections, got"):
         validated(wrong)
 
 
 def test_non_string_keys_are_rejected() -> None:
-    with pytest.raises(ConfigurationError, match="must be a string, got 3: put it in quotes"):
+    with pytest.raises(ConfigurationError, match=r"must be a string, got 3\. Put it in quotes"):
         validated({"environment": {"resource_limits": {3: 1.0}}})
-    with pytest.raises(ConfigurationError, match="must be a string, got 3: put it in quotes"):
+    with pytest.raises(ConfigurationError, match=r"must be a string, got 3\. Put it in quotes"):
         validated({"environment": {3: 1.0}})
 
 
@@ -253,14 +255,14 @@ def test_valid_configurations_pass_through() -> None:
     assert validated(config.model_dump()) == config
 
 
-def test_errors_pickle_because_they_cross_processes() -> None:
+def test_errors_can_be_pickled() -> None:
     error = invalid({"a.b": "is wrong"})
     copy = pickle.loads(pickle.dumps(error))
     assert str(copy) == str(error) == "Invalid configuration: a.b: is wrong"
     assert isinstance(error, ValueError)
 
 
-def test_long_values_are_cut() -> None:
+def test_long_values_are_truncated_in_messages() -> None:
     assert shown("x" * 500) == "'" + "x" * 79 + "..."
     assert shown(None) == "null"
     assert shown(False) == "false"
@@ -287,7 +289,7 @@ JUNK = st.recursive(
 @example("coordination", {-1: None})
 @example("model.state_size", 10**12)
 @example("model.action_size", 10**12)
-def test_arbitrary_values_are_accepted_or_rejected_by_path(path: str, value: Any) -> None:
+def test_arbitrary_values_are_accepted_or_give_an_error_naming_the_setting(path: str, value: Any) -> None:
     try:
         config = validated(nested(path, value))
     except ConfigurationError as error:

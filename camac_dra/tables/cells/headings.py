@@ -156,9 +156,10 @@ def unit_time(name: str) -> tuple[str, float] | None:
 
 
 def are_metrics(names: Sequence[str]) -> bool:
-    """Return whether columns are different metrics of one agent, such as CPUs and memory, rather than agents.
+    """Return whether headings name different metrics (such as CPUs and memory) rather than agents.
 
-    They are if their units differ, as in "Energy (kWh)" and "Cost ($)", or if they name different quantities.
+    Columns are metrics if their units differ, as in "Energy (kWh)" and "Cost ($)", or if they name different
+    quantities.
     """
     units = {found[1] if (found := re.search(r"\(([^()]{0,5}[^\d()])\)$", name)) else "" for name in names}
     if "" not in units:
@@ -168,7 +169,7 @@ def are_metrics(names: Sequence[str]) -> bool:
 
 
 def is_grant_for(name: str, others: Iterable[str]) -> bool:
-    """Return whether a heading names the grant for a request in ``others``, as AllocCPUS does for ReqCPUS."""
+    """Return whether a heading (AllocCPUS) is the granted counterpart of one in ``others`` (ReqCPUS)."""
     rest = [word for word in words(name) if not _has_topic(word, "got")]
     return len(rest) < len(words(name)) and any(
         has_topic(other, "asked") and [word for word in words(other) if not _has_topic(word, "asked")] == rest

@@ -65,7 +65,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
 
 
 def own_decimal_sign(texts: pa.Array) -> str:
-    """Return the decimal separator that several texts of a column show unambiguously, or ""."""
+    """Return a column's decimal separator if several of its cells are unambiguous, or else ""."""
     votes = Counter(filter(None, map(detect_decimal_sign, sample_texts(texts).to_pylist())))
     return next((sign for sign, number in votes.most_common(1) if number >= _MIN_VOTES), "")
 

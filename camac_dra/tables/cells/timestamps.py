@@ -197,7 +197,7 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:
-    """Return a day-first and a month-first date, or None if either order is rare enough to be a typo."""
+    """Return examples of a day-first and a month-first date, or None unless both orders are common."""
     high = r"(1[3-9]|2\d|3[01])"
     low = r"(0?[1-9]|1[0-2])"
     days, months = (
@@ -239,7 +239,7 @@ def _longest_gap(days: np.ndarray) -> float:
 
 
 class _Day(NamedTuple):
-    """A date as written. If it has a separator (``sign``), its month and day may be swapped."""
+    """The parts of a parsed date. If it has a separator (``sign``), month and day may be in either order."""
 
     year: int
     month: int
@@ -276,7 +276,7 @@ def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None
 
 
 def _year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock: bool) -> np.ndarray:
-    """Reread dates (D,) such as 24-03-01 with the year first, if the ``usual`` reading scatters them.
+    """Reparse dates (D,) such as 24-03-01 year first, if the ``usual`` reading spreads them over years.
 
     Yearly dates such as 31-12-01 to 31-12-24 would also fit, but they have neither a time of day nor a year
     of 30 or more. Dates that have both may be unevenly spaced, as in an event log.

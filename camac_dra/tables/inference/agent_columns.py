@@ -1,6 +1,6 @@
 """Find the agent and resource columns.
 
-The best evidence is the key: the columns whose values have one row per timestamp. Headings, and the number
+The best evidence is the key: the columns that identify a row within each timestamp. Headings, and the number
 and distribution of names, decide among those columns. They also decide in an event log, which has no key:
 there, teams, users and stations take precedence over places, and places over products.
 
@@ -24,7 +24,7 @@ from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample, are_ranges
 from camac_dra.tables.options import RoleOverrides
 
 # Scores. A column is a candidate if its score is above 0.
-_CLOSE_MARGIN = 0.2  # a runner-up within this margin of the best score makes a close call
+_CLOSE_MARGIN = 0.2  # a runner-up within this margin of the best score makes the choice ambiguous
 _EXCLUDED = -9.0
 _SINGLE_NAME_SCORE = 0.1  # the heading fits, but the column has only one name
 _SPARSE_AGENT_SCORE = 0.05  # upper bound if the heading fits, but many rows have no name
@@ -110,7 +110,7 @@ class AgentColumns:
         self.key = sample.key(sorted(candidates, key=lambda one: (-self._scores[one], one.name)))
 
     def agent(self) -> tuple[Column | None, Column | None]:
-        """Return the best agent column, and the runner-up if it is a close call."""
+        """Return the best agent column, and the runner-up if it scores nearly as well."""
         candidates = [
             one
             for one in self._names
@@ -119,7 +119,7 @@ class AgentColumns:
         return _best({one: self._scores[one] + self._relation_score(one) for one in candidates})
 
     def resource(self, agent: Column | None) -> tuple[Column | None, Column | None]:
-        """Return the best resource column, and the runner-up if it is a close call."""
+        """Return the best resource column, and the runner-up if it scores nearly as well."""
         return _best({one: self._resource_score(one, agent) for one in self._names if one is not agent})
 
     def lists_resources(self, column: Column) -> bool:
@@ -243,7 +243,7 @@ def _agent_score(column: Column) -> float:
 
 
 def _heading_score(column: Column) -> float:
-    """Score a heading as that of agents: "team" or "store" ranks first, then places, then products."""
+    """Score a heading as an agent column: "team" or "store" ranks first, then places, then products."""
     name = column.name
     agents = names_agents(column)
     score = (

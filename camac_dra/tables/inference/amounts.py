@@ -8,12 +8,12 @@ ignored unless there is no other candidate:
   capacities, such as ``beds`` next to ``beds used``;
 - columns that repeat another in a different unit or as another statistic (``_avg`` and ``_sum``);
 - sums and products of other columns (`sums`);
-- a second version of every column, such as a seasonally adjusted one (always a close call);
-- tiny counts such as ``# of lines`` among agent columns (always a close call);
+- a second version of every column, such as a seasonally adjusted one (always offered as an alternative);
+- tiny counts such as ``# of lines`` among agent columns (always offered as an alternative);
 - numbers that are constant for each agent, or the same for all agents at each time.
 
-With more than six resource columns, it is a close call whether to use all of them or only the likeliest.
-The single column is the first choice if their headings name different quantities.
+With more than six resource columns, the user is offered a choice between all of them and only the likeliest.
+The default is the single column if the headings name different quantities.
 
 Shapes: A columns, J rows.
 """
@@ -79,7 +79,7 @@ class Amounts:
     Args:
         sample: the sampled rows.
         numbers: the numeric columns that have no other role.
-        who: the agent column, if any.
+        agent: the agent column, if any.
         readings: whether rows are readings rather than events.
     """
 
@@ -115,7 +115,7 @@ class Amounts:
         return best[:1], best[1:2]
 
     def several(self) -> tuple[list[Column], list[Column]]:
-        """Return the chosen amount columns, and an alternative choice if it is a close call."""
+        """Return the chosen amount columns, and an alternative selection if the choice is ambiguous."""
         chosen = self._best()
         top = self.top
         others = self._with_rank(UNKNOWN) if self.wide and top > UNKNOWN.points else []
@@ -149,7 +149,7 @@ class Amounts:
         return [one for one in chosen if one not in aside], chosen if aside else []
 
     def _broader(self, chosen: Sequence[Column]) -> list[Column]:
-        """Return a column that includes a chosen one by heading and values, as "total" does "total ICU"."""
+        """Return a column of which a chosen column is a subset, such as "total" for "total ICU"."""
         return [
             whole
             for whole in self._at_least(UNKNOWN.points)[:MAX_COMPARED]
@@ -174,7 +174,7 @@ class Amounts:
         self._confirmed |= {*columns}
 
     def _compare_headings(self) -> None:
-        """Rerank by neighbouring headings.
+        """Adjust each column's rank according to the headings of the other columns.
 
         Sales next to a quantity are money, and a total next to free or occupied units is their capacity.
         """
@@ -209,7 +209,7 @@ class Amounts:
             if words(column.name)[-1:] in counted and not (
                 column.has_topic("taken") or column.has_topic("asked")
             ):
-                self.ranks[column] = Rank(LIKELY, "a limit, or a part of another")
+                self.ranks[column] = Rank(LIKELY, "a limit, or part of another column")
 
     def _compare_factors(self) -> None:
         """Identify quantity and price by their product, and demand and capacity by their ratio."""
@@ -286,7 +286,7 @@ class Amounts:
                 self.ranks |= dict.fromkeys([total, *duplicates], TOTAL)
 
     def _drop_means(self) -> None:
-        """Drop a column that is called an average, and is the mean of the others' filled cells."""
+        """Drop a column that is labelled as an average and equals the mean of the other columns."""
         likely = self._at_least(UNKNOWN.points - DOUBT_PENALTY)
         for mean in [one for one in likely if one.has_topic("statistic")][
             : 2 * (2 < len(likely) < _MAX_SUM_COLUMNS)
@@ -296,16 +296,16 @@ class Amounts:
                 self.ranks[mean] = Rank(0.0, "the mean of the others")
 
     def _drop_conversions(self) -> None:
-        """Drop columns with an unknown heading that are a named quantity in another unit."""
+        """Drop unrecognized columns that only repeat a recognized quantity in another unit."""
         if len(self.ranks) <= MAX_COMPARED:
             for column, named in product(self._with_rank(UNKNOWN), self._with_rank(QUANTITY)):
                 if named not in self._confirmed and is_multiple(column.rows(), named.rows()):
                     self.ranks[column] = _DUPLICATE
 
     def _with_doubted(self, agents: Sequence[Column]) -> list[Column]:
-        """Return the agent columns, plus downgraded columns of a similar magnitude.
+        """Return the agent columns, plus any lower-ranked columns whose values are of similar size.
 
-        An agent's demand may be constant or zero, and one of many may be called Port or Capacity Road.
+        A real agent can rank low if its demand is constant or zero, or if it has a name such as "Port".
         """
         if self._confirmed or sum(by_heading(one) == UNKNOWN for one in agents) < max(1, len(agents) / 2):
             return list(agents)
@@ -399,7 +399,7 @@ def _related(one: Column, other: Column) -> bool:
 
 
 def _small_counts(columns: Sequence[Column]) -> list[Column]:
-    """Return the few columns among agents that are tiny and named as a count, such as "# of lines"."""
+    """Return the count columns, such as "# of lines", whose values are far below those of the agents."""
     counts = [one for one in columns if one.whole and (one.name.startswith("#") or is_count(one.name))]
     if not 0 < len(counts) < len(columns) / 2:
         return []

@@ -70,7 +70,7 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
 def time_limit(
     roles: Roles, columns: Sequence[Column], durations: np.ndarray, used: Sequence[str]
 ) -> Column | None:
-    """Return the column of requested times, if there is one that the runtimes ``lasts`` (J,) stay within."""
+    """Return the column of time limits, if there is one that most ``durations`` (J,) stay within."""
     ran = np.isfinite(durations) & (durations > 0.0)
     for column in columns:
         if column.name in used or not _names_time_limit(column):
@@ -90,12 +90,12 @@ def limits_in(column: Column, roles: Roles) -> np.ndarray:
 
 
 def are_held(roles: Roles) -> bool:
-    """Return whether the amounts of a row are held for as long as it lasts, rather than used up."""
+    """Return whether amounts are occupied for a row's duration (GPUs) rather than consumed (kWh)."""
     return roles.how == "held" or (not roles.how and all(map(_is_held, roles.amounts)))
 
 
 def _is_held(column: Column) -> bool:
-    """Return whether a column's heading, or its few distinct sizes, suggest a held resource such as CPUs."""
+    """Return whether a column looks like a reusable resource, such as CPUs, by its heading or its values."""
     used_up = any(map(column.has_topic, ("consumed", "money", "unit of time")))
     if used_up or column.has_topic("value") > column.has_topic("held"):
         return column.distinct == 1 and column.values[0] == 1

@@ -93,7 +93,7 @@ def gaps_within(times: np.ndarray, series: np.ndarray) -> np.ndarray:
 
 
 def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:
-    """Return whether values (J,), sorted by series (J,), rarely repeat in a row, as in a change log."""
+    """Return whether consecutive values (J,) of each series (J,) rarely repeat, as in a change log."""
     _, number = np.unique(values, return_counts=True)
     by_chance = ((number / len(values)) ** 2).sum()
     alike = (np.diff(values) == 0)[np.diff(series) == 0]
@@ -155,7 +155,7 @@ class Sample:
 
     @cached_property
     def are_periods(self) -> bool:
-        """Whether each row begins where the one before ends, or on the next day, as bills do."""
+        """Whether rows are consecutive periods, such as billing periods, at most one day apart."""
         if (
             self.durations is None
             or not self.dates
@@ -174,7 +174,7 @@ class Sample:
 
     @cached_property
     def _num_distinct_rows(self) -> int:
-        """Number of rows that differ in their time or one of their numbers or names."""
+        """The number of distinct rows, comparing the time and the numeric and name columns."""
         repeated = [one.codes for one in self.columns[:MAX_COMPARED] if one.kind is not Kind.TIME]
         different = pairs(self.instants, *repeated)
         return different if different >= len(self.times) / 2 else len(self.times)
@@ -257,7 +257,7 @@ class Sample:
         )
 
     def is_sticky(self, column: Column) -> bool:
-        """Return whether names persist for a while and then recur, like the weather or a tariff."""
+        """Return whether a column's labels come in long, recurring runs, like the weather or a tariff."""
         changes = np.count_nonzero(np.diff(column.codes))
         by_chance = 1 - ((np.bincount(column.codes + 1) / len(column.codes)) ** 2).sum()
         return column.distinct < changes < 0.7 * by_chance * len(column.codes)

@@ -58,7 +58,7 @@ NEGATIVE = Rank(0.0, "often negative")
 
 
 def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank:
-    """Return the rank of a column of a sample, given the column of agents and the kind of rows."""
+    """Rank a column as a candidate amount, given the agent column and whether rows are readings."""
     if (excluded := _ruled_out(column, sample, agent, readings=readings)) is not None:
         return excluded
     rank = by_heading(column)
@@ -108,7 +108,7 @@ def by_heading(column: Column) -> Rank:
 
 
 def _without_quantity(column: Column) -> Rank | None:
-    """Return the rank of a heading about time or a status, if its cells agree."""
+    """Return the rank of a column whose heading and values indicate a time or a status, or else None."""
     low = np.nanmin(column.values)
     high = np.nanmax(column.values)
     if is_calendar(column.name) and (
@@ -127,7 +127,7 @@ def _without_quantity(column: Column) -> Rank | None:
 
 
 def _ruled_out(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank | None:
-    """Return the rank of a column whose cells cannot be demand; None if they can."""
+    """Return a low rank if a column's values cannot be demand, or else None."""
     values = column.rows()
     alone = len(sample.columns) == 1
     if (values < 0).sum() > _MAX_NEGATIVE_SHARE * np.isfinite(values).sum():
@@ -200,7 +200,7 @@ def _doubt(column: Column, sample: Sample, agent: Column | None, *, readings: bo
 
 
 def _doubt_if_unnamed(column: Column, sample: Sample, *, readings: bool) -> str:
-    """Return a further reason to doubt a column with an unknown heading, or ""."""
+    """Return the reason why a column with an unrecognized heading is unlikely to be demand, or ""."""
     if {*column.values} <= {0.0, 1.0}:
         return "yes or no"
     if sample.is_calendar(column):

@@ -1,11 +1,11 @@
 """Assign the time, agent, resource and amount roles, and decide whether rows are readings or events.
 
-If another choice is nearly as good, it is recorded as a close call, so that the user can be asked.
+If another choice is nearly as good, it is recorded as an alternative, so that the user can be asked.
 
 Demand is a difference if the table has free units and a capacity, or meter readings at the start and end of
-a session (OCPP). If the heading next to a capacity does not say whether units are free or in use, that is a
-close call. In a log without amounts, each row counts as 1. So does a job whose only amount is a statistic,
-such as its average memory (a close call).
+a session (OCPP). If the heading next to a capacity does not say whether units are free or in use, both
+readings are offered. In a log without amounts, each row counts as 1. So does a job whose only amount is a
+statistic, such as its average memory, which is offered as the alternative.
 
 Shapes: J rows.
 """
@@ -55,7 +55,7 @@ _SWITCH |= dict.fromkeys(["off", "vacant", "free", "idle", "available", "not in 
 _MAX_LISTED = 9  # columns in a message
 _MAX_OPTION_LENGTH = 200  # characters of a list of columns in a command
 _MAX_EXAMINED = 50  # numeric columns examined to decide whether rows are readings
-_UNSURE_MARGIN = 0.2  # a confidence this close to 0.5 makes readings or events a close call
+_UNSURE_MARGIN = 0.2  # a confidence this close to 0.5 leaves it ambiguous whether rows are readings
 
 
 @dataclass(eq=False)
@@ -177,16 +177,17 @@ def _time_of(table: Table, overrides: RoleOverrides) -> TimeCandidate:
         return when
     if overrides.time and (unparsed is None or unparsed.name not in overrides.time):
         got = f"{overrides.time[0]!r} ({table.column(overrides.time[0]).kind.value})"
-        rule = "must be a column of different times or numbers that no other option names"
+        rule = "must name a column of varying times or numbers that no other option uses"
         raise TraceError(f"{table.name}: --time {rule}, got {got}")
     if unparsed is not None:
         other = f", or pass --time {shell.quote(when.names[0])}" if when else ""
-        rule = "must have times such as 2024-12-31 23:00"
+        rule = "must contain times such as 2024-12-31 23:00"
         raise TraceError(
-            f"{table.name}: {unparsed.name!r} {rule}, got {str(unparsed.texts[0])!r}: rewrite them{other}"
+            f"{table.name}: {unparsed.name!r} {rule}, got {str(unparsed.texts[0])!r}. Rewrite them in that "
+            f"format{other}"
         )
     kinds = ", ".join(f"{column.name} ({column.kind.value})" for column in table.columns[:_MAX_LISTED])
-    raise TraceError(f"{table.name}: must have a column of times, got {kinds}: name it with --time COLUMN")
+    raise TraceError(f"{table.name}: no time column was found among {kinds}. Select one with --time COLUMN")
 
 
 def _in_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandidate:
@@ -194,8 +195,11 @@ def _in_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandidate:
     if unit == "seconds" and when.dates and table.roles:  # a format whose seconds were turned into dates
         return when
     if unit and (when.dates or when.note or len(when.names) > 1):
-        got = f"got dates or times of day in {','.join(when.names)!r}"
-        raise TraceError(f"{table.name}: --time: '{unit}:' needs plain numbers, {got}: leave the unit out")
+        columns = ",".join(when.names)
+        raise TraceError(
+            f"{table.name}: --time: the prefix '{unit}:' applies only to plain numbers, but {columns!r} "
+            "contains dates or times of day. Remove the prefix"
+        )
     return replace(when, unit=UNITS[unit], note=f"in {unit}", unit_is_named=True) if unit else when
 
 
@@ -211,7 +215,7 @@ def _has_unparsed_times(column: Column) -> bool:
 
 
 def _choose_agent_and_resource(roles: Roles, candidates: AgentColumns, overrides: RoleOverrides) -> None:
-    """Set the columns of agents and resources, and note close calls."""
+    """Set the agent and resource columns, and record any close runners-up."""
     by_name = {column.name: column for column in candidates.sample.columns}
     roles.agent, other = (
         candidates.agent() if overrides.agent is None else (by_name.get(overrides.agent), None)
@@ -273,7 +277,11 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
 def _levels_confidence(
     sample: Sample, agent: Column | None, numbers: Sequence[Column], series: np.ndarray
 ) -> float:
-    """Return 1 for amounts with a capacity or named like gauges, else their persistence in a series (J,)."""
+    """Return the confidence, up to 1, that the amounts are sampled levels rather than event sizes.
+
+    It is 1 if the amounts have a capacity column or a gauge-like heading. Otherwise it is their
+    autocorrelation within each series (J,).
+    """
     ranks = {one: rank_of(one, sample, agent, readings=True) for one in numbers}
     top = max(rank.points for rank in ranks.values())
     if top <= CONTEXT.points or top == MONEY.points:  # prices change slowly too
@@ -291,7 +299,7 @@ def _levels_confidence(
 
 
 def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sample: Sample) -> list[str]:
-    """Return the names of the columns of amounts, or none if rows are counted; note a close call."""
+    """Return the names of the amount columns (empty if rows are counted), and record any alternative."""
     columns = overrides.amounts or [one.name for one in amounts.several()[0] if one.has_topic("held")]
     if overrides.resource is None and len(columns) > 1:
         _drop_resource(roles)  # columns such as CPUs and memory are the resources
@@ -341,8 +349,8 @@ def _implicit_amounts(
     negative = [one for one, rank in amounts.ranks.items() if rank == NEGATIVE and one.has_topic("quantity")]
     if negative and not overrides.amounts:
         raise TraceError(
-            f"{table.name}: must have amounts that are rarely negative, got many below 0 in "
-            f"{negative[0].name!r}. Pass --amount COLUMN for another column, or --amount {ROWS} to count rows"
+            f"{table.name}: column {negative[0].name!r} has too many negative values to be the demand. Pass "
+            f"--amount COLUMN to use another column, or --amount {ROWS} to count rows"
         )
     for column in () if overrides.amounts else columns:
         if switch := _as_switch(column, columns):
@@ -369,7 +377,7 @@ def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
 
 
 def _capacity_of(roles: Roles, table: Table) -> Column | None:
-    """Return the column that is named like a capacity and covers the only column of amounts, if any."""
+    """Return the capacity column, if any: one named like a limit and rarely below the only amount column."""
     free = roles.amounts[0]
     limits = [
         one
@@ -383,7 +391,7 @@ def _capacity_of(roles: Roles, table: Table) -> Column | None:
 
 
 def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
-    """Turn the free units of a car park or the like into those in use, if a column has its capacity.
+    """Convert free units, such as parking spaces, to units in use by subtracting them from the capacity.
 
     Raises:
         TraceError: ``required`` is true, and no column holds the capacity.
@@ -392,10 +400,17 @@ def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
     if (limit := _capacity_of(roles, table)) is not None:
         _take_difference(roles, limit, free)
     elif required:
-        rule = "needs one column of free units, and a larger one with a heading such as capacity or total"
-        raise TraceError(f"{table.name}: --amount {FREE}: {rule}, got none for {free.name!r}")
+        rule = (
+            "The table needs one column of free units, and a column of larger values with a heading such "
+            "as capacity or total"
+        )
+        raise TraceError(
+            f"{table.name}: --amount {FREE}: no capacity column was found for {free.name!r}. {rule}"
+        )
     else:
-        table.notes.append(f"{free.name!r} seems to count free units, not those in use. Is that the demand?")
+        table.notes.append(
+            f"{free.name!r} seems to count free units rather than units in use. Check that it is the demand."
+        )
 
 
 def _take_metered(roles: Roles) -> None:

@@ -74,7 +74,7 @@ def sums_among(amounts: np.ndarray) -> dict[int, list[int]]:
 
 
 def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
-    """Return the parts of a total in amounts (A, J), leaving out any series that the sum is exact without."""
+    """Return the series in amounts (A, J) that make up a total, omitting any that the sum does not need."""
     excess = amounts.sum(axis=0) - 2 * amounts[total]  # (J,)
     error = np.abs(excess).sum()
     return [
@@ -83,7 +83,7 @@ def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
 
 
 def _adjacent_parts(amounts: np.ndarray, one: int) -> list[int]:
-    """Return the series in amounts (A, J) directly before or after ``one`` that add up to it, if any.
+    """Return the adjacent series in amounts (A, J) that add up to the series at index ``one``, if any.
 
     This finds total costs even if each cost is a multiple of another column, which defeats least squares.
     """

@@ -7,7 +7,7 @@ are evenly spaced or selected with ``--time``.
 
 End: two columns that fill each other's gaps, as for finished and failed jobs, are merged into one end time.
 A due, required or shipping date is not an end time, and an order has one only if the heading says so. If rows
-have no amounts and their end column has any other heading, counting the rows is offered as a close call.
+have no amounts and their end column has any other heading, counting the rows is offered as an alternative.
 
 Shapes: J rows.
 """
@@ -27,8 +27,10 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import MAX_COMPARED, pairs, rises, usual_gap
 
 _EPOCHS = {"seconds": 1.0, "milliseconds": 1e-3, "microseconds": 1e-6, "nanoseconds": 1e-9}
-_FIRST, _LAST = 9.46e8, 4.1e9  # the years 2000 to 2099 in seconds since 1970
-_FIRST_DAY, _LAST_DAY = 36_526, 73_050  # the same years as spreadsheet serial dates
+_FIRST = 9.46e8  # the start of 2000, in seconds since 1970
+_LAST = 4.1e9  # the end of 2099
+_FIRST_DAY = 36_526  # the same bounds as spreadsheet serial dates
+_LAST_DAY = 73_050
 _DAY_OF_1970 = 25_569  # as a spreadsheet serial date
 _DIGITS = {6: "%Y%m", 8: "%Y%m%d", 10: "%Y%m%d%H", 12: "%Y%m%d%H%M", 14: "%Y%m%d%H%M%S"}
 _PARTS = {"year": (1900, 2100), "month": (1, 12), "day": (1, 31), "quarter": (1, 4), "week": (0, 53)}
@@ -126,7 +128,7 @@ def find_time(
 def _candidates(
     columns: Sequence[Column], selection: Sequence[str], *, plain: bool
 ) -> Iterator[TimeCandidate]:
-    """Yield every way to read a time; dates come with their time of day, if a column has one."""
+    """Yield every candidate for the rows' time, combining dates with time-of-day columns if there are any."""
     whole = [
         *filter(
             None, (_time_in_column(one, selected=one.name in selection[:1], plain=plain) for one in columns)
@@ -259,7 +261,7 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
 def _with_clocks(
     day: TimeCandidate, days: Sequence[TimeCandidate], columns: Sequence[Column], selection: Sequence[str]
 ) -> Iterator[TimeCandidate]:
-    """Yield a date combined with each time-of-day column that belongs to it rather than to other ``days``."""
+    """Yield a date combined with each time-of-day column, except those that belong to other ``days``."""
     place = {column.name: number for number, column in enumerate(columns)}
 
     def distance(column: Column, one: TimeCandidate) -> tuple[bool, float]:
@@ -287,7 +289,7 @@ def _with_clocks(
 
 
 def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
-    """Return the seconds since midnight (J,) in a column of clocks, hours or periods; None for others."""
+    """Convert a column of clock times, hours or period numbers to seconds since midnight (J,), or None."""
     if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _MIN_FILLED:
         return None
     values = column.rows()
@@ -305,7 +307,7 @@ def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.nd
 
 
 def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
-    """Return the seconds since midnight (J,) of hours, of periods of a day, or of numbers such as 1530."""
+    """Convert hours, period numbers or clock numbers such as 1530 to seconds since midnight (J,)."""
     values = column.rows()
     named = selected or column.has_topic("hour")
     high = np.nanquantile(values, 0.995, method="lower")  # some days have 25 hours
@@ -323,7 +325,7 @@ def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.
 
 
 def _is_even(days: np.ndarray, clock: np.ndarray) -> bool:
-    """Return whether days (J,) with a clock (J,) are evenly spaced times, each with about as many rows."""
+    """Return whether dates plus times of day (J,) form an even grid with a similar row count per time."""
     instants = pd.factorize(days + clock)[0]
     rows = np.bincount(instants + 1)[1:]
     finer = len(rows) > 1.5 * pairs(pd.factorize(days)[0])
@@ -337,7 +339,7 @@ def _gaps(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
 
 
 def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Return whether a time is only the first day of the month of a finer one."""
+    """Return whether one time column is just another one truncated to the start of the month."""
     both = np.isfinite(one.times + other.times)
     coarse = one.times[both][:_SAMPLE]
     fine = other.times[both][:_SAMPLE]
@@ -378,7 +380,7 @@ def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
 
 
 def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Whether dates come before others in most rows; the rest may have their day and month mixed up."""
+    """Whether one date precedes the other in most rows; in the rest, day and month may be swapped."""
     return one.dates and other.dates and bool((one.times + DAY <= other.times).mean() > _MIN_FILLED)
 
 
@@ -405,7 +407,7 @@ def _with_end(
 
 
 def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
-    """Return an end with gaps filled from another: finished and failed jobs may have a column each."""
+    """Fill the gaps in one end column from another, as when finished and failed jobs each have their own."""
     own = np.isfinite(end.times)
     others = np.isfinite(other.times)
     either = other.has_topic("end") or (own & others).sum() <= _MAX_WRONG_SHARE * min(own.sum(), others.sum())

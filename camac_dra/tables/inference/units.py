@@ -1,4 +1,4 @@
-"""Infer the unit of each resource: held (such as GPUs) or consumed (such as kWh, GPU-hours and money)."""
+"""Infer each resource's unit, and whether it is reusable (GPUs) or consumable (kWh, GPU-hours, money)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ UNITS = "units"  # the resource of a table whose columns are agents
 
 
 class Measure(Enum):
-    """How an amount relates to time."""
+    """Whether an amount is a level, such as GPUs in use, or a total per step, such as kWh or money."""
 
     HELD = "held"  # a level, whatever the length of a step
     USED_UP = "used up"  # a sum over a step
@@ -47,7 +47,7 @@ class Measure(Enum):
 class Unit:
     """The unit of a resource's amounts.
 
-    Some amounts are a level held for a time: 1 kWh is 1 kW for an hour, and 1 GPU-hour is 1 GPU for an hour.
+    Some amounts are a level times a duration: 1 kWh is 1 kW for an hour, and 1 GPU-hour is 1 GPU for an hour.
     """
 
     name: str
@@ -90,7 +90,7 @@ def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: boo
 
 
 def adds_up(heading: str) -> bool:
-    """Return whether a heading names an amount that is used up, or money."""
+    """Return whether a heading names a consumable amount or money, which can be summed over time."""
     return _by_heading(heading, heading).adds_up
 
 
@@ -120,7 +120,7 @@ def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
 
 
 def _by_heading(name: str, heading: str) -> Unit:
-    """Return the unit that a heading names. Throughput, such as tokens per second, is held."""
+    """Return the unit that a heading names. Throughput, such as tokens per second, is a level."""
     if (per := rate(heading)) is None:
         return _by_quantity(name, heading)
     quantity, seconds = per

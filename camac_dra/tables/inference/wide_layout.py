@@ -74,7 +74,7 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
 
 
 def _stacked(columns: Sequence[Column]) -> Column:
-    """Return the cells of columns of numbers as one column (J * C,), row by row and in one unit."""
+    """Stack numeric columns row by row into one column (J * C,), converted to a common unit."""
     unit = Counter(one.unit for one in columns).most_common(1)[0][0]
     texts = pa.concat_arrays([one.texts for one in columns]).dictionary_encode()
     places = np.split(texts.indices.to_numpy(), np.cumsum([one.distinct for one in columns])[:-1])

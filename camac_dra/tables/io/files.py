@@ -57,7 +57,7 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
     name = str(path)
     if sheet is None and next(unpacked(path, MOST_BYTES), b"").startswith(b"PAR1"):
         return _cells_from_arrow(formats.from_parquet(name, b"".join(unpacked(path, MOST_BYTES))))
-    file = TextFile(path, MOST_BYTES, sheet, hint="--sheet NAME takes one of")
+    file = TextFile(path, MOST_BYTES, sheet, hint="use --sheet NAME to select one of")
     text = b"".join(with_line_feeds(file.chunks()))
     notes = file.notes
     if re.match(rb'\s*(\{\s*[{"}]|\[\s*[\[{"\]])', text):  # unlike [2024-03-01 10:00]
@@ -75,9 +75,9 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
         text = formats.with_tabs(text.decode()).encode()
     if layout is None:
         begin = text[:60].decode("utf-8", "ignore").splitlines()[:1]
-        found = f"got {begin[0]!r}" if begin else "got an empty file"
-        rule = "must be a table with names above its columns, such as timestamp,team,amount, and rows below"
-        raise TraceError(f"{path}, line 1: {rule}, {found}")
+        problem = f"cannot be read as a table, starting with {begin[0]!r}" if begin else "the file is empty"
+        expected = "Expected a header such as timestamp,team,amount, followed by rows of data"
+        raise TraceError(f"{path}, line 1: {problem}. {expected}")
     check_size(name, text.count(b"\n"), len(layout.names))
     return _parse_delimited(path, text, layout, notes)
 
@@ -106,7 +106,7 @@ def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
     begin = text.rfind(b"\n", 0, last) + 1
     if text[last - 1 : last] not in b"\n,;\t|" or text.count(b'"', begin, last) % 2:  # 5" disk, or "a,"
         return text
-    notes.append(f"A quotation mark in line {line} is never closed: it is ignored.")
+    notes.append(f"A quotation mark in line {line} is never closed, so it is ignored.")
     return text[:last] + text[last + 1 :]
 
 
@@ -152,7 +152,7 @@ def _parse_delimited(
             ),
         )
     except pa.ArrowInvalid as error:
-        raise TraceError(f"{path}: must be a table of cells, got: {error}") from None
+        raise TraceError(f"{path}: cannot be read as a table: {error}") from None
 
     def lines(*, whole: bool) -> Iterator[int]:
         """Yield the numbers of the well-formed lines if ``whole`` is true, or else of the ragged ones."""
@@ -175,7 +175,7 @@ def _parse_delimited(
         problem = f"{len(ragged):,} {'line does' if len(ragged) == 1 else 'lines do'} not have {width} cells"
         problem += next((f", such as line {line}" for line in lines(whole=False)), "")
         if len(ragged) > _MAX_RAGGED_SHARE * (len(table) + len(ragged)):
-            raise TraceError(f"{path}: each line must have one cell per heading, got: {problem}")
+            raise TraceError(f"{path}: {problem}. Each line must have one cell per heading")
         notes.append(f"{problem}: left out.")
     cells = Cells(layout.names, table.columns, layout.separator, [*notes, *layout.notes], place_of=place_of)
     # With one row per line, locations can be computed, so the text need not stay in memory.

@@ -53,9 +53,9 @@ def from_parquet(name: str, raw: bytes) -> pa.Table:
             parquet.ParquetFile(pa.BufferReader(raw), read_dictionary=words).read(use_threads=False)
         )
     except (pa.ArrowException, OSError) as error:
-        raise TraceError(f"{name}: must be a valid Parquet file, got: {error}") from None
+        raise TraceError(f"{name}: cannot be read as a Parquet file: {error}") from None
     if not table.num_columns:
-        raise TraceError(f"{name}: must have columns of numbers, times or texts, got none")
+        raise TraceError(f"{name}: has no column of numbers, times or text")
     return table
 
 
@@ -105,7 +105,7 @@ def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
     try:
         zone = kind.to_pandas_dtype().tz
     except pa.ArrowInvalid:  # its message blames a missing package
-        raise pa.ArrowInvalid(f"the unknown time zone {kind.tz!r}") from None
+        raise pa.ArrowInvalid(f"unknown time zone {kind.tz!r}") from None
     local = times.tz_localize("UTC").tz_convert(zone).tz_localize(None)
     return (local - times).to_numpy().astype("timedelta64[m]").astype(int)
 
@@ -119,16 +119,16 @@ def from_json(name: str, text: bytes) -> pa.Table:
         TraceError: the file is damaged, is too large, or has no records.
     """
     if len(text) > _MAX_JSON_BYTES:
-        raise TraceError(f"{name}: must have at most {_MAX_JSON_BYTES:,} bytes of JSON, got {len(text):,}")
+        raise TraceError(f"{name}: has {len(text):,} bytes of JSON, but the limit is {_MAX_JSON_BYTES:,}")
     try:
         lines = text.splitlines()
         several = len(lines) > 1 and lines[0].rstrip().endswith(b"}") and lines[0].startswith(b"{")
         document: Any = [json.loads(line) for line in lines if line.strip()] if several else json.loads(text)
         records = [*_prometheus_records(document)] or _find_records(document)
     except (ValueError, TypeError, RecursionError) as error:
-        raise TraceError(f"{name}: must be valid JSON, got: {error}") from None
+        raise TraceError(f"{name}: is not valid JSON: {error}") from None
     if not any(records):
-        raise TraceError(f"{name}: must have a list of records with names and values, got none")
+        raise TraceError(f"{name}: contains no list of records (JSON objects with names and values)")
     names = dict.fromkeys(key for record in records for key in record)
     check_size(name, len(records), len(names))
     return pa.table(
@@ -241,8 +241,10 @@ def _from_pbs(name: str, text: bytes) -> pa.Table:
             (job.get("user"), job.get("qtime"), f"{float(end) - float(start):.0f}" if ran else "0", slots)
         )
     if not any(slots for *_, slots in jobs):
-        rule = "must have records of ended jobs (E) with total_execution_slots or Resource_List.ncpus"
-        raise TraceError(f"{name}: an accounting file of Torque or PBS {rule}, got none")
+        fields = "total_execution_slots or Resource_List.ncpus"
+        raise TraceError(
+            f"{name}: this Torque or PBS accounting file has no finished job (E record) with {fields}"
+        )
     frame = pd.DataFrame(jobs, columns=["user", "submit_time", "run_time", "slots"])
     return _as_texts(pa.Table.from_pandas(frame, preserve_index=False))
 
@@ -272,7 +274,7 @@ def from_nem12(name: str, text: bytes) -> pa.Table | None:
                 readings = cells[2 : 2 + len(after)]
                 parts.append(pd.DataFrame({"time": times, "meter": meter, "energy": readings}))
         except (ValueError, IndexError, ZeroDivisionError) as error:
-            raise TraceError(f"{name}, line {number}: must be a valid NEM12 record, got: {error}") from None
+            raise TraceError(f"{name}, line {number}: is not a valid NEM12 record: {error}") from None
     return _as_texts(pa.Table.from_pandas(pd.concat(parts), preserve_index=False)) if parts else None
 
 

@@ -77,8 +77,8 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
         lines.append(f"{'price':10}{series.name!r}{owner} by {time_columns}: {summary}")
     if not any(values.any() for values in by_resource.values()):
         raise TraceError(
-            f"{table.name}: must have a price above 0 in the time of the demand, got only zero or negative "
-            "prices. Choose another column with --price_column"
+            f"{table.name}: all prices are zero or negative during the period of the demand. Choose another "
+            "column with --price_column"
         )
     if free := [name for name in demand.resources if name not in by_resource]:
         notes.append(f"These resources have no price, and cost nothing: {abridge(free)}.")
@@ -89,14 +89,14 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
 
 
 def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
-    """Return the steps in seconds, or as plain numbers if both tables only number them."""
+    """Return the demand's steps in seconds, or as plain numbers if neither table has dates."""
     numbered = not table.dated and table.cycle is None
     if demand.dated and demand.step_seconds is not None:
         if numbered:
             raise TraceError(
-                f"{table.name}: must have dates, or the hours of one day or week, since the demand has "
-                f"dates; got plain numbers in {abridge(map(repr, table.time_columns))}, "
-                f"{_period(table, table.series[0])}"
+                f"{table.name}: the demand has dates, but the price times in "
+                f"{abridge(map(repr, table.time_columns))} are plain numbers "
+                f"({_period(table, table.series[0])}). Use dates, or the hours of one day or week"
             )
         return _Steps(seconds_of(pd.DatetimeIndex(demand.times)), demand.step_seconds)
     numbers = np.array(demand.times, float)
@@ -105,10 +105,13 @@ def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
         notes.append("Neither table has dates: their times are matched as plain numbers.")
         return _Steps(numbers, length)
     if table.cycle is None or demand.step_seconds is None:
-        hint = ", or name their unit, as in --time hours:COLUMN" * (table.cycle is not None)
+        hint = ". You can also specify the unit of the demand's times, as in --time hours:COLUMN" * (
+            table.cycle is not None
+        )
         raise TraceError(
-            f"{table.name}: cannot be matched with the demand, whose steps are only numbered "
-            f"({' to '.join(demand.period)}): give the demand dates, number the prices in the same way{hint}"
+            f"{table.name}: cannot be matched with the demand, which has step numbers "
+            f"({' to '.join(demand.period)}) instead of dates. Add dates to the demand, or number the "
+            f"prices in the same way{hint}"
         )
     notes.append("The demand has no dates: its time 0 is assumed to be a Monday at 00:00.")
     return _Steps(_MONDAY + numbers * demand.step_seconds / length, demand.step_seconds)
@@ -143,7 +146,7 @@ def _to_common_zone(
 
 
 def _in_zone(series: PriceSeries, offset: float, zone: str) -> PriceSeries:
-    """Return prices in local time: a repeated hour has two, and a skipped one keeps the price before it."""
+    """Convert prices to local time. A repeated hour gets two prices; a skipped one keeps the last price."""
     starts = wall_clock(series.starts - offset, zone)
     ends = wall_clock(series.ends - offset, zone)
     ends = np.where(ends > starts, ends, starts + series.ends - series.starts)
@@ -175,8 +178,8 @@ def _align(
     _check_coverage(covered, demand, table.name, period, notes)
     if negative := int((series.values[used] < 0.0).sum()):
         notes.append(
-            f"Negative prices count as 0, so savings are understated: {negative:,} of {used.sum():,} in "
-            f"{series.name!r}."
+            f"Negative prices ({negative:,} of {used.sum():,} in {series.name!r}) count as 0, so savings "
+            "are understated."
         )
     known = np.flatnonzero(covered > _TINY)
     totals = _integrals(series, series.values.clip(0.0), steps, cycle)[known]
@@ -187,7 +190,7 @@ def _align(
     values = values.clip(0.0) + 0.0  # without -0.0
     durations = series.ends - series.starts
     usual = float(np.median(durations))
-    how = "held until the next"
+    how = "each valid until the next"
     if usual < steps.length:
         how = f"averaged over each {format_step(demand.step_seconds)}"
     timed = table.dated or cycle is not None
@@ -239,8 +242,8 @@ def _in_another_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _S
         covered = _covered(series, moved)
         if 1.0 - covered.mean() <= MAX_MISSING + _TINY and _longest_gap(covered)[1] * steps.length <= MAX_GAP:
             notes.append(
-                f"The demand begins in {year}, outside the prices: those of the same dates in {other} are "
-                "used. Their weekdays may differ."
+                f"The prices do not cover the demand, which begins in {year}, so the prices for the same "
+                f"dates in {other} are used. The weekdays may differ."
             )
             return moved
     return steps
@@ -282,20 +285,22 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
     first, length = _longest_gap(covered)
     start = _format_time(demand.times[first if length else int(covered.argmin())])
     if missing > MAX_MISSING + _TINY or length * (demand.step_seconds or 0.0) > MAX_GAP:
-        run = f", with {length:,} steps in a row from {start}" * (0 < length < len(covered))
+        run = f", including {length:,} consecutive steps from {start}" * (0 < length < len(covered))
         raise TraceError(
-            f"{name}: must cover the demand, {' to '.join(map(_format_time, demand.period))}, got prices for "
-            f"{period}: {missing:.0%} of the demand's time has none{run}. At most a day in a row and "
-            f"{MAX_MISSING:.0%} in all are filled: export prices for the demand's dates, or for one whole "
-            "day or week"
+            f"{name}: the prices ({period}) do not cover the demand "
+            f"({' to '.join(map(_format_time, demand.period))}): {missing:.0%} of the time has no "
+            f"price{run}. Gaps are filled only up to one day each and {MAX_MISSING:.0%} in total. Export "
+            "prices for the demand's dates, or for one whole day or week"
         )
     if empty := int((covered <= _TINY).sum()):
         notes.append(
-            f"Steps without a price are filled from the nearest prices: {empty:,} of {len(covered):,}, at "
-            f"most {length:,} in a row, from {start}."
+            f"Steps without a price ({empty:,} of {len(covered):,}) are filled from the nearest prices. The "
+            f"longest gap has {length:,} of them and begins at {start}."
         )
     if partly := int(((covered > _TINY) & (covered < 1.0 - _TINY)).sum()):
-        notes.append(f"Steps that are only partly priced get the mean of the priced part: {partly:,}.")
+        notes.append(
+            f"Steps that the prices cover only in part ({partly:,}) get the mean price of that part."
+        )
 
 
 def _period(table: PriceTable, series: PriceSeries) -> str:

@@ -130,7 +130,7 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str]) -> Pric
 
 
 def _long_table(cells: Cells, options: PriceOptions) -> Table:
-    """Return the table with one time in each row, even if times or weekdays head its columns."""
+    """Return the table in long form, unpivoting it if its headings are times or weekdays."""
     order = day_first(Columns(time=options.time))
     table = Table.of(options.file, cells, day_first=order)
     if options.decimal and any(one.unclear for one in table.columns if one.kind is Kind.NUMBER):
@@ -150,7 +150,7 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
         for name in when.names:
             table.refuse_unclear(table.column(name))
         if when.rival:
-            table.notes.append(f"The time may also be {when.rival!r}: choose one with --price_time.")
+            table.notes.append(f"The time column could also be {when.rival!r}. Select one with --price_time.")
         table.leave_out(np.isnan(when.times), "no time in", table.column(when.names[-1]))
         rows = np.flatnonzero(np.isfinite(when.times))
         durations = None if when.durations is None else when.durations[rows]
@@ -163,9 +163,10 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
         return _Times(cycle.names, cycle.rows, cycle.starts, cycle.durations, cycle=cycle.length)
     if when is None:
         raise TraceError(
-            f"{table.name}: must have a column of dates, hours, times of day or weekdays with at least two "
-            f"different times, got {abridge(repr(one.name) for one in table.columns)}. "
-            "Pass --price_time COLUMN, or write times of day on the 24-hour clock, as in 07:00-22:00"
+            f"{table.name}: no time column was found among "
+            f"{abridge(repr(one.name) for one in table.columns)}. It needs at least two different dates, "
+            "hours, times of day or weekdays. Pass --price_time COLUMN, or write times of day on the "
+            "24-hour clock, as in 07:00-22:00"
         )
     rows = np.flatnonzero(np.isfinite(when.times))
     return _Times(when.names, rows, when.times[rows], None)
@@ -188,14 +189,14 @@ def _best(table: Table, numbers: Sequence[Column]) -> Column:
     ]
     candidates = candidates or list(numbers)
     if not candidates:
-        got = abridge(f"{one.name!r} ({one.kind.value})" for one in table.columns)
-        raise TraceError(f"{table.name}: must have a column of numbers with the price, got {got}")
+        columns = abridge(f"{one.name!r} ({one.kind.value})" for one in table.columns)
+        raise TraceError(f"{table.name}: no numeric price column was found among {columns}")
     highest = max(map(_price_rank, candidates))
     best = [one for one in candidates if _price_rank(one) == highest]
     if len(best) > 1:
         raise TraceError(
-            f"{table.name}: the price may be {abridge((repr(one.name) for one in best), ' or ')}: "
-            "choose one with --price_column COLUMN"
+            f"{table.name}: the price column could be {abridge((repr(one.name) for one in best), ' or ')}. "
+            "Select one with --price_column COLUMN"
         )
     return best[0]
 
@@ -235,9 +236,7 @@ def _series(
     values = column.rows()[times.rows[order]]
     known = np.isfinite(values)
     if not known.any():
-        raise TraceError(
-            f"{table.name}: must have a price of {abridge(resources)} in {column.name!r}, got none"
-        )
+        raise TraceError(f"{table.name}: column {column.name!r} has no price for {abridge(resources)}")
     _check_repeats(table, times, order[known], values[known])
     different, place = np.unique(starts, return_inverse=True)
     durations = _durations(different, times.cycle, dated=times.dated)[place]
@@ -259,14 +258,17 @@ def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.nd
     )
     if not times.dated or len(conflicts) > max(1.0, _MAX_REPEATED_SHARE * len(values)):
         raise TraceError(
-            f"{table.name}: must have one price for each time in {abridge(map(repr, times.names), ' and ')}, "
-            f"got {example}: keep the rows of one region, season or product"
+            f"{table.name}: has different prices for the same time in "
+            f"{abridge(map(repr, times.names), ' and ')}, such as {example}. Keep only the rows of one "
+            "region, season or product"
         )
-    table.notes.append(f"Prices with the same time are averaged: {len(conflicts):,}, such as {example}.")
+    table.notes.append(
+        f"Different prices for the same time are averaged ({len(conflicts):,} found, such as {example})."
+    )
 
 
 def _durations(starts: np.ndarray, cycle: float | None, *, dated: bool) -> np.ndarray:
-    """Return how long the prices at different times (P,) hold: until the next, unless rows are missing."""
+    """Return how long each price (P,) is valid: until the next price, unless rows are missing in between."""
     intervals = np.diff(starts if cycle is None else np.append(starts, starts[0] + cycle))
     if not len(intervals):
         return np.array([DAY if dated else 1.0])

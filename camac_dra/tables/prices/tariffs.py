@@ -75,7 +75,7 @@ def with_weekdays_in_rows(table: Table) -> Table:
 
 
 def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
-    """Return the day or week that some of the ``columns`` describe; None if they describe neither.
+    """Return the daily or weekly cycle that the time ``columns`` describe, or None if there is none.
 
     Raises:
         TraceError: a day of the week has no row, or a row has a price but no readable time.
@@ -101,7 +101,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
             ends = ends + 60.0 * (ends % 300.0 == 240.0)  # until 06:59 is until 07:00
             durations = DAY - (starts - ends) % DAY
         elif np.nanmax(starts) == DAY and np.nanmin(starts) > 0.0:
-            notes.append("The last time of the prices is 24:00: each time is taken as the end of its step.")
+            notes.append("The price table ends at 24:00, so each time is read as the end of its interval.")
             starts = starts - np.nanmin(starts)
         _check_rows(table, np.isnan(starts), "a time of day such as 07:00", clocks[0][0])
     rows = np.flatnonzero(starts < DAY)  # 24:00 only closes a day that began at 00:00
@@ -112,7 +112,8 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
     rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
     if absent := [name for number, name in enumerate(WEEKDAYS) if number not in day]:
         raise TraceError(
-            f"{table.name}: {day_column.name!r} must name every day of the week, got no {', '.join(absent)}"
+            f"{table.name}: {day_column.name!r} has no row for {', '.join(absent)}. Every day of the week "
+            "needs a price"
         )
     names = list(dict.fromkeys(names))
     return Cycle(
@@ -128,7 +129,7 @@ def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> 
         code = int(column.codes[rows[0]])
         got = repr(str(column.texts[code])) if code >= 0 else "an empty cell"
         place = table.place_of(int(table.lines[rows[0]]))
-        raise TraceError(f"{table.name}, {place}: {column.name!r} must have {form}, got {got}")
+        raise TraceError(f"{table.name}, {place}: {column.name!r} must contain {form}, got {got}")
 
 
 def _days_named(name: str) -> list[int]:
@@ -160,7 +161,7 @@ def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column 
 
 
 def _clock(column: Column) -> np.ndarray | None:
-    """Return the seconds since midnight (J,) in a column of times of day or of hours; None for others."""
+    """Convert a column of times of day or hours to seconds since midnight (J,); None for other columns."""
     if column.kind is Kind.CLOCK:
         return column.rows() if np.nanmax(column.values) <= DAY else None
     named = any(map(column.has_topic, ("hour", "start", "end")))

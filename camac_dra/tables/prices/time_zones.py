@@ -61,6 +61,6 @@ def in_zone(demand: Demand, zone: str) -> Demand:
     if offset == demand.utc_offset:
         return demand
     form = "%Y-%m-%dT%H:%M:%S" + ".%f" * ("." in demand.times[0])
-    note = f"The trace has these times at {offset_name(offset)}, the offset of {zone} at the first step."
+    note = f"Times in the trace are written in {offset_name(offset)}, the offset of {zone} at the first step."
     times = list(dates_of(utc + offset).strftime(form))
     return replace(demand, times=times, utc_offset=offset, notes=[*demand.notes, note])

@@ -28,7 +28,7 @@ class JobLog:
 
 
 def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: float, step: float) -> JobLog:
-    """Build a job log from the rows that hold units for a positive duration.
+    """Build a job log from the rows that occupy resources for a positive duration.
 
     Args:
         rows: the usable rows, with their durations.

@@ -39,8 +39,8 @@ def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[st
     return [
         f"{count:,} of {cells:,} cells {'has' if count == 1 else 'have'} no amount: {treated}."
         for count, treated in (
-            (filled, "taken as missing readings, and estimated from the nearest days or steps"),
-            (int(empty.sum()) - filled, "taken as no demand"),
+            (filled, "treated as missing readings, and estimated from the nearest days or steps"),
+            (int(empty.sum()) - filled, "treated as zero demand"),
         )
         if count
     ]

@@ -45,7 +45,7 @@ class Rows:
     durations: np.ndarray | None
     end: Sequence[str]  # the columns that give the end or duration
     counted: bool = False  # whether amounts are the increases of counters
-    sessions: bool = False  # whether amounts are energy that is used up while the rows last
+    sessions: bool = False  # whether amounts are energy that is consumed while the rows last
     limits: np.ndarray | None = None  # (J,) time limits in the unit of the times; None: no column has them
     limit_column: str | None = None
 
@@ -105,7 +105,9 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     far[usable] = _time_outliers(when.times[usable])
     table.leave_out(far, "a time far from all others in", times)
     usable &= ~far
-    table.leave_out(summed := usable & _summary_rows(when, usable), "the time span of a total in", times)
+    table.leave_out(
+        summed := usable & _summary_rows(when, usable), "a time span that suggests a summary row in", times
+    )
     rows = Rows(
         when.times, agent, resource, amounts, *infer_durations(roles, table.columns), sessions=roles.sessions
     )
@@ -115,13 +117,14 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     rows = rows.only(usable & ~summed)
     if roles.how == "held" and rows.durations is None:
         raise TraceError(
-            f"{table.name}: --amount held: needs an end or a duration, got none. Pass --time START,END"
+            f"{table.name}: --amount held: needs an end or duration column, but none was found. Pass --time "
+            "START,END"
         )
     # The jobs of an array are identical, but are not duplicates.
     jobs = not roles.readings and any(one.has_topic("held") for one in roles.amounts)
     if when.dates and not jobs and (duplicates := _duplicate_rows(rows)).any():
         table.notes.append(
-            f"{duplicates.sum():,} of {len(duplicates):,} rows repeat others: they count once."
+            f"{duplicates.sum():,} of {len(duplicates):,} rows are duplicates of other rows: left out."
         )
         rows = rows.only(~duplicates)
     if roles.how in ("", "increase"):
@@ -148,7 +151,7 @@ def _amounts(roles: Roles, table: Table) -> np.ndarray:
 
 
 def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
-    """Replace the readings of counters by their increases, unless another column has these already."""
+    """Replace cumulative readings by their increases; drop a counter that duplicates another column."""
     counters = dict[int, list[str]]()  # by column of amounts: the resources that count up
     kinds = [np.flatnonzero(rows.resource == code) for code in np.unique(rows.resource)]
     for place, column in enumerate(roles.amounts):
@@ -173,7 +176,8 @@ def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
     rows.counted = len(counters) > len(duplicates)
     if names := [repr(name) for place in counters if place not in duplicates for name in counters[place]]:
         notes.append(
-            f"{abridge(names)} {'counts' if len(names) == 1 else 'count'} up: the increase is the demand."
+            f"{abridge(names)} {'is' if len(names) == 1 else 'are'} cumulative, so the increase is used as "
+            "the demand."
         )
 
 
@@ -255,7 +259,9 @@ def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, d
     rows = pd.DataFrame({"who": roles.agent.codes, "what": resource, "has": column.rows()})
     cells = zip(column.texts.to_pylist(), column.values, strict=True)
     if odd := next((text for text, value in cells if "%" in text or not value >= 0.0), None):
-        raise TraceError(f"{table.name}: --quotas must have 0 units or more in {column.name!r}, got {odd!r}")
+        raise TraceError(
+            f"{table.name}: --quotas column {column.name!r} must contain non-negative amounts, got {odd!r}"
+        )
     quotas = rows[(rows >= 0).all(axis=1)].groupby(["who", "what"])["has"]
     maxima = quotas.max()
     if (quotas.min() < maxima).any():

@@ -50,8 +50,8 @@ def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
     path = Path(path)
     if path.suffix.lower() not in (".yaml", ".yml", ".json"):
         raise ConfigurationError(
-            f"{path}: a configuration file must end in .yaml, .yml or .json, or be a name that `scenarios` "
-            f"lists, got {path.name!r}.{did_you_mean(str(path), SHIPPED)}"
+            f"{path}: a configuration file must end in .yaml, .yml or .json, or be a name listed by the "
+            f"`scenarios` command, got {path.name!r}.{did_you_mean(str(path), SHIPPED)}"
         )
     text = _read_text(path)
     places = dict[str, str]()
@@ -63,11 +63,11 @@ def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
         data = parse_yaml(text, str(path), places)
     if data is None:
         raise ConfigurationError(
-            f"{path}: the file is empty or has only comments; it must hold a mapping of sections"
+            f"{path}: the file is empty or has only comments. It must contain a mapping of sections"
         )
     if not isinstance(data, dict):
         raise ConfigurationError(
-            f"{path}: must hold a mapping of sections at its top level, got {shown(data)}"
+            f"{path}: must contain a mapping of sections at its top level, got {shown(data)}"
         )
     return _resolve_paths(data, path.absolute().parent), Origin(str(path), places)
 
@@ -103,7 +103,7 @@ def _read_text(path: Path) -> str:
     except UnicodeDecodeError as error:
         line = raw[: error.start].count(b"\n") + 1
         raise ConfigurationError(
-            f"{path}, line {line}: must be text in UTF-8, got byte {raw[error.start]:#04x}"
+            f"{path}, line {line}: is not valid UTF-8 text (byte {raw[error.start]:#04x})"
         ) from None
 
 
@@ -122,4 +122,4 @@ def _parse_json(text: str, name: str) -> Any:
         where = f"line {error.lineno}, column {error.colno}"
         raise ConfigurationError(f"{name}, {where}: not valid JSON: {error.msg}") from None
     except RecursionError:
-        raise ConfigurationError(f"{name}: must be nested at most {DEEPEST} levels deep") from None
+        raise ConfigurationError(f"{name}: is nested more than {DEEPEST} levels deep") from None

@@ -78,7 +78,7 @@ class ConfigLoader:
 
 
 class EnvironmentValidator:
-    """Checks a configuration."""
+    """Validates a configuration and returns it as a typed `Config`."""
 
     def __init__(self, config: Mapping[str, Any] | Config) -> None:
         self.config = config
@@ -151,9 +151,10 @@ def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tu
         {str(name): settings for name, settings in declared.items()} if isinstance(declared, Mapping) else {}
     )
     if not isinstance(sizes.get(size), Mapping):
-        known = ", ".join(sizes) or "it has none"
+        known = ", ".join(sizes) or "none are defined"
         raise ConfigurationError(
-            f"--size: must be one of the `sizes` in {origin.name or 'a --config'} ({known}), got {size!r}"
+            f"--size: must be one of the `sizes` in {origin.name or 'the --config file'} ({known}), got "
+            f"{size!r}"
         )
     prefix = f"sizes.{size}."
     size_places = {
@@ -246,8 +247,8 @@ def _check_plain(value: Any, path: str) -> None:
             _check_plain(entry, f"{path}.{key}".lstrip("."))
     elif not isinstance(value, _SAVED_TYPES):
         raise ConfigurationError(
-            f"{path}: must be a number, string, list or mapping to be saved, got {shown(value)}; pass a name "
-            "instead, and look the object up in your class"
+            f"{path}: must be a number, string, list or mapping to be saved, got {shown(value)}. Pass a "
+            "name instead, and look the object up in your class"
         )
 
 
@@ -278,7 +279,7 @@ class _StandIn:
         self.saved = saved  # as `import_path` named the function
 
     def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
-        raise ConfigurationError(f"a function of the saved problem {not_importable(self.saved)}")
+        raise ConfigurationError(f"a function in the saved configuration {not_importable(self.saved)}")
 
 
 def as_yaml(config: Config, *, changed_only: bool = False) -> str:
@@ -330,19 +331,19 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
     except Exception as error:  # importing third-party code can raise anything, even SyntaxError
         if path.startswith(SCRIPT):
             raise ConfigurationError(
-                f"{setting}: {path} belongs to a script or notebook, and this process has not defined it: "
-                f"define it here first, or move it into a module and set {setting} to its path there (other "
+                f"{setting}: {path} belongs to a script or notebook, and is not defined in this process. "
+                f"Define it here first, or move it into a module and set {setting} to its new path (other "
                 "processes can only import modules)"
             ) from error
         raise ConfigurationError(
-            f"{setting}: must be the dotted path of a function that can be imported, got {path!r} "
-            f"({type(error).__name__}: {error})"
+            f"{setting}: cannot import {path!r} ({type(error).__name__}: {error}). Pass the dotted path of "
+            "an importable function"
         ) from error
     if isinstance(resolved, ModuleType):
         names = [key for key, value in vars(resolved).items() if callable(value) and key[0] != "_"]
         raise ConfigurationError(
-            f"{setting}: must be the dotted path of a function or class, got the module {path!r}, which has "
-            f"{', '.join(names[:MAX_LISTED])}"
+            f"{setting}: must be the dotted path of a function or class, got the module {path!r}, which "
+            f"defines {', '.join(names[:MAX_LISTED])}"
         )
     if not callable(resolved):
         raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(resolved).__name__}")

@@ -88,7 +88,7 @@ class _Items(ItemsView[str, Any]):
 
 
 class _Values(ValuesView[Any]):
-    """The same as `_Items`, for values."""
+    """A live view of the values that reads through ``__getitem__``; see `_Items`."""
 
     def __reversed__(self) -> Iterator[Any]:
         return reversed(list(self))
@@ -209,7 +209,7 @@ class LoadedConfig(_ObservedDict):
         return settled(sections)
 
     def _write_back(self, config: Config, ignored: Mapping[str, str]) -> Iterable[str]:
-        """Write the effective values into the sections; return the paths that the model type overrode.
+        """Write the effective values into the sections; return the settings that ``model.type`` overrode.
 
         Other ignored settings keep the user's values. They are reported when the configuration is used.
         """

@@ -57,7 +57,7 @@ class ResourceEstimate:
     seconds: float = 0.0
 
     def excess(self) -> float:
-        """Return the larger of the ratios of memory and time to their limits; above 1 is too much."""
+        """Return the memory or the time as a multiple of its limit, whichever is larger."""
         memory = memory_bytes()
         return max(
             0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
@@ -68,13 +68,12 @@ class ResourceEstimate:
         if self.excess() > 1.0:
             memory = memory_bytes()
             memory_limit = (
-                "" if memory is None else f"{MEMORY_FRACTION:.0%} of this machine's {gib(memory)}, and "
+                "" if memory is None else f"{MEMORY_FRACTION:.0%} of this machine's {gib(memory)} and "
             )
             advice = f". Settings to lower: {', '.join(to_lower)}" if to_lower else ""
             raise ConfigurationError(
-                f"{cause}: would need about {gib(self.memory)} of memory, and {duration(self.seconds)} "
-                "until there is a first result; must be at most "
-                f"{memory_limit}{duration(MAX_SECONDS)}{advice}"
+                f"{cause}: would need about {gib(self.memory)} of memory and {duration(self.seconds)} to "
+                f"produce a first result, but the limit is {memory_limit}{duration(MAX_SECONDS)}{advice}"
             )
 
 
@@ -201,7 +200,7 @@ def _row_bytes(problem: ProblemSizes) -> int:
 
 
 def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: int) -> float:
-    """Return the bytes of an iteration's fragments, each of ``fragment`` bytes, and of their copies."""
+    """Return the bytes needed for one iteration's fragments (``fragment`` bytes each), including copies."""
     fragments = fragment * max(1, config.training.num_workers)
     joint = 4 * problem.agents * problem.own if config.training.critic == "centralized" else 0
     freed = min(2 * fragments, MAX_RETAINED_BYTES)  # see `keep_freed_memory`

@@ -102,7 +102,7 @@ say_once = warn_once  # the earlier name, kept as an alias
 
 
 def plain(value: Any) -> Any:
-    """Return the value with mappings as dicts, tuples and arrays as lists, NumPy scalars as Python's."""
+    """Recursively convert mappings to dicts, tuples and arrays to lists, and NumPy scalars to built-ins."""
     if isinstance(value, Mapping):
         return {plain(key): plain(entry) for key, entry in value.items()}
     if isinstance(value, list | tuple):
@@ -158,7 +158,7 @@ def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
     elif detail["type"] == "missing" and node is not None:
         yield path, f"is missing; it must be {describe_values(node)}"
     elif detail["type"] == "invalid_key" or (detail["loc"] and detail["loc"][-1] == "[key]"):
-        yield path, f"must be a string, got {shown(value)}: put it in quotes"
+        yield path, f"must be a string, got {shown(value)}. Put it in quotes"
     elif node is None:
         yield path, f"{detail['msg']}, got {shown(value)}"
     else:
@@ -187,7 +187,7 @@ def _hint(node: Node, value: Any) -> str:
     if not isinstance(value, str):
         takes_text = any(option.get("type") == "string" for option in (node, *node.get("anyOf", ())))
         if takes_text and callable(value):
-            return " (define it in a module, and give its dotted path, as in 'my_module.name')"
+            return " (define it in a module, and pass its dotted path, as in 'my_module.name')"
         return " (text needs quotes)" if takes_text and isinstance(value, int | float) else ""
     options = [option for part in (node, *node.get("anyOf", ())) for option in part.get("enum", ())]
     if options:
@@ -197,4 +197,4 @@ def _hint(node: Node, value: Any) -> str:
         float(value)
     except ValueError:
         return ""
-    return " (a string: remove the quotes)"
+    return " (this is a string; remove the quotes)"

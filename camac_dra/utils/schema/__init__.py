@@ -153,7 +153,7 @@ class Config(Section):
         return ignored
 
     def _choose_bidding(self) -> None:
-        """Let a market bid by slack if work has deadlines."""
+        """Default ``model.bidding`` to ``slack`` for a market model if work has deadlines."""
         model = self.model
         left_open = model.type == "market" and model.bidding is None and model.body is None
         if left_open and self.environment.patience is not None:
@@ -264,8 +264,11 @@ class Config(Section):
         algorithm = self.training.algorithm
         replays = RLLIB_TYPES.get(algorithm)
         if model.type in ALGORITHMS and model.type != (replays or "actor_critic"):
-            rule = f"must be {replays or 'actor_critic'} or a network with training.algorithm {algorithm!r}"
-            yield "model.type", f"{rule} of RLlib, got {model.type!r}, which is an algorithm of this project"
+            problem = f"{model.type!r} is a built-in algorithm and cannot be used with RLlib's {algorithm!r}"
+            yield (
+                "model.type",
+                f"{problem} (training.algorithm). Use {replays or 'actor_critic'} or a network type",
+            )
         if algorithm == "SAC" and model.type not in ALGORITHMS:
             yield "model.type", f"must be sac with training.algorithm 'SAC', got {model.type!r}"
         if replays is not None and self.environment.factory is not None:
@@ -283,16 +286,19 @@ class Config(Section):
             why = "needs graph observations" if model.type in ENTITY_MODELS else "trades resources"
             yield (
                 "model.type",
-                "must accept flat observations with environment.factory, such as actor_critic, got "
-                f"{model.type!r}, which {why}",
+                f"{model.type!r} {why}, so it cannot be used with environment.factory. Choose a model that "
+                "accepts flat observations, such as actor_critic",
             )
         if model.bidding == "slack" and environment.patience is None:
-            yield "environment.patience", "must be set with model.bidding 'slack', as in 12h, got null"
+            yield (
+                "environment.patience",
+                "is required when model.bidding is 'slack'. Set a deadline such as 12h",
+            )
         if model.type == "communication" and training.policies != "shared":
             yield (
                 "training.policies",
-                "must be 'shared' with model.type 'communication', whose agents understand their own kind "
-                f"only, got {training.policies!r}",
+                f"must be 'shared' with model.type 'communication', got {training.policies!r}. Agents "
+                "understand each other's messages only if they share a policy",
             )
         if training.trainer == "rllib":
             yield from self._check_rllib_support()
@@ -303,7 +309,7 @@ class Config(Section):
             value = self.value_at(name)
             other_value = self.value_at(other)
             if value not in (None, other_value):
-                yield name, f"{shown(value)} contradicts {other} {shown(other_value)}: set only one of them"
+                yield name, f"{shown(value)} contradicts {other} {shown(other_value)}. Set only one of them"
 
 
 _MARKS = dict(marks_of(Config))

@@ -48,7 +48,7 @@ def _overflow_to_inf(value: Any) -> Any:
 
 
 def _find_file(path: str) -> str:
-    """Return the path of an existing file; if it is missing, try its tail under the current folder."""
+    """Return the path of an existing file, searching the current folder in case the project has moved."""
     path = os.path.expanduser(path)
     if path.startswith(BUILTIN) or Path(local_copy(path)).is_file():
         return path
@@ -58,7 +58,7 @@ def _find_file(path: str) -> str:
         if moved.is_file():
             logger.warning("%s no longer exists; using %s instead", path, moved)
             return str(moved)
-    raise ValueError(f"must be a file, got {path!r}, which does not exist (current folder: {Path.cwd()})")
+    raise ValueError(f"the file {path!r} does not exist (current folder: {Path.cwd()})")
 
 
 def _check_dotted_path(path: str) -> str:
@@ -70,8 +70,8 @@ def _check_dotted_path(path: str) -> str:
 def not_importable(path: str) -> str:
     """Return the error message for a saved function that has no importable path."""
     return (
-        f"was {path.removeprefix(UNIMPORTABLE)}, which cannot be imported: pass the function again, or "
-        "define it at the top level of a module and give its dotted path"
+        f"was {path.removeprefix(UNIMPORTABLE)}, which cannot be imported. Either pass the function again, "
+        "or define it at the top level of a module and pass its dotted path"
     )
 
 
@@ -89,16 +89,16 @@ def in_steps(length: float | str, step_seconds: float | None) -> int:
     """
     parsed = re.fullmatch(_DURATION, str(length))
     if parsed is None:
-        raise ValueError(f"must be a time such as 30min, 12h or 2d, or steps, got {length!r}")
+        raise ValueError(f"must be a number of steps or a duration such as 30min, 12h or 2d, got {length!r}")
     steps = float(parsed[1])
     if parsed[2] is not None:
         if step_seconds is None:
-            raise ValueError(f"must be in steps, because the length of a step is unknown, got {length!r}")
+            raise ValueError(f"must be a number of steps, got {length!r}. The length of a step is unknown")
         steps *= SECONDS[parsed[2]] / step_seconds
     if steps < 1.0:
         unit = next((name for name in ("d", "h", "min") if (step_seconds or 1.0) % SECONDS[name] == 0), "s")
         minimum = "1" if step_seconds is None else f"1 or {step_seconds / SECONDS[unit]:g}{unit}"
-        raise ValueError(f"must be at least a step ({minimum}), got {length!r}")
+        raise ValueError(f"must be at least one step ({minimum}), got {length!r}")
     return int(steps + 1e-9)
 
 

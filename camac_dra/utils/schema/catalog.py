@@ -220,4 +220,4 @@ def nearest(path: str, kind: type[Section] = Config) -> str:
         near = difflib.get_close_matches(name, candidates, n=1, cutoff=cutoff)
         if near:
             return f" Did you mean {candidates[near[0]]!r}?"
-    return f" Known here: {', '.join(siblings)}." if 0 < len(siblings) <= MAX_LISTED else ""
+    return f" Valid names here: {', '.join(siblings)}." if 0 < len(siblings) <= MAX_LISTED else ""

@@ -25,7 +25,7 @@ class GroupConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Require at least one member, unless the group is a lent quota."""
+        """Require at least one member, unless the group only records a quota (``lent``)."""
         if not self.agents and not self.lent:
             yield "agents", "must have at least 1 entry, got []"
 

@@ -55,16 +55,16 @@ class ObjectiveWeights(Section):
 
     service: NonNegative = setting(
         0.0,
-        "This weights the service objective: the amount served times the agent's weight, minus holding and "
-        "loss costs, in fair shares.",
+        "Set the weight of the service objective: the amount served times the agent's weight, minus "
+        "holding and loss costs, in fair shares.",
     )
     cost: NonNegative = setting(
-        0.0, "This weights the cost objective: the negative price of the grants, in fair shares."
+        0.0, "Set the weight of the cost objective: the negative price of the grants, in fair shares."
     )
     fairness: NonNegative = setting(
         0.0,
-        "This weights the fairness objective: the service in fair shares, times Jain's index of the service "
-        "ratios.",
+        "Set the weight of the fairness objective: the service in fair shares, times Jain's index of the "
+        "service ratios.",
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
@@ -72,7 +72,7 @@ class ObjectiveWeights(Section):
         if not any(vars(self).values()):
             yield (
                 "service",
-                f"one of {', '.join(OBJECTIVES)} must be above 0, got 0 for all: nothing would be rewarded",
+                f"at least one of {', '.join(OBJECTIVES)} must be above 0, or nothing would be rewarded",
             )
 
 
@@ -110,8 +110,8 @@ class EnvironmentConfig(ForeignProblem):
     max_episode_length: Count = setting(200, "Episodes are truncated (not terminated) after this many steps.")
     horizon: Count | None = setting(
         None,
-        "Agents see the end of the episode coming this many steps in advance. If null, they see it from the "
-        "start.",
+        "Agents can observe the time left in an episode only during this many final steps. If null, they "
+        "observe it from the start.",
     )
     constraints: ConstraintsConfig = setting(
         ConstraintsConfig, "This section defines capacity groups, per-agent limits and access to resources."
@@ -145,8 +145,8 @@ class EnvironmentConfig(ForeignProblem):
     )
     mechanism: Mechanism = setting(
         "proportional",
-        "Choose the mechanism that turns conflicting requests into grants. Give the name of a built-in one, "
-        "or your own function as a dotted path or a callable.",
+        "Choose the mechanism that turns conflicting requests into grants. Give the name of a built-in "
+        "one, or a custom function as a dotted path or a callable.",
     )
     agreement: Literal["proportional", "weighted", "max_weight"] | None = setting(
         None,
@@ -202,7 +202,7 @@ class EnvironmentConfig(ForeignProblem):
     )
     reward_fn: CodePath | Function | None = setting(
         None,
-        "Use your own reward function, fn(agent_id, allocation, resources), given as a dotted path or a "
+        "Use a custom reward function, fn(agent_id, allocation, resources), given as a dotted path or a "
         "callable. Both arrays are in units of the agent's fair share, so resources is all ones.",
         If.NOT_MARKET,
         resumable=True,
@@ -268,8 +268,8 @@ class EnvironmentConfig(ForeignProblem):
         if (self.action_type, self.coupling) == ("bids", "leontief"):
             yield (
                 "coupling",
-                "must be 'additive' when agents trade, because they bid for each resource separately, got "
-                "'leontief': choose another model.type, such as actor_critic",
+                "'leontief' cannot be used when agents trade, because they bid for each resource "
+                "separately. Use 'additive', or choose another model.type, such as actor_critic",
             )
         if self.constraints.num_groups > self.num_agents:
             yield (
@@ -281,14 +281,14 @@ class EnvironmentConfig(ForeignProblem):
             yield "num_agents", f"must equal the number of agent_names ({len(names)}), got {self.num_agents}"
         if names is not None and len(set(names)) < len(names):
             duplicate = next(name for name in names if names.count(name) > 1)
-            yield "agent_names", f"must be unique, got {duplicate!r} {names.count(duplicate)} times"
+            yield "agent_names", f"must be unique, but contains {duplicate!r} {names.count(duplicate)} times"
         yield from self._check_references()
         yield from self._check_deadlines_and_quotas()
         if self.weights is not None and len(self.weights) != self.num_agents:
             yield "weights", f"must have num_agents ({self.num_agents}) entries, got {len(self.weights)}"
         yield from self._check_options()
         if self.reward_function == "weighted" and self.objective_weights is None and self.reward_fn is None:
-            yield "objective_weights", "is needed with reward_function 'weighted', got null"
+            yield "objective_weights", "is required when reward_function is 'weighted'"
 
     def _check_references(self) -> Iterator[tuple[str, str]]:
         """Yield references to agents or resources that do not exist."""
@@ -304,8 +304,10 @@ class EnvironmentConfig(ForeignProblem):
             (f"{path}.{j}", name) for path, named in agents.items() for j, name in enumerate(named)
         ):
             if self.agent_index(agent) < 0:
-                valid = f"0 to {self.num_agents - 1} or {self.agent_ids[0]} to {self.agent_ids[-1]}"
-                yield path, f"must be an agent, {valid}, got {agent!r}"
+                valid = (
+                    f"index (0 to {self.num_agents - 1}) or id ({self.agent_ids[0]} to {self.agent_ids[-1]})"
+                )
+                yield path, f"must be an agent {valid}, got {agent!r}"
         resources: dict[str, Iterable[str]] = {"access": access, "agent_limits": agent_limits}
         resources |= {f"groups.{i}.limits": group.limits for i, group in groups}
         constrained = (
@@ -316,17 +318,18 @@ class EnvironmentConfig(ForeignProblem):
             if self.resource_index(name) < 0:
                 valid = ", ".join(self.resource_ids)
                 hint = did_you_mean(name, self.resource_ids)
-                yield path, f"must be a resource, one of {valid}, got {name!r}.{hint}"
+                yield path, f"must be one of the resources ({valid}), got {name!r}.{hint}"
 
     def _check_deadlines_and_quotas(self) -> Iterator[tuple[str, str]]:
-        """Check that every agent has a valid deadline and belongs to at most one lent group."""
+        """Check that every agent has a valid deadline and belongs to at most one quota (``lent``) group."""
         patience = {} if self.patience is None else self.patience
         if not isinstance(patience, dict):
             patience = dict.fromkeys(self.agent_ids, patience)
         if self.patience is not None and (mismatched := set(self.agent_ids) ^ set(patience)):
             yield (
                 "patience",
-                f"must be one value or list exactly the agents' names, got a mismatch at {min(mismatched)!r}",
+                f"must be a single value or have exactly one entry per agent, but {min(mismatched)!r} is "
+                "missing or is not an agent",
             )
         for length in set(patience.values()):
             try:
@@ -335,18 +338,22 @@ class EnvironmentConfig(ForeignProblem):
                 yield "patience", str(error)
         teams = [self.agent_index(member) for group in self.lent_groups for member in group.agents]
         if len(set(teams)) < len(teams):
-            yield "constraints.groups", "must put each agent in at most one lent group, got an agent in two"
+            yield (
+                "constraints.groups",
+                "an agent is listed more than once in the groups with `lent: true`. Each agent can have "
+                "only one quota",
+            )
 
     def _check_options(self) -> Iterator[tuple[str, str]]:
         if self.topology == "graphml" and self.topology_options.file is None:
-            yield "topology_options.file", "is needed with topology 'graphml'"
+            yield "topology_options.file", "is required when topology is 'graphml'"
         sessions = self.dynamics.sessions
         choices = None if sessions is None or sessions.plan is None else sessions.plan.choices
         if choices is not None and (self.action_type, self.action_size) != ("discrete", len(choices)):
             yield (
                 "dynamics.sessions.plan.choices",
-                f"must have action_size entries, with action_type 'discrete', got {len(choices)} with "
-                f"{self.action_size} and {self.action_type!r}",
+                f"needs action_type 'discrete' and action_size {len(choices)} (one per choice), got "
+                f"{self.action_type!r} and {self.action_size}",
             )
 
     def held_out(self) -> EnvironmentConfig:

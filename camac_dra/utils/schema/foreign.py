@@ -52,6 +52,6 @@ class ForeignProblem(Section):
         if self.factory is not None and "max_episode_length" not in self.model_fields_set:
             yield (
                 "max_episode_length",
-                "must be given with environment.factory: episodes are cut off there, and training lasts "
-                "num_episodes times as many steps",
+                "is required with environment.factory. Episodes are truncated at this length, and training "
+                "runs for num_episodes times this many steps",
             )

@@ -49,12 +49,12 @@ class ModelConfig(Section):
     type: str = setting(
         "actor_critic",
         "Choose the model: actor_critic (PPO on an MLP), policy_gradient (Williams 1992; REINFORCE with a "
-        "baseline if training.gae_lambda is 1), attention or gnn (PPO on graph observations), communication "
-        "(PPO; agents observe themselves and their neighbours' learned messages), choice (PPO; for "
-        "scenarios with one row of features per action), dqn (discrete and multi_discrete actions), sac "
-        "(continuous actions), market (agents learn the value of waiting, and trade), auction (agents learn "
-        "the value of winning; the highest bid takes all), evolution (evolution strategies on small "
-        "networks), or the dotted path of your own BaseModel (PPO).",
+        "baseline if training.gae_lambda is 1), attention or gnn (PPO on graph observations), "
+        "communication (PPO; agents observe themselves and their neighbours' learned messages), choice "
+        "(PPO; for scenarios with one row of features per action), dqn (discrete and multi_discrete "
+        "actions), sac (continuous actions), market (agents learn the value of waiting, and trade), "
+        "auction (agents learn the value of winning; the highest bid takes all), evolution (evolution "
+        "strategies on small networks), or the dotted path of a custom BaseModel (PPO).",
     )
     state_size: Count = setting(64, "This is an alias of environment.observation_size.", If.ALLOCATION)
     action_size: Count = setting(10, "This is an alias of environment.action_size.", If.ALLOCATION, If.LEVELS)
@@ -70,7 +70,7 @@ class ModelConfig(Section):
     )
     body: Text | None = setting(
         None,
-        "Choose the bidding network: attention, gnn, communication, or the dotted path of your own "
+        "Choose the bidding network: attention, gnn, communication, or the dotted path of a custom "
         "BaseModel. The first three let an agent's bid for one resource depend on its other resources. If "
         "null, an MLP is used.",
         If.MARKET,
@@ -134,8 +134,8 @@ class ModelConfig(Section):
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check the type and body, and that the number of heads divides the layer width."""
         if "<locals>" in self.type:
-            rule = "must be defined at the top level of a module or script, so that a checkpoint can name it"
-            yield "type", f"{rule}, got {self.type}, which is defined in a function"
+            remedy = "Define it at the top level of a module or script, so that a checkpoint can refer to it"
+            yield "type", f"{self.type} is defined inside a function. {remedy}"
         elif self.type not in KNOWN_MODELS and not re.fullmatch(DOTTED, self.type):
             expected = f"must be one of {', '.join(KNOWN_MODELS)}, or the dotted path of a class"
             yield "type", f"{expected}, got {self.type!r}.{did_you_mean(self.type, KNOWN_MODELS)}"
@@ -145,9 +145,9 @@ class ModelConfig(Section):
         if self.bidding == "slack" and self.body is not None:
             yield "body", f"must be null with model.bidding 'slack', got {self.body!r}"
         if not self.hidden_sizes and self.network not in _MAY_BE_LINEAR:
-            yield "hidden_sizes", f"must be a list of at least 1 with model.type {self.type!r}, got []"
+            yield "hidden_sizes", f"must have at least one layer with model.type {self.type!r}, got []"
         split = "hidden_sizes" if self.network == "gnn" else "attention_width"
         widths = self.hidden_sizes if self.network == "gnn" else [self.attention_width]
         in_heads = self.network in ENTITY_MODELS and (self.network, self.aggregation) != ("gnn", "mean")
         if in_heads and any(width % self.num_heads for width in widths):
-            yield "num_heads", f"must divide model.{split}, {getattr(self, split)}, got {self.num_heads}"
+            yield "num_heads", f"must divide model.{split} ({getattr(self, split)}), got {self.num_heads}"

@@ -48,7 +48,7 @@ def _check_day(text: str) -> str:
     with suppress(ValueError):
         if date.fromisoformat(text).isoformat() == text:
             return text
-    raise ValueError(f"must be a day as YYYY-MM-DD, got {text!r}")
+    raise ValueError(f"must be a date in the form YYYY-MM-DD, got {text!r}")
 
 
 def _check_timezone(name: str) -> str:
@@ -225,7 +225,7 @@ class SessionsEvaluation(Section):
 
 
 class SessionPlan(Section):
-    """The plan a session would follow on its own: use the most profitable steps before its departure.
+    """A session's uncoordinated schedule, which uses the most profitable steps before its departure.
 
     By the current forecasts, a unit served h steps later gains ``stay^h * (worth - price_h)``. Sessions that
     are overdue or announced no departure are served at once.
@@ -238,8 +238,9 @@ class SessionPlan(Section):
     worth: Positive = setting(16.0, "Set the value of one served unit, in the same unit as the price.")
     choices: list[Stay] | None = setting(
         None,
-        "List one value of stay for each action level. An agent picks one and requests the amount that the "
-        "corresponding plan would, regardless of max_multiple. If null, action levels are amounts.",
+        "List one `stay` probability for each action level. An agent's action selects a probability, and "
+        "the agent requests the amount planned with it, regardless of max_multiple. If null, action levels "
+        "are amounts.",
         min_length=2,
     )
 
@@ -324,7 +325,7 @@ class DynamicsConfig(Section):
 
     kind: str = setting(
         "synthetic",
-        f"Choose the scenario: one of {', '.join(KINDS)}, or the dotted path of your own Dynamics class.",
+        f"Choose the scenario: one of {', '.join(KINDS)}, or the dotted path of a custom Dynamics class.",
     )
     options: dict[str, Any] = setting(
         dict,
@@ -345,10 +346,13 @@ class DynamicsConfig(Section):
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check that the kind is built in or a dotted path, and that its section is present."""
         if self.kind not in KINDS and not re.fullmatch(DOTTED, self.kind):
-            rule = f"must be one of {', '.join(KINDS)}, or the dotted path of a Dynamics, got {self.kind!r}"
+            rule = (
+                f"must be one of {', '.join(KINDS)}, or the dotted path of a Dynamics class, got "
+                f"{self.kind!r}"
+            )
             yield "kind", f"{rule}.{did_you_mean(self.kind, KINDS)}"
         if self.kind in _OWN_SECTION and getattr(self, self.kind) is None:
-            yield self.kind, f"is needed with dynamics.kind {self.kind!r}"
+            yield self.kind, f"is required when dynamics.kind is {self.kind!r}"
         if not isinstance(self.options.get("evaluation", {}), dict):
             yield "options.evaluation", f"must be a mapping of options, got {self.options['evaluation']!r}"
 
@@ -370,7 +374,7 @@ class DynamicsConfig(Section):
 
     @property
     def has_price_trace(self) -> bool:
-        """Whether queued work pays a recorded price."""
+        """Whether the dynamics replay a price trace."""
         replayed = self.kind == "replay" and self.replay is not None and self.replay.price is not None
         return replayed or self.kind == "gpu_carbon"
 

@@ -244,7 +244,7 @@ class TrainingConfig(Section):
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check that early stopping has evaluations, and that worker counts and epsilons are in order."""
         if self.early_stopping and self.evaluation_interval is None:
-            yield "evaluation_interval", "must be a number when early_stopping is true, got null"
+            yield "evaluation_interval", "is required when early_stopping is true"
         if (self.min_workers or 0) > self.num_workers:
             yield "min_workers", f"must be at most num_workers ({self.num_workers}), got {self.min_workers}"
         if self.epsilon_start < self.epsilon_end:

@@ -92,7 +92,7 @@ def parse_int(text: str, base: int = 10) -> int:
     """Parse an integer; raise `ConfigurationError` unless its magnitude is below 2^63."""
     if len(text) <= MAX_DIGITS and abs(number := int(text, base)) < 2**63:
         return number
-    raise ConfigurationError(f"a whole number must be below 2^63, got one of {len(text)} digits")
+    raise ConfigurationError(f"an integer with {len(text)} digits is too large. Integers must be below 2^63")
 
 
 def parse_yaml(
@@ -115,7 +115,9 @@ def parse_yaml(
             return None
         for count, (path, line) in enumerate(_walk(node, "", 0)):
             if count > MAX_NODES:
-                raise ConfigurationError(f"{name}: must have at most {MAX_NODES} entries, aliases included")
+                raise ConfigurationError(
+                    f"{name}: has more than {MAX_NODES} entries after aliases are expanded"
+                )
             if places is not None:
                 places.setdefault(path, f"line {line}")
         if retype is not None:
@@ -128,7 +130,7 @@ def parse_yaml(
     except yaml.YAMLError as error:
         raise ConfigurationError(f"{name}: not valid YAML: {error}") from None
     except RecursionError:
-        raise ConfigurationError(f"{name}: must be nested at most {DEEPEST} levels deep") from None
+        raise ConfigurationError(f"{name}: is nested more than {DEEPEST} levels deep") from None
 
 
 def plain_tag(text: str) -> str:

@@ -1,4 +1,4 @@
-"""A table as a pandas ``DataFrame``, with the types that pandas gives a comma-separated file."""
+"""Read a table into a pandas ``DataFrame``, with the same dtypes as ``pandas.read_csv`` would infer."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _IP_ADDRESS = r"(?:(?:25[0-5]|2[0-4]\d|1?\d?\d)\.){3}(?:25[0-5]|2[0-4]\d|1?\d?\d
 
 
 def read_frame(path: Path) -> pd.DataFrame:
-    """Return a table; for a plain comma-separated file, the result of ``pandas.read_csv``.
+    """Read a table. For a plain comma-separated file, the result equals that of ``pandas.read_csv``.
 
     Raises:
         TraceError: the file cannot be read, a row is too wide, or a number is ambiguous.

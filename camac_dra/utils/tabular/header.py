@@ -50,7 +50,7 @@ def data_above(head: str, header: Header) -> int | None:
 
 
 def first_header(head: str) -> Header | None:
-    """Detect a table's header; return None if it is a comma-separated first row, or if unsure."""
+    """Detect a table's header; return None if it is unclear, or if pandas's defaults would find it."""
     rows = {separator: _filled_rows(head, separator) for separator in ";\t,|"}  # the first wins a tie
     if not all(rows.values()):
         return None

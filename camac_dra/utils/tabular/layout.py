@@ -133,7 +133,7 @@ def _is_data(row: Sequence[str], usual: Sequence[str], min_cells: float) -> bool
 
 
 def _header_score(row: Sequence[str], usual: Sequence[str]) -> int:
-    """Score a row as a header: distinct short names count for it, and dates above dates against it."""
+    """Score a row as a header. Distinct short names raise the score; dates in date columns lower it."""
     dates = sum(kind == "date" == kind_of(cell) for cell, kind in zip(row, usual, strict=False))
     return len({cell for cell in row if 0 < len(cell) <= _LONG}) - 2 * dates
 

@@ -12,7 +12,7 @@ MOST_CELLS = 100_000_000
 def check_size(name: str, rows: int, columns: int) -> None:
     """Raise `TraceError` if a table has too many columns, or cells."""
     if columns > MAX_COLUMNS:
-        raise TraceError(f"{name}: must have at most {MAX_COLUMNS:,} columns, got {columns:,}")
+        raise TraceError(f"{name}: has {columns:,} columns, but the limit is {MAX_COLUMNS:,}")
     if rows * columns > MOST_CELLS:
         size = f"{rows:,} rows x {columns:,} columns"
-        raise TraceError(f"{name}: must have at most {MOST_CELLS:,} cells, got {size}")
+        raise TraceError(f"{name}: has {size}, but the limit is {MOST_CELLS:,} cells")

@@ -22,7 +22,7 @@ _LINE_FEED = ord("\n")
 
 @dataclass(frozen=True)
 class _Rows:
-    """J whole rows of a text of L bytes."""
+    """A block of complete rows: J rows in L bytes of text."""
 
     text: np.ndarray  # (L,)
     lengths: np.ndarray  # (J,) in bytes, with the line feed
@@ -39,7 +39,7 @@ class _Rows:
 def read_rows(
     name: str, chunks: Iterable[bytes], header: Header, columns: Sequence[int]
 ) -> Iterator[pd.DataFrame]:
-    """Yield the stripped cells of some ``columns``, indexed by their lines. Missing last cells are empty.
+    """Yield the stripped cells of ``columns`` in chunks, indexed by line number; short rows are padded.
 
     Raises:
         TraceError: a row has more cells than the header, or a quotation mark is never closed.
@@ -59,9 +59,9 @@ def read_rows(
 
 def too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceError:
     """Return the error for a row that is wider than its header."""
-    rule = f"must have at most {len(header.names)} cells, as line {header.line} has"
-    hint = f"put cells that contain {header.separator!r} in quotation marks"
-    return TraceError(f"{name}, line {line}: {rule}, got {cells}: {hint}")
+    problem = f"has {cells} cells, but the header in line {header.line} has only {len(header.names)}"
+    hint = f"Put cells that contain {header.separator!r} in quotation marks"
+    return TraceError(f"{name}, line {line}: {problem}. {hint}")
 
 
 def _whole_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[_Rows]:
@@ -79,15 +79,15 @@ def _whole_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[
         line += rest.count(b"\n", 0, len(rows.text))
         rest = rest[len(rows.text) :]
         if len(rest) > _LONGEST_ROW and b'"' not in rest:
-            raise TraceError(f"{name}, line {line}: must have at most {_LONGEST_ROW:,} bytes, got more")
+            raise TraceError(f"{name}, line {line}: is longer than the limit of {_LONGEST_ROW:,} bytes")
         if len(rest) > _LONGEST_ROW:
             break
     if rest:
-        raise TraceError(f"{name}, line {line}: must close its quotation marks, got an unclosed one")
+        raise TraceError(f"{name}, line {line}: a quotation mark is never closed")
 
 
 def _split(text: bytes, separator: str, line: int) -> _Rows:
-    """Return the whole rows of a text that begins in this ``line``."""
+    """Split a text into complete rows; ``line`` is the number of its first line."""
     codes = np.frombuffer(text, np.uint8)
     marks = np.flatnonzero((codes == _LINE_FEED) | (codes == ord(separator)))
     breaks = marks[codes[marks] == _LINE_FEED]
@@ -112,7 +112,7 @@ def _quoted(text: bytes, separator: str) -> np.ndarray:
 
 
 def _cells(rows: _Rows, header: Header, columns: Sequence[int]) -> pd.DataFrame:
-    """Return some columns of rows that are no wider than their header."""
+    """Parse the selected ``columns`` of a block of rows. No row may be wider than the header."""
     names = [str(column) for column in range(len(header.names))]
     missing = np.repeat(np.cumsum(rows.lengths) - 1, len(names) - rows.widths)
     text = np.insert(rows.text, missing, ord(header.separator)) if len(missing) else rows.text

@@ -24,10 +24,10 @@ _OTHER_SCRIPTS = ["cp932", "gb2312", "euc_kr", "big5", "cp1251", "cp1253", "cp12
 
 
 class TextFile:
-    """A text in any usual encoding, or a sheet of a workbook as comma-separated text; gzipped or not.
+    """A table file, read as UTF-8 text. It may use any common encoding, be gzipped, or be a workbook.
 
     Attributes:
-        notes: the assumptions that were made, in sentences.
+        notes: messages for the user about the assumptions made while reading.
     """
 
     def __init__(self, path: Path, max_bytes: int, sheet: str | None = None, hint: str = "left out:") -> None:
@@ -46,7 +46,7 @@ class TextFile:
             raw = b"".join(unpacked(path, max_bytes))
             self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(max_bytes, MOST_BYTES), hint)
         elif sheet is not None:
-            raise TraceError(f"{path}: must be a workbook (.xlsx) to have the sheet {sheet!r}")
+            raise TraceError(f"{path}: is not a workbook (.xlsx), so it has no sheet {sheet!r}")
         self._encoding = self._find_encoding()
 
     def chunks(self) -> Iterator[bytes]:
@@ -71,10 +71,10 @@ class TextFile:
             return "utf-8"
         if re.search(rb"[\x01-\x08]", head):
             line, byte = fault
-            raise TraceError(f"{self._path}, line {line}: must be text in UTF-8, got byte {byte:#04x}")
+            raise TraceError(f"{self._path}, line {line}: is not valid UTF-8 text (byte {byte:#04x})")
         encoding = _code_page(head.replace(b"\0", b""))
         name = encoding.replace("cp125", "Windows-125")
-        self.notes.append(f"The text is not in UTF-8: it is read as {name}.")
+        self.notes.append(f"The text is not in UTF-8, so it is read as {name}.")
         return encoding
 
 
@@ -93,13 +93,13 @@ def unpacked(path: Path, max_bytes: int) -> Iterator[bytes]:
                 yield from iter(lambda: file.read(_CHUNK), b"")
     except OSError as error:
         if error.errno == errno.EFBIG:
-            size = f"{max_bytes:,} bytes, got {path.stat().st_size:,}"
-            raise TraceError(f"{path}: must have at most {size}: export fewer rows or columns") from None
-        raise TraceError(f"{path}: must be a readable file, got: {error.strerror}") from None
+            size = f"{path.stat().st_size:,} bytes, but the limit is {max_bytes:,}"
+            raise TraceError(f"{path}: has {size}. Export fewer rows or columns") from None
+        raise TraceError(f"{path}: cannot be read: {error.strerror}") from None
 
 
 def with_line_feeds(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield chunks of a text with line feeds in place of the line breaks of Windows and old Macs."""
+    """Yield chunks of text with CRLF and CR line endings converted to LF."""
     after_return = False
     for chunk in chunks:
         rest = chunk.removeprefix(b"\n") if after_return else chunk
@@ -118,12 +118,10 @@ def _gunzipped(path: Path, file: gzip.GzipFile, max_bytes: int) -> Iterator[byte
     try:
         while chunk := file.read(_CHUNK):
             if file.tell() > max_bytes:
-                raise TraceError(
-                    f"{path}: must have at most {max_bytes:,} bytes when it is unpacked, got more"
-                )
+                raise TraceError(f"{path}: exceeds the limit of {max_bytes:,} bytes when decompressed")
             yield chunk
     except (OSError, EOFError, zlib.error) as error:
-        raise TraceError(f"{path}: must be a whole .gz file, got: {error}") from None
+        raise TraceError(f"{path}: is a damaged or incomplete .gz file: {error}") from None
 
 
 def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:

@@ -66,7 +66,7 @@ def sheet_as_text(
                 others = ", ".join(other for other in titles if other != title)
                 note = f"Sheet {title!r} is read; {hint} {others}."
                 return text.getvalue().encode(), [note] * bool(others)
-    raise TraceError(f"{name}: must have a sheet with cells, got none")
+    raise TraceError(f"{name}: all sheets are empty")
 
 
 @contextmanager
@@ -90,7 +90,7 @@ def _opened(name: str, raw: bytes, max_bytes: int) -> Iterator[CalamineWorkbook]
         )
         if not isinstance(error, (*read_errors, OverflowError)) and type(error).__name__ != "PanicException":
             raise
-        raise TraceError(f"{name}: must be an undamaged workbook (.xlsx or .xls), got: {error}") from None
+        raise TraceError(f"{name}: cannot be read as a workbook (.xlsx or .xls): {error}") from None
 
 
 def _check_archive(name: str, raw: bytes, max_bytes: int) -> None:
@@ -98,14 +98,14 @@ def _check_archive(name: str, raw: bytes, max_bytes: int) -> None:
     with zipfile.ZipFile(io.BytesIO(raw)) as file:
         size = sum(part.file_size for part in file.infolist())
         if size > (allowed := min(_XML_OVERHEAD * max_bytes, max(_SMALL, _PACKED * len(raw)))):
-            remedy = "save the sheet as CSV"
+            remedy = "Save the sheet as CSV"
             if allowed < _XML_OVERHEAD * max_bytes:
                 remedy = (
-                    f"a workbook that unpacks to over {_PACKED} times its size may be a zip bomb; {remedy}"
+                    f"A workbook that unpacks to over {_PACKED} times its size may be a zip bomb. {remedy}"
                 )
-            raise TraceError(f"{name}: must have at most {allowed:,} bytes unpacked, got {size:,}: {remedy}")
+            raise TraceError(f"{name}: unpacks to {size:,} bytes, but the limit is {allowed:,}. {remedy}")
         if "xl/workbook.xml" not in file.namelist():
-            raise TraceError(f"{name}: must be a workbook (.xlsx), got another zip archive: unpack it first")
+            raise TraceError(f"{name}: is a zip archive, but not a workbook (.xlsx). Unpack it first")
         shared = b"".join(file.read(part) for part in file.namelist() if part.endswith("sharedStrings.xml"))
         lengths = np.diff(
             [*(found.start() for found in re.finditer(rb"<(?:\w+:)?si[ >/]", shared)), len(shared)]
@@ -116,22 +116,20 @@ def _check_archive(name: str, raw: bytes, max_bytes: int) -> None:
 
 
 def _check_sheet(name: str, xml: bytes, lengths: np.ndarray, max_bytes: int) -> None:
-    """Raise `TraceError` if a sheet has values too far apart, or uses shared texts too often.
+    """Raise `TraceError` if a sheet spans too many cells, or its shared strings expand to too much text.
 
-    ``lengths`` are the bytes of each shared text.
+    ``lengths`` holds the size of each shared string in bytes.
     """
     if far := set(re.findall(rb' r="([A-Z]{2,3})\d+"[^>/]*>', xml)):  # 26 columns are always few enough
         width = max(sum((sign - 64) * 26**n for n, sign in enumerate(reversed(letters))) for letters in far)
         height = max(map(int, re.findall(rb' r="[A-Z]+(\d{4,9})"[^>/]*>', xml)), default=1)
         if width * height > _MAX_CELLS:
             size = f"{height:,} rows x {width:,} columns"
-            raise TraceError(f"{name}: must have at most {_MAX_CELLS:,} cells in a sheet, got {size}")
+            raise TraceError(f"{name}: a sheet spans {size}, but the limit is {_MAX_CELLS:,} cells")
     if lengths.max(initial=0) * xml.count(b't="s"') > max_bytes:
         used = np.array([*map(int, re.findall(rb't="s"[^>]*>\s*<(?:\w+:)?v>(\d{1,9})', xml))], int)
         if (text := int(lengths[used[used < len(lengths)]].sum())) > max_bytes:
-            raise TraceError(
-                f"{name}: must have at most {max_bytes:,} bytes of text in a sheet, got {text:,}"
-            )
+            raise TraceError(f"{name}: a sheet has {text:,} bytes of text, but the limit is {max_bytes:,}")
 
 
 def _text(value: object) -> str:
