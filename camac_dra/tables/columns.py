@@ -141,8 +141,8 @@ def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str
 
 def parse_columns(cells: Cells, decimal: str | None = None, *, day_first: bool | None = None) -> list[Column]:
     """Parse all columns. The ``decimal`` separator and ``day_first`` are inferred if they are None."""
-    named = _without_headings([_column(name, found) for name, found in _split_key_values(cells)])
-    columns = [_without(column, _NO_VALUE) for column in named]
+    named = _blank_repeated_headers([_make_column(name, found) for name, found in _split_key_values(cells)])
+    columns = [_blank_out(column, _NO_VALUE) for column in named]
     numeric = [
         one for one in columns if numbers.numeric_share(sample_texts(one.texts, one.codes)) > _MAJORITY
     ]
@@ -159,7 +159,7 @@ def parse_columns(cells: Cells, decimal: str | None = None, *, day_first: bool |
     return columns
 
 
-def _without_headings(columns: list[Column]) -> list[Column]:
+def _blank_repeated_headers(columns: list[Column]) -> list[Column]:
     """Blank out repeated header lines, which occur in concatenated files."""
     again = np.ones(len(columns[0].codes), bool)
     for column in (columns[0], columns[-1]):
@@ -188,7 +188,7 @@ def _split_key_values(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
             yield f"{name} {key}", pa.DictionaryArray.from_arrays(column.indices, values)
 
 
-def _column(name: str, cells: pa.DictionaryArray) -> Column:
+def _make_column(name: str, cells: pa.DictionaryArray) -> Column:
     """Build a column with whitespace trimmed, and with placeholders such as n/a treated as empty."""
     codes = pc.fill_null(cells.indices, -1).to_numpy(zero_copy_only=False)
     texts = cells.dictionary
@@ -198,10 +198,10 @@ def _column(name: str, cells: pa.DictionaryArray) -> Column:
         alike = plain.dictionary_encode()
         codes = np.append(alike.indices.to_numpy(), -1)[codes]
         texts = alike.dictionary
-    return _without(Column(name, codes.astype(np.int32), texts), _MISSING_TEXTS)
+    return _blank_out(Column(name, codes.astype(np.int32), texts), _MISSING_TEXTS)
 
 
-def _without(column: Column, texts: Sequence[str]) -> Column:
+def _blank_out(column: Column, texts: Sequence[str]) -> Column:
     """Return a column in which cells that match one of the lower-case ``texts`` are empty."""
     empty = pc.is_in(pc.utf8_lower(column.texts), pa.array(texts)).to_numpy(zero_copy_only=False)
     if not empty.any():

@@ -196,10 +196,10 @@ def configuration(
     waiting = (
         f"  patience: {inline_yaml(known['patience'])}\n{_PATIENCE}" if "patience" in known else _NO_DEADLINE
     )
-    weights = _weights(known, derived.costs)
-    alike = "" if weights else _EQUAL_WEIGHTS
-    constraints = _lines("  ", constraints=known.get("constraints"))
-    replay = _lines("      ", price=price, timezone=derived.timezone)
+    weights = _format_weights(known, derived.costs)
+    equal_weights_hint = "" if weights else _EQUAL_WEIGHTS
+    constraints = _format_settings("  ", constraints=known.get("constraints"))
+    replay = _format_settings("      ", price=price, timezone=derived.timezone)
     return f"""\
 # Made from {source}. Other settings have their defaults: docs/settings.md.
 
@@ -222,7 +222,7 @@ environment:
       end: {last}
       # The held-out end of the trace runs as one episode, so that no backlog is dropped between episodes.
       evaluation: {{start: {held_out}, episode_length: {len(demand.times) - first}}}
-{alike}  contention: 0.0  # above 0 if overload makes part of the capacity unusable
+{equal_weights_hint}  contention: 0.0  # above 0 if overload makes part of the capacity unusable
 
 model:
   type: market  # agents learn what waiting is worth to them, and trade: docs/market.md
@@ -236,17 +236,17 @@ training:
 """
 
 
-def _weights(known: Mapping[str, Any], costs: Costs | None) -> str:
+def _format_weights(known: Mapping[str, Any], costs: Costs | None) -> str:
     """Return the YAML lines for the agents' weights, from ``costs`` if given, or else from ``known``."""
     if costs is None:
-        return _lines("  ", weights=known.get("weights"))
+        return _format_settings("  ", weights=known.get("weights"))
     weights = inline_yaml(costs.weights)
     return _COSTS.format(
         mean=costs.mean_price, weights=weights, times=costs.loss_cost + 1, loss_cost=costs.loss_cost
     )
 
 
-def _lines(indent: str, **settings: Any) -> str:
+def _format_settings(indent: str, **settings: Any) -> str:
     """Return a line of YAML for each setting that is not None."""
     return "".join(
         f"{indent}{name}: {inline_yaml(value)}\n" for name, value in settings.items() if value is not None

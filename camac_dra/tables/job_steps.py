@@ -49,7 +49,7 @@ def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
         _check_one_row_per_job(name, ids[0])
         return np.zeros_like(steps)
     cut = np.all([_matches(column, _CUT_BEFORE_DOT) for column in ids], axis=0)
-    return _with_cut_steps(name, columns, ids[0], steps, cut) if cut.any() else steps
+    return _add_truncated_steps(name, columns, ids[0], steps, cut) if cut.any() else steps
 
 
 def _matches(column: Column, pattern: str) -> np.ndarray:
@@ -94,7 +94,7 @@ def _check_one_row_per_job(name: str, ids: Column) -> None:
         )
 
 
-def _with_cut_steps(
+def _add_truncated_steps(
     name: str, columns: Sequence[Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> np.ndarray:
     """Add to the mask ``steps`` (J,) the job steps whose id was truncated before the dot (``cut``)."""

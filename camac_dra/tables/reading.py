@@ -85,7 +85,7 @@ def read_demand(
         raise
 
 
-def _table_of(path: str | Path, columns: Columns) -> Table:
+def _read_long_table(path: str | Path, columns: Columns) -> Table:
     """Read a table, unpivoting it if its headings are times."""
     cells = read_cells(Path(path), columns.sheet)
     order = day_first(columns)
@@ -95,7 +95,7 @@ def _table_of(path: str | Path, columns: Columns) -> Table:
     return table
 
 
-def _roles_of(table: Table, overrides: RoleOverrides) -> Roles:
+def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
     """Return the roles of the columns.
 
     Raises:
@@ -112,14 +112,14 @@ def _roles_of(table: Table, overrides: RoleOverrides) -> Roles:
 
 
 def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
-    table = _table_of(path, columns)
+    table = _read_long_table(path, columns)
     overrides = RoleOverrides.of(table, columns)
-    roles = _roles_of(table, overrides)
+    roles = _infer_checked_roles(table, overrides)
     quotas, parts = _apply_kind_and_quota(roles, table, overrides)
     roles.sessions = choice.made and _are_sessions(roles, overrides)
     rows = usable_rows(roles, table)
     grid = steps_of(rows, roles, choice, table.notes)
-    agents, resources, places = _cells_of(roles, rows)
+    agents, resources, places = _index_cells(roles, rows)
     shape = _count_steps(grid, rows), len(agents), len(resources)
     _check_shape(table.name, shape, roles, stepped=choice.seconds is not None and grid.form is not Form.STEPS)
     amounts, number = _aggregate(grid, rows, places, shape)
@@ -127,12 +127,12 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     wide = roles.agent is None and len(roles.amounts) > 1 and not (rows.counted or rows.written_on_change)
     if wide and roles.resource is None and roles.how != "sum" and grid.form in (Form.STEPS, Form.LEVELS):
         table.notes += fill_missing(grid, amounts, number)
-    agents, amounts = _without_sum(agents, amounts, table.notes)
+    agents, amounts = _drop_totals(agents, amounts, table.notes)
     if roles.resource is not None:
-        resources, amounts = _without_sum(resources, amounts.swapaxes(1, 2), table.notes)
+        resources, amounts = _drop_totals(resources, amounts.swapaxes(1, 2), table.notes)
         amounts = amounts.swapaxes(1, 2)
     if grid.form is Form.JOBS and not overrides.amounts:
-        _offer_held_rows(roles, table, rows.end)
+        _offer_row_count(roles, table, rows.end)
     times = grid.times(len(amounts))
     if grid.dates and roles.when.local and grid.form is Form.STEPS:
         table.notes += even_out_clock_changes(times, grid.seconds, number, amounts)
@@ -155,7 +155,7 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     demand.irregular = grid.form is not Form.STEPS
     demand.sessions = grid.form is Form.SPREAD and rows.sessions and grid.seconds is not None
     if grid.form is Form.JOBS and rows.end:
-        demand.jobs = job_log(rows, _renumbered(places, all_names, demand), roles.when.unit, grid.step)
+        demand.jobs = job_log(rows, _remap_indices(places, all_names, demand), roles.when.unit, grid.step)
         roles.unused.pop(rows.limit_column or "", None)
     if choice.seconds is not None:
         demand = with_step(demand, choice.seconds, table.notes)
@@ -177,7 +177,7 @@ def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
     return energy and used_up and (ends or roles.when.has_topic("start") or not roles.readings)
 
 
-def _renumbered(
+def _remap_indices(
     cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
 ) -> list[tuple[np.ndarray, np.ndarray]]:
     """Map indices into ``names`` to the demand's agent and resource indices; removed totals map to -1."""
@@ -186,7 +186,7 @@ def _renumbered(
     return [(agents[agent], resources[resource]) for agent, resource in cells]
 
 
-def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
+def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
     """Offer counting rows as an alternative to treating each row as a job that occupies one unit."""
     unnamed = (
         end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
@@ -246,7 +246,7 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
         )
 
 
-def _cells_of(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
+def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
     """Return the agents, the resources, and each row's (J,) agent and resource index per amount column."""
     names = [column.name for column in roles.amounts]
     if roles.agent is None and roles.resource is None:
@@ -305,7 +305,9 @@ def _aggregate(
             counts[pd.Series(combined(pd.factorize(rows.times)[0], rows.series())).duplicated()] = False
         add(number, place, counts)
         if grid.form is Form.LEVELS:
-            amounts = _means(amounts, number, len(amounts) if rows.written_on_change else _MAX_FILLED_STEPS)
+            amounts = _mean_readings(
+                amounts, number, len(amounts) if rows.written_on_change else _MAX_FILLED_STEPS
+            )
         return amounts, number
     for at, sign in ((place, 1.0), (place + rows.durations / grid.step, -1.0)):
         part = (at % 1.0)[:, None]
@@ -315,7 +317,7 @@ def _aggregate(
     return amounts.clip(0.0).round(9), number
 
 
-def _means(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.ndarray:
+def _mean_readings(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.ndarray:
     """Return the mean reading in each step (T, N, R), forward-filling gaps of up to ``steps`` steps."""
     place = np.arange(len(amounts), dtype=np.int32).reshape(-1, 1, 1)
     last = np.maximum.accumulate(np.where(number > 0, place, -1), axis=0)
@@ -324,7 +326,7 @@ def _means(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.ndarray:
     return np.where((last >= 0) & (following - last <= steps + 1), means, 0.0)
 
 
-def _without_sum(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tuple[list[str], np.ndarray]:
+def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tuple[list[str], np.ndarray]:
     """Remove agents whose amounts (T, N, R) are the sum of others.
 
     An agent labelled as a total may also sum many steps at once, at the end of each week or of the table.

@@ -34,7 +34,7 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
     Raises:
         TraceError: the chosen step does not suit the rows.
     """
-    grid = _grid_of(rows, roles, notes)
+    grid = _infer_grid(rows, roles, notes)
     _set_form(grid, rows, roles, choice, notes)
     set_step(grid, rows, choice, roles, notes)
     if grid.form is Form.SPREAD:
@@ -95,7 +95,7 @@ def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
     return bool(usual > 0.0 and (is_submission(roles.when.names[0]) or not back_to_back))
 
 
-def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
+def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
     """Return the steps of a table; the rows' times are adjusted for clock changes and lengths of months."""
     dates = roles.when.dates
     months = None
@@ -137,10 +137,10 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
             grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _MAX_SUBSTEPS)))
         grid.form = Form.JOBS
         rows.durations = _resolve_open_ends(rows, grid.step, notes)
-        _to_sizes(rows, roles, rows.durations * roles.when.unit, notes)
+        _divide_by_runtime(rows, roles, rows.durations * roles.when.unit, notes)
 
 
-def _to_sizes(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
+def _divide_by_runtime(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
     """Convert amounts such as GPU-hours to GPUs, by dividing by the runtime in ``seconds`` (J,)."""
     for place, column in enumerate(roles.amounts):
         if (held := unit_time(column.name)) is not None:

@@ -76,13 +76,15 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
     seconds = choice.seconds
     if seconds is not None and only_dates and seconds % DAY:
         raise TraceError(
-            f"--step: must be a whole number of days, got {_in_words(seconds)}. The table has no times of day"
+            f"--step: must be a whole number of days, got {_format_duration(seconds)}. The table has no "
+            "times of day"
         )
     readings = grid.readings and grid.form not in LASTING
     if seconds is not None and readings and not _is_multiple(seconds, grid.seconds):
         raise TraceError(
-            f"--step: must be a multiple of the time between readings ({_in_words(grid.seconds)}), got "
-            f"{_in_words(seconds)}"
+            f"--step: must be a multiple of the time between readings ({_format_duration(grid.seconds)}), "
+            "got "
+            f"{_format_duration(seconds)}"
         )
     if seconds is not None and seconds > 2.0 * _session_step(grid, rows, roles.when.unit):
         notes.append("Steps are longer than many sessions, so peak power is understated.")
@@ -140,21 +142,23 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     """
     if demand.first_month is not None:
         raise TraceError(
-            f"--step: cannot be set to {_in_words(seconds)}, because the table has monthly steps. Omit the "
+            f"--step: cannot be set to {_format_duration(seconds)}, because the table has monthly steps. "
+            "Omit the "
             "option"
         )
     if demand.step_seconds is None or demand.step_seconds == seconds:
         return replace(demand, step_seconds=seconds)
     if not _is_multiple(seconds, demand.step_seconds):
-        own = _in_words(demand.step_seconds)
+        own = _format_duration(demand.step_seconds)
         raise TraceError(
-            f"--step: must be a multiple of the table's own step ({own}), got {_in_words(seconds)}"
+            f"--step: must be a multiple of the table's own step ({own}), got {_format_duration(seconds)}"
         )
     parts = round(seconds / demand.step_seconds)
     steps, rest = divmod(len(demand.times), parts)
     if steps < MIN_STEPS:
         raise TraceError(
-            f"--step: a length of {_in_words(seconds)} leaves too few steps ({steps}); at least {MIN_STEPS} "
+            f"--step: a length of {_format_duration(seconds)} leaves too few steps ({steps}); at least "
+            f"{MIN_STEPS} "
             "are needed"
         )
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
@@ -164,7 +168,8 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
         )
     if rest:
         notes.append(
-            f"The last {rest:,} of the table's own steps do not fill a whole step of {_in_words(seconds)}: "
+            f"The last {rest:,} of the table's own steps do not fill a whole step of "
+            f"{_format_duration(seconds)}: "
             "left out."
         )
     gaps = demand.gaps & demand.has_gaps
@@ -187,7 +192,7 @@ def _is_multiple(length: float, step: float) -> bool:
     return length >= step and bool(np.isclose(length / step, round(length / step), rtol=1e-9))
 
 
-def _in_words(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     """Format a duration with its number, such as "1 hour" or "15 minutes"."""
     length = format_step(seconds)
     return length if length[0].isdigit() else f"1 {length}"

@@ -59,7 +59,7 @@ class Trace:
         self._check_unused(required, optional)
         self._size = 0
         self._first: list[str] = []  # the cells of the first row
-        self._decimal_signs = self._survey()
+        self._decimal_signs = self._scan_rows()
         if not self._size:
             raise TraceError(f"{path}: has no rows below its header")
 
@@ -203,7 +203,7 @@ class Trace:
             elif near := difflib.get_close_matches(folded(heading), missing, 1, _SIMILAR):
                 self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
 
-    def _survey(self) -> list[str]:
+    def _scan_rows(self) -> list[str]:
         """Count the rows and keep the first; return the decimal sign of each column, empty if unknown."""
         separator = self._header.separator
         signs = [set[str]() for _ in self.columns]

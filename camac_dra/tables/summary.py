@@ -20,8 +20,8 @@ _FEWER_COLUMNS = "Every column counts as a team. To use only some of them, pass 
 def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> list[str]:
     """Return a line for each role, with its columns and their content. ``end`` names the duration columns."""
     lines = [
-        ("when", abridge(roles.when.names, " and "), _when(demand, roles, end)),
-        ("who", roles.agent.name if roles.agent else "each column", _agents(demand)),
+        ("when", abridge(roles.when.names, " and "), _describe_time(demand, roles, end)),
+        ("who", roles.agent.name if roles.agent else "each column", _describe_agents(demand)),
     ]
     if len(demand.agents) > 1:
         lines.append(("", "", _OTHER_COLUMN if roles.agent else _FEWER_COLUMNS))
@@ -34,7 +34,7 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
             )
         )
     means = demand.amounts.sum(axis=1).mean(axis=0)  # (R,)
-    mean = abridge(map(_rounded, means), "; ")  # commas separate thousands
+    mean = abridge(map(_format_amount, means), "; ")  # commas separate thousands
     how_much = form.value.format(mean=mean, step=format_step(demand.step_seconds))
     lines.append(("how much", abridge([one.name for one in roles.amounts]), how_much))
     width = min(_WIDEST, max(len(columns) for _, columns, _ in lines))
@@ -43,7 +43,7 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
     return formatted + [f"{'not used':10}{abridge(unused, most=12)}"] * bool(unused)
 
 
-def _when(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
+def _describe_time(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
     """Describe the time range, the number and length of the steps, and the end or duration columns."""
     length = format_step(demand.step_seconds)
     midnight = "T00:00:00" if length.endswith(("day", "days")) else ":00"
@@ -59,7 +59,7 @@ def _when(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
     return f"{first} to {last}, {len(demand.times):,} steps{every}{note}"
 
 
-def _agents(demand: Demand) -> str:
+def _describe_agents(demand: Demand) -> str:
     """Return the agents with their shares of the demand, largest first; all resources count equally."""
     if len(demand.agents) == 1:
         return demand.agents[0]
@@ -68,21 +68,23 @@ def _agents(demand: Demand) -> str:
     shares = (totals / totals.sum(axis=0)).mean(axis=1)
     order = np.argsort(-shares, kind="stable")
     listed = len(order) if len(order) <= _LISTED else _LISTED // 2
-    top = ", ".join(f"{_name(demand.agents[agent])} {_percent(shares[agent])}" for agent in order[:listed])
+    top = ", ".join(
+        f"{_format_name(demand.agents[agent])} {_format_percent(shares[agent])}" for agent in order[:listed]
+    )
     rest = order[listed:]
-    return f"{top}, and {len(rest):,} more with {_percent(shares[rest].sum())}" if len(rest) else top
+    return f"{top}, and {len(rest):,} more with {_format_percent(shares[rest].sum())}" if len(rest) else top
 
 
-def _name(agent: str) -> str:
+def _format_name(agent: str) -> str:
     """Quote a numeric agent name, so that it is not mistaken for part of the percentage after it."""
     return repr(agent) if agent.isdecimal() else agent
 
 
-def _percent(share: float) -> str:
+def _format_percent(share: float) -> str:
     if 0.0 < share < 0.001:
         return "<0.1 %"
     return f"{100.0 * share:.1f} %" if 0.0 < share < 0.01 or 0.99 < share < 1.0 else f"{100.0 * share:.0f} %"
 
 
-def _rounded(value: float) -> str:
+def _format_amount(value: float) -> str:
     return f"{value:,.0f}" if value >= 999.5 else f"{value:.3g}"

@@ -89,7 +89,7 @@ class Table:
                 Kind.TIME: f"the day or the month could come first. Pass --time {dmy} or --time {mdy}",
                 Kind.NUMBER: "the separator may mark thousands or decimals. Pass --decimal , or --decimal .",
             }[column.kind]
-            place = self._first_with(column, column.unclear)
+            place = self._locate_text(column, column.unclear)
             raise TraceError(
                 f"{self.name}, {place}: {column.unclear!r} in {column.name} is ambiguous: {doubt}"
             )
@@ -98,13 +98,13 @@ class Table:
         """Raise `TraceError` if some dates of a column begin with the day and others with the month."""
         unread = column.kind is Kind.TIME and np.isnan(column.values).any()
         if unread and (texts := in_both_orders(column.texts)):
-            day, month = (f"{text!r} ({self._first_with(column, text)})" for text in texts)
+            day, month = (f"{text!r} ({self._locate_text(column, text)})" for text in texts)
             raise TraceError(
                 f"{self.name}: {column.name!r} mixes date formats: the day comes first in {day}, but the "
                 f"month in {month}. Rewrite the dates in the form 2024-12-31"
             )
 
-    def _first_with(self, column: Column, text: str) -> str:
+    def _locate_text(self, column: Column, text: str) -> str:
         """Return the file location of the first row in which a column has the given text."""
         row = int((column.codes == column.texts.index(text).as_py()).argmax())
         return self.place_of(int(self.lines[row]))

@@ -169,7 +169,7 @@ def parse_durations(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
     short = ((found["s"] == "") & (found["days"] == "") & (found["h"] != "")).to_numpy()
     # Slurm and ps omit zero hours, so next to 1:02:30, 45:10 means minutes and seconds.
     in_minutes = (found["s"] != "").any() and 24 < floats(found["h"])[short].max(initial=0.0) < 60
-    return days + _clock(found) / np.where(short & in_minutes, 60.0, 1.0)
+    return days + _clock_seconds(found) / np.where(short & in_minutes, 60.0, 1.0)
 
 
 def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> ParsedTimestamps:
@@ -184,7 +184,7 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
         return ParsedTimestamps(stamps + offset, local=False, utc_offset=offset)
     found = parts(texts, _MOMENT)
     place, different = pd.factorize(found["day"])
-    clock = np.where(found["h"] == "", 0.0, _clock(found))
+    clock = np.where(found["h"] == "", 0.0, _clock_seconds(found))
     days, unclear = _parse_days(list(different), has_clock=bool(clock.any()), day_first=day_first)
     zone, zones = pd.factorize(found["zone"] + found["ahead"])
     ahead = np.array([_offset_seconds(text) for text in zones])[zone]  # (D,)
@@ -223,7 +223,7 @@ def _offset_seconds(offset: str) -> float:
     return (int(found[2]) * HOUR + int(found[3] or 0) * 60) * (-1.0 if found[1] == "-" else 1.0)
 
 
-def _clock(found: pd.DataFrame) -> np.ndarray:
+def _clock_seconds(found: pd.DataFrame) -> np.ndarray:
     """Convert parsed hours, minutes, seconds and AM/PM to seconds since midnight."""
     hours = floats(found["h"])
     half = found["half"].str.lower()
@@ -255,16 +255,16 @@ def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None
     """
     written = [_read_day(text) for text in texts]
     if day_first is not None:
-        return _seconds(written, day_first=day_first), ""
+        return _epoch_seconds(written, day_first=day_first), ""
     either = [(day, text) for day, text in zip(written, texts, strict=True) if day is not None and day.sign]
     first = [day.month for day, _ in either]
     second = [day.day for day, _ in either]
     dotted = any(day.sign == "." for day, _ in either)  # then the day comes first, unless it cannot
     if not either or dotted or max(first) > 12 or max(second) > 12 or first == second:
         days, months = (sum(one > 12 for one in place) for place in (first, second))
-        seconds = _seconds(written, day_first=days > months or (dotted and days == months))
-        return _year_first(written, seconds, has_clock=has_clock), ""
-    readings = [_seconds(written, day_first=day_first) for day_first in (False, True)]
+        seconds = _epoch_seconds(written, day_first=days > months or (dotted and days == months))
+        return _reparse_year_first(written, seconds, has_clock=has_clock), ""
+    readings = [_epoch_seconds(written, day_first=day_first) for day_first in (False, True)]
     spans = [np.nanmax(days) - np.nanmin(days) for days in readings]
     if has_clock and spans[0] != spans[1]:
         return readings[int(np.argmin(spans))], ""
@@ -275,7 +275,7 @@ def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None
     return readings[0], next(text for day, text in either if day.month != day.day)
 
 
-def _year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock: bool) -> np.ndarray:
+def _reparse_year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock: bool) -> np.ndarray:
     """Reparse dates (D,) such as 24-03-01 year first, if the ``usual`` reading spreads them over years.
 
     Yearly dates such as 31-12-01 to 31-12-24 would also fit, but they have neither a time of day nor a year
@@ -288,7 +288,7 @@ def _year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock:
     if not np.isfinite(usual).any() or not (has_clock or late):
         return usual
     turned = [one and _Day(2000 + one.month, one.day, one.year - 2000) for one in written]
-    seconds = _seconds(turned, day_first=False)
+    seconds = _epoch_seconds(turned, day_first=False)
     if np.isfinite(seconds).sum() < len(days) or (
         _longest_gap(seconds) > _UNEVEN_GAP_RATIO and not (has_clock and late)
     ):
@@ -324,7 +324,7 @@ def _full_year(text: str) -> int:
     return int(text) + (0 if int(text) >= 100 else 2000 if int(text) < 69 else 1900)  # 0014 is 2014
 
 
-def _seconds(written: Sequence[_Day | None], *, day_first: bool) -> np.ndarray:
+def _epoch_seconds(written: Sequence[_Day | None], *, day_first: bool) -> np.ndarray:
     """Convert dates (D,) to seconds since 1970; invalid dates become NaN."""
     seconds = np.full(len(written), np.nan)
     for number, one in enumerate(written):

@@ -192,7 +192,7 @@ class AgentColumns:
             + _RESOURCE_BASE_SCORE
         )
         score -= _EVENT_TYPE_PENALTY * (
-            self.key is None and is_about(name, "type") and not _is_type_of_thing(name)
+            self.key is None and is_about(name, "type") and not _is_resource_type_heading(name)
         )
         score -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.has_topic, ("about", "person", "length")))
         if agent is not None and agent.distinct > 1:
@@ -292,7 +292,7 @@ def names_agents(column: Column) -> bool:
     )
 
 
-def _is_type_of_thing(name: str) -> bool:
+def _is_resource_type_heading(name: str) -> bool:
     """Return whether a "... type" heading refers to a resource, such as a GPU, a product or a room."""
     others = [word for word in words(name) if not has_topic(word, "type")]
     return any(

@@ -122,7 +122,7 @@ class Amounts:
         context = sum(rank.why in (CONTEXT.why, CALENDAR.why) for rank in self.ranks.values())
         if others and len(others) >= 2 * (len(chosen) + context):  # probably the names of agents
             alone = len(others) < _MANY_AGENTS and not self._confirmed and len(chosen) == 1
-            return self._with_doubted(self._at_least(UNKNOWN.points)), chosen if alone else []
+            return self._add_similar_columns(self._at_least(UNKNOWN.points)), chosen if alone else []
         topic = "core" if self.wide or any(one.has_topic("core") for one in chosen) else "energy"
         if top >= QUANTITY.points and any(one.has_topic(topic) for one in chosen):
             others += [one for one in chosen if not one.has_topic(topic) and one not in self._confirmed]
@@ -133,22 +133,22 @@ class Amounts:
             else:
                 chosen = self._without_repeats([*chosen, *money])
         chosen = [one for one in self.ranks if one in chosen and one not in others]
-        if self.wide and (variants := _variants(chosen)):
+        if self.wide and (variants := _find_variants(chosen)):
             return [one for one in chosen if one not in variants], chosen
         if len(chosen) == len(others) == 1 and is_multiple(chosen[0].rows(), others[0].rows()):
             return chosen, others  # both together would count the same twice
         if not self.wide and len(chosen) > _MAX_RESOURCES:
-            plainest = [max(chosen, key=_plainness)]  # many measures overlap; products do not
+            plainest = [max(chosen, key=_preference_key)]  # many measures overlap; products do not
             return (plainest, chosen) if are_metrics([one.name for one in chosen]) else (chosen, plainest)
         if others:
             return chosen, [one for one in self.ranks if one in chosen or one in others]
         if not self.wide:
-            return chosen, self._broader(chosen)
-        chosen = self._with_doubted(chosen)
+            return chosen, self._find_superset(chosen)
+        chosen = self._add_similar_columns(chosen)
         aside = [one for one in _small_counts(chosen) if one not in self._confirmed]
         return [one for one in chosen if one not in aside], chosen if aside else []
 
-    def _broader(self, chosen: Sequence[Column]) -> list[Column]:
+    def _find_superset(self, chosen: Sequence[Column]) -> list[Column]:
         """Return a column of which a chosen column is a subset, such as "total" for "total ICU"."""
         return [
             whole
@@ -187,7 +187,7 @@ class Amounts:
             one.has_topic("share") and "occupancy" in words(one.name) for one in self.ranks
         )
         for column in likely:
-            if rated and is_count(column.name) and _are_all(column, "number of", "held"):
+            if rated and is_count(column.name) and _has_only_topics(column, "number of", "held"):
                 self.ranks[column] = CAPACITY  # "No. of beds"
             elif pieces and column.has_topic("sales") and not column.has_topic("pieces"):
                 self.ranks[column] = MONEY
@@ -199,12 +199,16 @@ class Amounts:
                 self.ranks[column] = CAPACITY
         if any(one.has_topic("consumed") and self.ranks[one] == QUANTITY for one in likely):
             self.ranks |= {one: min(self.ranks[one], SECONDARY) for one in likely if _is_utilization(one)}
-        taken = {_without(one, "taken"): one for one in likely if self.readings and one.has_topic("taken")}
+        taken = {
+            _words_outside_topic(one, "taken"): one
+            for one in likely
+            if self.readings and one.has_topic("taken")
+        }
         for column in likely:  # "beds" beside "beds used"
             part = taken.get(words(column.name), column)
             if part is not column and (part.rows() > column.rows()).mean() <= _MAX_OVERLOAD_SHARE:
                 self.ranks[column] = CAPACITY
-        counted = {*taken} & {_without(one, "spare") for one in self._with_rank(SPARE)}
+        counted = {*taken} & {_words_outside_topic(one, "spare") for one in self._with_rank(SPARE)}
         for column in likely:  # "ICU beds" beside "occupied beds" and "free beds"
             if words(column.name)[-1:] in counted and not (
                 column.has_topic("taken") or column.has_topic("asked")
@@ -302,7 +306,7 @@ class Amounts:
                 if named not in self._confirmed and is_multiple(column.rows(), named.rows()):
                     self.ranks[column] = _DUPLICATE
 
-    def _with_doubted(self, agents: Sequence[Column]) -> list[Column]:
+    def _add_similar_columns(self, agents: Sequence[Column]) -> list[Column]:
         """Return the agent columns, plus any lower-ranked columns whose values are of similar size.
 
         A real agent can rank low if its demand is constant or zero, or if it has a name such as "Port".
@@ -334,12 +338,14 @@ class Amounts:
         for column in sorted(chosen, key=lambda one: (-self.ranks[one].points, -one.filled, len(one.name))):
             # Agents may be alike by chance.
             related = [
-                one for one in left if not self.wide or self.ranks[column] == MONEY or _related(column, one)
+                one
+                for one in left
+                if not self.wide or self.ranks[column] == MONEY or _are_related(column, one)
             ]
             # Jobs often get a fixed number of CPUs per GPU, yet GPUs are a resource of their own.
             if _names_gpus(column) and self.ranks[column] != MONEY:
                 related = [one for one in related if _names_gpus(one) or not one.has_topic("held")]
-            duplicates = any(_heading(one) == _heading(column) for one in left)
+            duplicates = any(_base_heading(one) == _base_heading(column) for one in left)
             duplicates = duplicates or any(_are_statistics(column, one) for one in left)
             if is_grant_for(column.name, names):
                 self.ranks[column] = _GRANTED
@@ -354,12 +360,12 @@ def _names_gpus(column: Column) -> bool:
     return any(word in ("gpu", "gpus") for word in words(column.name))
 
 
-def _without(column: Column, topic: str) -> tuple[str, ...]:
+def _words_outside_topic(column: Column, topic: str) -> tuple[str, ...]:
     """Return the words of a heading that do not belong to a topic."""
     return tuple(word for word in words(column.name) if not has_topic(word, topic))
 
 
-def _are_all(column: Column, *topics: str) -> bool:
+def _has_only_topics(column: Column, *topics: str) -> bool:
     """Return whether a heading only has words of these topics."""
     return all(word == "of" or any(has_topic(word, topic) for topic in topics) for word in words(column.name))
 
@@ -368,7 +374,7 @@ def _are_statistics(one: Column, other: Column) -> bool:
     """Return whether headings name the same quantity, and only differ in a word such as average or sum."""
     numbers = [re.findall(r"\d+", column.name) for column in (one, other)]
     named = words(one.name) != words(other.name) and one.has_topic("quantity") and numbers[0] == numbers[1]
-    return named and _without(one, "statistic") == _without(other, "statistic")
+    return named and _words_outside_topic(one, "statistic") == _words_outside_topic(other, "statistic")
 
 
 def _is_utilization(column: Column) -> bool:
@@ -383,12 +389,12 @@ def _are_correlated(one: Column, other: Column) -> bool:
     return bool(pd.Series(one.rows()).corr(pd.Series(other.rows())) > _MIN_COST_CORRELATION)
 
 
-def _plainness(column: Column) -> tuple[bool, bool, int]:
+def _preference_key(column: Column) -> tuple[bool, bool, int]:
     """Return a sort key that favours headings that name demand, then usage, then have the fewest words."""
     return column.has_topic("core"), column.has_topic("taken"), -len(words(column.name))
 
 
-def _related(one: Column, other: Column) -> bool:
+def _are_related(one: Column, other: Column) -> bool:
     """Return whether one heading extends the other, or one names a consumed amount and the other a level."""
     own = {*words(one.name)}
     others = {*words(other.name)}
@@ -407,7 +413,7 @@ def _small_counts(columns: Sequence[Column]) -> list[Column]:
     return [one for one in counts if np.nanmean(one.rows()) < _TINY_SHARE * usual]
 
 
-def _variants(columns: Sequence[Column]) -> list[Column]:
+def _find_variants(columns: Sequence[Column]) -> list[Column]:
     """Return the second version of each column, such as a seasonally adjusted one, if all columns have one.
 
     A second version has about the same mean as the first, and the same heading plus a common affix.
@@ -422,7 +428,7 @@ def _variants(columns: Sequence[Column]) -> list[Column]:
     return next((found for found in added.values() if 2 * len(found) == len(columns)), [])
 
 
-def _heading(column: Column) -> str:
+def _base_heading(column: Column) -> str:
     """Return a heading without the numeric suffix that made it unique."""
     return re.sub(r" \(\d+\)$", "", column.name)
 

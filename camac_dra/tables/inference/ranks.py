@@ -59,7 +59,7 @@ NEGATIVE = Rank(0.0, "often negative")
 
 def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank:
     """Rank a column as a candidate amount, given the agent column and whether rows are readings."""
-    if (excluded := _ruled_out(column, sample, agent, readings=readings)) is not None:
+    if (excluded := _rank_if_excluded(column, sample, agent, readings=readings)) is not None:
         return excluded
     rank = by_heading(column)
     if rank.why == DURATION.why and rises(column.rows()):
@@ -71,8 +71,8 @@ def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: b
         return HELD if sample.has_durations and not readings else rank  # jobs may all be of one size
     if rank.points < UNKNOWN.points or (readings and len(sample.columns) > MAX_COMPARED):
         return rank
-    why = _doubt(column, sample, agent, readings=readings, named=rank != UNKNOWN)
-    why = why or (_doubt_if_unnamed(column, sample, readings=readings) if rank == UNKNOWN else "")
+    why = _penalty_reason(column, sample, agent, readings=readings, named=rank != UNKNOWN)
+    why = why or (_unrecognized_penalty_reason(column, sample, readings=readings) if rank == UNKNOWN else "")
     return Rank(rank.points - DOUBT_PENALTY, why) if why else rank
 
 
@@ -93,7 +93,7 @@ def by_heading(column: Column) -> Rank:
         return DURATION
     if (has_topic("spare") or has_topic("limit")) and not has_topic("taken"):
         return SPARE if has_topic("spare") else CAPACITY
-    if not quantity and (other := _without_quantity(column)) is not None:
+    if not quantity and (other := _rank_time_or_status(column)) is not None:
         return other
     if not (quantity or has_topic("value")):
         return UNKNOWN
@@ -107,7 +107,7 @@ def by_heading(column: Column) -> Rank:
     )
 
 
-def _without_quantity(column: Column) -> Rank | None:
+def _rank_time_or_status(column: Column) -> Rank | None:
     """Return the rank of a column whose heading and values indicate a time or a status, or else None."""
     low = np.nanmin(column.values)
     high = np.nanmax(column.values)
@@ -126,7 +126,7 @@ def _without_quantity(column: Column) -> Rank | None:
     )
 
 
-def _ruled_out(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank | None:
+def _rank_if_excluded(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank | None:
     """Return a low rank if a column's values cannot be demand, or else None."""
     values = column.rows()
     alone = len(sample.columns) == 1
@@ -183,7 +183,9 @@ def _are_durations(values: np.ndarray, durations: np.ndarray | None) -> bool:
     )
 
 
-def _doubt(column: Column, sample: Sample, agent: Column | None, *, readings: bool, named: bool) -> str:
+def _penalty_reason(
+    column: Column, sample: Sample, agent: Column | None, *, readings: bool, named: bool
+) -> str:
     """Return the reason why a column's values do not look like demand, or "" if they do."""
     values = column.rows()
     if column.distinct == 1:
@@ -199,7 +201,7 @@ def _doubt(column: Column, sample: Sample, agent: Column | None, *, readings: bo
     return "sometimes negative" if (values < 0).mean() > 0.02 else ""
 
 
-def _doubt_if_unnamed(column: Column, sample: Sample, *, readings: bool) -> str:
+def _unrecognized_penalty_reason(column: Column, sample: Sample, *, readings: bool) -> str:
     """Return the reason why a column with an unrecognized heading is unlikely to be demand, or ""."""
     if {*column.values} <= {0.0, 1.0}:
         return "yes or no"

@@ -81,7 +81,7 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     Raises:
         TraceError: no column has usable times, or the apparent amount column is often negative.
     """
-    when = _in_unit(_time_of(table, overrides), overrides.unit, table)
+    when = _apply_time_unit(_choose_time(table, overrides), overrides.unit, table)
     roles = Roles(when, close={"time": (",".join(when.names), when.rival)} if when.rival else {})
     roles.how = "" if overrides.how == FREE else overrides.how
     roles.ends = any(name in overrides.time and name not in when.names for name in when.end)
@@ -139,22 +139,22 @@ def _apply_to_table(
     }
     first = roles.amounts[0]
     if overrides.how == FREE or (not overrides.amounts and roles.unused.get(first.name) == SPARE.why):
-        _take_from_capacity(roles, table, required=overrides.how == FREE)
+        _subtract_from_capacity(roles, table, required=overrides.how == FREE)
     elif not overrides.amounts and roles.readings and by_heading(first) == UNKNOWN:
-        limit = _capacity_of(roles, table)
+        limit = _find_capacity(roles, table)
         if limit is not None and limit.has_topic("limit"):  # nothing says whether units are in use or free
             roles.close.setdefault("amount", (first.name, f"{FREE}:{first.name}"))
     if not overrides.amounts:
-        _take_metered(roles)
+        _use_meter_difference(roles)
     for column in filter(None, (roles.agent, roles.resource, *roles.amounts)):
         roles.unused.pop(column.name, None)
     if "amount" in roles.close:
         best, other = roles.close["amount"]
-        roles.close["amount"] = _shortened(best, table), _shortened(other, table)
+        roles.close["amount"] = _shorten_column_list(best, table), _shorten_column_list(other, table)
     return roles
 
 
-def _shortened(option: str, table: Table) -> str:
+def _shorten_column_list(option: str, table: Table) -> str:
     """Shorten a long list of columns by replacing the headings with column numbers."""
     in_file = table.in_file or [one.name for one in table.columns]
     numbers = {name: str(number) for number, name in enumerate(in_file, 1)}
@@ -164,7 +164,7 @@ def _shortened(option: str, table: Table) -> str:
     return ",".join(numbers[name] for name in names)
 
 
-def _time_of(table: Table, overrides: RoleOverrides) -> TimeCandidate:
+def _choose_time(table: Table, overrides: RoleOverrides) -> TimeCandidate:
     """Find the time of the rows. Row numbers are not accepted in place of dates that cannot be parsed."""
     taken = {overrides.agent, overrides.resource, *overrides.amounts, *overrides.others}
     when = find_time(
@@ -190,7 +190,7 @@ def _time_of(table: Table, overrides: RoleOverrides) -> TimeCandidate:
     raise TraceError(f"{table.name}: no time column was found among {kinds}. Select one with --time COLUMN")
 
 
-def _in_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandidate:
+def _apply_time_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandidate:
     """Apply the time unit that the user named, if any, to numeric times."""
     if unit == "seconds" and when.dates and table.roles:  # a format whose seconds were turned into dates
         return when
@@ -368,15 +368,15 @@ def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
     values = np.array([_SWITCH.get(name.casefold(), np.nan) for name in column.names()])
     if not {0.0, 1.0} <= {*values.tolist()}:
         return None
-    whose = [one.codes for one in others if one.kind is Kind.NAME and one is not column]
-    for series in (np.zeros(len(column.codes), int), *whose):
+    groupings = [one.codes for one in others if one.kind is Kind.NAME and one is not column]
+    for series in (np.zeros(len(column.codes), int), *groupings):
         order = np.argsort(series, kind="stable")
         if hardly_repeat(column.codes[order], series[order]):
             return replace(column, kind=Kind.NUMBER, values=values)
     return None
 
 
-def _capacity_of(roles: Roles, table: Table) -> Column | None:
+def _find_capacity(roles: Roles, table: Table) -> Column | None:
     """Return the capacity column, if any: one named like a limit and rarely below the only amount column."""
     free = roles.amounts[0]
     limits = [
@@ -390,15 +390,15 @@ def _capacity_of(roles: Roles, table: Table) -> Column | None:
     return None
 
 
-def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
+def _subtract_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
     """Convert free units, such as parking spaces, to units in use by subtracting them from the capacity.
 
     Raises:
         TraceError: ``required`` is true, and no column holds the capacity.
     """
     free = roles.amounts[0]
-    if (limit := _capacity_of(roles, table)) is not None:
-        _take_difference(roles, limit, free)
+    if (limit := _find_capacity(roles, table)) is not None:
+        _use_difference(roles, limit, free)
     elif required:
         rule = (
             "The table needs one column of free units, and a column of larger values with a heading such "
@@ -413,19 +413,19 @@ def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
         )
 
 
-def _take_metered(roles: Roles) -> None:
+def _use_meter_difference(roles: Roles) -> None:
     """Turn a meter's readings at the start and end of each row, as in OCPP, into consumption."""
     first, last = (
         [one for one in roles.amounts if one.has_topic("counter") and one.has_topic(at)]
         for at in ("start", "end")
     )
     if len(roles.amounts) == 2 and first and last and (last[0].rows() > first[0].rows()).mean() > 0.5:
-        _take_difference(roles, last[0], first[0])
+        _use_difference(roles, last[0], first[0])
         roles.how = "sum"
         roles.close.pop("amount", None)
 
 
-def _take_difference(roles: Roles, larger: Column, smaller: Column) -> None:
+def _use_difference(roles: Roles, larger: Column, smaller: Column) -> None:
     roles.amounts = [numeric_column(f"{larger.name} - {smaller.name}", larger.rows() - smaller.rows())]
     for column in (larger, smaller):
         roles.unused.pop(column.name, None)

@@ -122,7 +122,7 @@ def find_time(
     # A later stage of the same row, such as the start after the submission, is not a rival.
     rivals = [candidate for candidate in rivals if not (candidate in later[best] and best.has_topic("start"))]
     best.rival = ",".join(rivals[0].names) if rivals and not selection else ""
-    return _with_end(best, later[best], selection)
+    return _add_durations(best, later[best], selection)
 
 
 def _candidates(
@@ -140,9 +140,9 @@ def _candidates(
     for column in columns[:MAX_COMPARED]:  # days that are only numbered
         if column.whole and is_about(column.name, "day") and not days:
             counted = TimeCandidate([column.name], column.rows() * DAY, 0.5, dates=False)
-            yield from _with_clocks(counted, [counted], columns[:MAX_COMPARED], selection)
+            yield from _combine_with_times_of_day(counted, [counted], columns[:MAX_COMPARED], selection)
     for one in days:
-        joined = [*_with_clocks(one, days, columns[:MAX_COMPARED], selection)]
+        joined = [*_combine_with_times_of_day(one, days, columns[:MAX_COMPARED], selection)]
         yield from joined or [one] * (len(pd.unique(one.times)) > 1)
 
 
@@ -258,7 +258,7 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
     return numbers if named or (complete and plain and not column.has_topic("who")) else None
 
 
-def _with_clocks(
+def _combine_with_times_of_day(
     day: TimeCandidate, days: Sequence[TimeCandidate], columns: Sequence[Column], selection: Sequence[str]
 ) -> Iterator[TimeCandidate]:
     """Yield a date combined with each time-of-day column, except those that belong to other ``days``."""
@@ -303,7 +303,7 @@ def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.nd
     if not np.isfinite(values).any() or np.nanquantile(values, 0.99) > DAY:
         return None
     short = np.nanmedian(values) < DAY / 5  # as durations mostly are
-    return values if selected or not short or _is_even(day.times, values) else None
+    return values if selected or not short or _forms_even_grid(day.times, values) else None
 
 
 def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
@@ -321,10 +321,10 @@ def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.
     if selected or (named and (complete or (periods == 24 and not short))):
         return clock
     unnamed = complete and not is_code(column.name) and not column.has_topic("who")
-    return clock if (named or unnamed) and _is_even(day.times, clock) else None
+    return clock if (named or unnamed) and _forms_even_grid(day.times, clock) else None
 
 
-def _is_even(days: np.ndarray, clock: np.ndarray) -> bool:
+def _forms_even_grid(days: np.ndarray, clock: np.ndarray) -> bool:
     """Return whether dates plus times of day (J,) form an even grid with a similar row count per time."""
     instants = pd.factorize(days + clock)[0]
     rows = np.bincount(instants + 1)[1:]
@@ -332,7 +332,7 @@ def _is_even(days: np.ndarray, clock: np.ndarray) -> bool:
     return bool(finer and usual_gap(days + clock)[1] > 0.9 and (rows == np.median(rows)).mean() > 0.7)
 
 
-def _gaps(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
+def _start_to_end(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
     """Return the time from start to end (J,). If both share a date column, the end may be past midnight."""
     gaps = end.times - start.times
     return gaps % DAY if len(start.names) > 1 and end.names[0] == start.names[0] else gaps
@@ -354,7 +354,7 @@ def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
     named = other.has_topic("end") or other.has_topic("start")
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
         return False
-    gaps = _gaps(other, one)
+    gaps = _start_to_end(other, one)
     gaps = gaps[np.isfinite(gaps)]
     span = np.nanmax(other.times) - np.nanmin(other.times)
     # With one date for both, a time just before the other would seem to come almost a day after it.
@@ -384,7 +384,7 @@ def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
     return one.dates and other.dates and bool((one.times + DAY <= other.times).mean() > _MIN_FILLED)
 
 
-def _with_end(
+def _add_durations(
     start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]
 ) -> TimeCandidate:
     """Add durations to a start time: demand begins at that time, and lasts as long as the row ran."""
@@ -395,11 +395,13 @@ def _with_end(
     ]
     if not ends:
         return start
-    end = max(ends, key=lambda one: (one.has_topic("end"), np.nanmedian(_gaps(one, start))))
+    end = max(ends, key=lambda one: (one.has_topic("end"), np.nanmedian(_start_to_end(one, start))))
     starts = [one for one in later if one is not end and (one.has_topic("start") or one.has_topic("launch"))]
     ran = next((one for one in starts if _is_later(end, one)), start)
     end = reduce(_merge_ends, (one for one in ends if one is not ran), end)
-    durations = np.where(np.isnan(ran.times), 0.0, _gaps(end, ran))  # a job that never started holds nothing
+    durations = np.where(
+        np.isnan(ran.times), 0.0, _start_to_end(end, ran)
+    )  # a job that never started holds nothing
     durations = np.where(
         np.isnan(end.times) & np.isfinite(ran.times), np.inf, np.where(durations < 0, np.nan, durations)
     )

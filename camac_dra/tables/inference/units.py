@@ -75,7 +75,7 @@ def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: boo
         measure = Measure.HELD
     elif form is not Form.STEPS or metered or roles.counts_rows or roles.how == "sum":
         measure = Measure.USED_UP
-    unit = partial(_unit, measure=measure)
+    unit = partial(_infer_unit, measure=measure)
     if roles.resource is not None:
         return [unit(name, [*headings, name]) for name in resources]
     if roles.counts_rows and measure is Measure.USED_UP:
@@ -91,13 +91,13 @@ def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: boo
 
 def adds_up(heading: str) -> bool:
     """Return whether a heading names a consumable amount or money, which can be summed over time."""
-    return _by_heading(heading, heading).adds_up
+    return _unit_from_heading(heading, heading).adds_up
 
 
 def is_energy(column: Column) -> bool:
     """Return whether a column's heading or cells name a unit of energy, such as kWh."""
     heading = _with_cell_unit(column)
-    return rate(heading) is None and _by_quantity(heading, heading).level == POWER
+    return rate(heading) is None and _unit_from_quantity(heading, heading).level == POWER
 
 
 def _with_cell_unit(column: Column) -> str:
@@ -109,9 +109,9 @@ def _with_cell_unit(column: Column) -> str:
     return f"{column.name} ({unit})" if not units and _kilowatt_hours(unit) else column.name
 
 
-def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
+def _infer_unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
     """Return the unit of the first heading that names one, unless it conflicts with the rows' ``measure``."""
-    named = (_by_heading(name, heading) for heading in headings)
+    named = (_unit_from_heading(name, heading) for heading in headings)
     unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
     agrees = unit.adds_up if measure is Measure.USED_UP else unit.period is not None
     if measure is Measure.UNKNOWN or agrees:
@@ -119,12 +119,12 @@ def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
     return Unit(name, measure)
 
 
-def _by_heading(name: str, heading: str) -> Unit:
+def _unit_from_heading(name: str, heading: str) -> Unit:
     """Return the unit that a heading names. Throughput, such as tokens per second, is a level."""
     if (per := rate(heading)) is None:
-        return _by_quantity(name, heading)
+        return _unit_from_quantity(name, heading)
     quantity, seconds = per
-    unit = _by_quantity(name, quantity)
+    unit = _unit_from_quantity(name, quantity)
     if unit.measure is Measure.HELD or (
         seconds < HOUR and not unit.level and unit.measure is not Measure.MONEY
     ):
@@ -133,7 +133,7 @@ def _by_heading(name: str, heading: str) -> Unit:
     return replace(unit, measure=measure, period=None if math.isnan(seconds) else seconds)
 
 
-def _by_quantity(name: str, heading: str) -> Unit:
+def _unit_from_quantity(name: str, heading: str) -> Unit:
     """Return the unit of a heading without a period."""
     if has_topic(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
         return Unit(name, Measure.MONEY)

@@ -41,8 +41,8 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     headings = normalize_notation(pa.array([column.name for column in table.columns]))
     clocks = [(column.values % DAY > 0.0).any() for column in table.columns if column.kind is Kind.TIME]
     dates = parse_timestamps(headings, day_first=day_first)
-    others = _times_of(headings, numbered=all(clocks) and bool(clocks), dated=bool(clocks))
-    weeks = None if clocks or others else _weeks_of(table, headings)
+    others = _parse_time_headings(headings, numbered=all(clocks) and bool(clocks), dated=bool(clocks))
+    weeks = None if clocks or others else _parse_week_headings(table, headings)
     others = others if weeks is None else (Kind.NUMBER, weeks)
     kind, values = others or (Kind.TIME, dates.seconds)  # (C,)
     across = np.isfinite(values) & [column.kind is Kind.NUMBER for column in table.columns]
@@ -52,7 +52,7 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     num_times = int(across.sum())
     times = [column for column, is_time in zip(table.columns, across, strict=True) if is_time]
     beside = [  # the other columns describe the row, unless they are amounts themselves
-        replace(column, codes=np.repeat(column.codes, num_times), kind=_kind_beside(column))
+        replace(column, codes=np.repeat(column.codes, num_times), kind=_id_column_kind(column))
         for column, is_time in zip(table.columns, across, strict=True)
         if not is_time and (column.whole or column.kind is not Kind.NUMBER)
     ]
@@ -69,11 +69,11 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     elif kind is Kind.CLOCK and any(one.kind is Kind.NAME and one.distinct == rows for one in table.columns):
         times_above.name = "time"  # a single day, with a row for each name
         times_above.kind = Kind.NUMBER
-    columns = [*beside, times_above, _stacked(times)]
+    columns = [*beside, times_above, _stack_columns(times)]
     return replace(table, columns=columns, lines=np.repeat(table.lines, num_times))
 
 
-def _stacked(columns: Sequence[Column]) -> Column:
+def _stack_columns(columns: Sequence[Column]) -> Column:
     """Stack numeric columns row by row into one column (J * C,), converted to a common unit."""
     unit = Counter(one.unit for one in columns).most_common(1)[0][0]
     texts = pa.concat_arrays([one.texts for one in columns]).dictionary_encode()
@@ -87,7 +87,9 @@ def _stacked(columns: Sequence[Column]) -> Column:
     return Column("amount", codes.ravel(), texts.dictionary, Kind.NUMBER, values, unit=unit, unclear=unclear)
 
 
-def _times_of(headings: pa.Array, *, numbered: bool, dated: bool) -> tuple[Kind, np.ndarray] | None:
+def _parse_time_headings(
+    headings: pa.Array, *, numbered: bool, dated: bool
+) -> tuple[Kind, np.ndarray] | None:
     """Parse headings (C,) as times of day, years or months, with NaN for the rest; None if none is a time.
 
     ``numbered`` means that the rows already have a time of day, so headings from 1 to 24 are not hours.
@@ -111,7 +113,7 @@ def _times_of(headings: pa.Array, *, numbered: bool, dated: bool) -> tuple[Kind,
     return (Kind.CLOCK, lengths) if np.isfinite(lengths).any() else None
 
 
-def _weeks_of(table: Table, headings: pa.Array) -> np.ndarray | None:
+def _parse_week_headings(table: Table, headings: pa.Array) -> np.ndarray | None:
     """Parse headings (C,) such as W0 to W51 as weeks, with NaN for the rest; None if they are not weeks.
 
     If the table has a time column, such headings are more likely wards or workers.
@@ -136,7 +138,7 @@ def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:
     return values - np.diff(np.sort(values)).min() * (values.max() == DAY)
 
 
-def _kind_beside(column: Column) -> Kind:
+def _id_column_kind(column: Column) -> Kind:
     """Return the kind of a column that is not unpivoted: integers are names, unless they are dates."""
     is_date = column.whole and (
         number_as_date(column) or any(map(column.has_topic, ("year", "month", "day")))

@@ -45,9 +45,9 @@ def from_parquet(name: str, raw: bytes) -> pa.Table:
         TraceError: the file is damaged or too large.
     """
     try:
-        facts = parquet.read_metadata(pa.BufferReader(raw))
-        check_size(name, facts.num_rows, facts.num_columns)
-        words = [one.name for one in facts.schema.to_arrow_schema() if pa.types.is_string(one.type)]
+        metadata = parquet.read_metadata(pa.BufferReader(raw))
+        check_size(name, metadata.num_rows, metadata.num_columns)
+        words = [one.name for one in metadata.schema.to_arrow_schema() if pa.types.is_string(one.type)]
         # Keep strings dictionary-encoded: decoding could copy a long string into every row.
         table = _as_texts(
             parquet.ParquetFile(pa.BufferReader(raw), read_dictionary=words).read(use_threads=False)

@@ -64,7 +64,7 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
         TraceError: the times cannot be matched, too much of the demand has no price, or no price is above 0.
     """
     notes = list(table.notes)
-    steps = _steps_of(demand, table, notes)
+    steps = _demand_steps(demand, table, notes)
     if demand.dated:
         table, steps = _to_common_zone(table, steps, demand.utc_offset, zone, notes)
     lines = []
@@ -88,7 +88,7 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
     return Prices(demand.times, list(by_resource), np.stack(list(by_resource.values()), axis=1), lines)
 
 
-def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
+def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
     """Return the demand's steps in seconds, or as plain numbers if neither table has dates."""
     numbered = not table.dated and table.cycle is None
     if demand.dated and demand.step_seconds is not None:
@@ -96,7 +96,7 @@ def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
             raise TraceError(
                 f"{table.name}: the demand has dates, but the price times in "
                 f"{abridge(map(repr, table.time_columns))} are plain numbers "
-                f"({_period(table, table.series[0])}). Use dates, or the hours of one day or week"
+                f"({_format_period(table, table.series[0])}). Use dates, or the hours of one day or week"
             )
         return _Steps(seconds_of(pd.DatetimeIndex(demand.times)), demand.step_seconds)
     numbers = np.array(demand.times, float)
@@ -158,22 +158,22 @@ def _align(
     table: PriceTable, series: PriceSeries, steps: _Steps, demand: Demand, notes: list[str]
 ) -> tuple[np.ndarray, str]:
     """Return the price of each step (T,), and a summary of the series."""
-    period = _period(table, series)
+    period = _format_period(table, series)
     cycle = table.cycle
     origin = _MONDAY
-    if table.dated and _covered(series, steps).min() < 1.0 - _TINY:
+    if table.dated and _coverage(series, steps).min() < 1.0 - _TINY:
         cycle = _dated_cycle(series)
         origin = series.starts[0]
-        if cycle is None and not _covered(series, steps).any():
-            steps = _in_another_year(series, steps, notes)
+        if cycle is None and not _coverage(series, steps).any():
+            steps = _shift_to_priced_year(series, steps, notes)
     if cycle is None:
-        covered = _covered(series, steps)
+        covered = _coverage(series, steps)
         used = (series.ends > steps.starts.min()) & (series.starts < steps.starts.max() + steps.length)
     else:
         notes.append(f"The table has one {'day' if cycle == DAY else 'week'} of prices, which repeats.")
         series = _one_cycle(series, cycle, origin if table.dated else 0.0)
         steps = replace(steps, starts=steps.starts - origin)
-        covered = _covered(series, steps, cycle)
+        covered = _coverage(series, steps, cycle)
         used = series.starts >= 0.0
     _check_coverage(covered, demand, table.name, period, notes)
     if negative := int((series.values[used] < 0.0).sum()):
@@ -232,14 +232,14 @@ def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
     )
 
 
-def _in_another_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _Steps:
+def _shift_to_priced_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _Steps:
     """Shift the steps to the nearest year in which the prices cover them, if there is such a year."""
     dates = dates_of(steps.starts)
     year = dates[0].year
     first, last = dates_of(series.starts[[0, -1]]).year
     for other in sorted(range(first - 1, last + 1), key=lambda one: (abs(one - year), -one)):
         moved = replace(steps, starts=seconds_of(dates + pd.DateOffset(years=other - year)))
-        covered = _covered(series, moved)
+        covered = _coverage(series, moved)
         if 1.0 - covered.mean() <= MAX_MISSING + _TINY and _longest_gap(covered)[1] * steps.length <= MAX_GAP:
             notes.append(
                 f"The prices do not cover the demand, which begins in {year}, so the prices for the same "
@@ -265,7 +265,7 @@ def _integrals(series: PriceSeries, values: np.ndarray, steps: _Steps, cycle: fl
     return np.asarray(after - before + (turns[1] - turns[0]) * total[-1])
 
 
-def _covered(series: PriceSeries, steps: _Steps, cycle: float | None = None) -> np.ndarray:
+def _coverage(series: PriceSeries, steps: _Steps, cycle: float | None = None) -> np.ndarray:
     """Return the share (T,) of each step that has a price."""
     return np.minimum(_integrals(series, np.ones(len(series.values)), steps, cycle) / steps.length, 1.0)
 
@@ -303,7 +303,7 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
         )
 
 
-def _period(table: PriceTable, series: PriceSeries) -> str:
+def _format_period(table: PriceTable, series: PriceSeries) -> str:
     """Return the times of the first and the last price."""
     ends = series.starts[[0, -1]]
     if table.dated:

@@ -118,10 +118,10 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str]) -> Pric
     numbers = [one for one in table.columns if one.kind is Kind.NUMBER and one.name not in times.names]
     numbers = [chosen] if chosen else numbers
     series = []
-    for column, owners, own in _assign(table, numbers, resources):
+    for column, owners, own in _assign_price_columns(table, numbers, resources):
         table.refuse_unclear(column)
         table.leave_out(own & np.isnan(column.rows()), "no price in", column, most=1.0)
-        series.append(_series(table, times, column, owners, own))
+        series.append(_build_series(table, times, column, owners, own))
     if unused := [one.name for one in numbers if all(one.name != used.name for used in series)]:
         table.notes.append(f"Not used: {abridge(unused)}. --price_column COLUMN selects another column.")
     return PriceTable(
@@ -182,7 +182,7 @@ def _price_rank(column: Column) -> int:
     return int(any(map(_CURRENCY.fullmatch, own)))
 
 
-def _best(table: Table, numbers: Sequence[Column]) -> Column:
+def _choose_price_column(table: Table, numbers: Sequence[Column]) -> Column:
     """Return the only column that can be the price."""
     candidates = [
         one for one in numbers if _price_rank(one) or not (is_code(one.name) or is_calendar(one.name))
@@ -201,14 +201,14 @@ def _best(table: Table, numbers: Sequence[Column]) -> Column:
     return best[0]
 
 
-def _assign(
+def _assign_price_columns(
     table: Table, numbers: Sequence[Column], resources: Sequence[str]
 ) -> list[tuple[Column, list[str], np.ndarray]]:
     """Return each price column with the resources that it applies to, and a mask (J,) of its rows."""
     for column in (one for one in table.columns if one.kind is Kind.NAME):
         codes = {name.casefold(): code for code, name in enumerate(column.names())}
         if named := [name for name in resources if name.casefold() in codes]:
-            price = _best(table, numbers)
+            price = _choose_price_column(table, numbers)
             return [(price, [name], column.codes == codes[name.casefold()]) for name in named]
     every_row = np.ones(len(table.lines), bool)
     if len(resources) > 1 or not any(_price_rank(one) == 4 for one in numbers):
@@ -216,8 +216,10 @@ def _assign(
         if len(resources) == 1 and any(map(_price_rank, numbers)):  # "gpus" beside "cost" is an amount
             headed = {name: [one for one in own if _price_rank(one)] for name, own in headed.items()}
         if any(headed.values()):
-            return [(_best(table, own), [name], every_row) for name, own in headed.items() if own]
-    return [(_best(table, numbers), list(resources), every_row)]
+            return [
+                (_choose_price_column(table, own), [name], every_row) for name, own in headed.items() if own
+            ]
+    return [(_choose_price_column(table, numbers), list(resources), every_row)]
 
 
 def _mentions(heading: str, resource: str) -> bool:
@@ -226,7 +228,7 @@ def _mentions(heading: str, resource: str) -> bool:
     return re.search(rf"(?<![^\W_]){name}s?(?![^\W_])", heading.casefold()) is not None
 
 
-def _series(
+def _build_series(
     table: Table, times: _Times, column: Column, resources: list[str], own: np.ndarray
 ) -> PriceSeries:
     """Build a price series from the selected rows (J,) of a column. An empty cell leaves a gap."""

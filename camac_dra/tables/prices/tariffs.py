@@ -52,7 +52,7 @@ def weekdays_of(text: str) -> list[int]:
     """Return the days that a text such as Mon, Mon-Fri or weekend names; Monday is 0."""
     found = list[int]()
     for part in re.split(r"[,/&+]| and ", re.sub(r"\d.*", "", text)):
-        ends = [_days_named(" ".join(words(end))) for end in re.split(_UNTIL, part)]
+        ends = [_parse_day_name(" ".join(words(end))) for end in re.split(_UNTIL, part)]
         if len(ends) > 2 or not all(ends):
             return []
         first = ends[0][0]
@@ -82,10 +82,12 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
     """
     notes = list[str]()
     day_column, days = _find_weekdays(columns, notes)
-    clocks = [(one, found) for one in columns if one is not day_column if (found := _clock(one)) is not None]
+    clocks = [
+        (one, found) for one in columns if one is not day_column if (found := _times_of_day(one)) is not None
+    ]
     if day_column is not None and day_column.kind is Kind.NAME and not clocks:  # Mon 07:00
         texts = [re.sub(r"^\D*", "", text) for text in day_column.names()]
-        clocks = [(day_column, day_column.rows(_seconds(texts)))] if any(texts) else []
+        clocks = [(day_column, day_column.rows(_parse_times_of_day(texts)))] if any(texts) else []
     if day_column is None and not clocks:
         return _numbered_week(columns)
     clocks.sort(key=lambda pair: (pair[0].has_topic("end"), pair[0].kind is not Kind.CLOCK))
@@ -93,7 +95,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
     names = [one.name for one in (day_column, clocks[0][0] if clocks else None) if one is not None]
     durations = None
     if clocks:
-        ends = _ends(clocks[0][0])
+        ends = _range_ends(clocks[0][0])
         if len(clocks) > 1 and clocks[1][0].has_topic("end"):
             ends = clocks[1][1]
             names.append(clocks[1][0].name)
@@ -132,7 +134,7 @@ def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> 
         raise TraceError(f"{table.name}, {place}: {column.name!r} must contain {form}, got {got}")
 
 
-def _days_named(name: str) -> list[int]:
+def _parse_day_name(name: str) -> list[int]:
     """Return the weekdays that one word names, such as "Mon" or "weekend"."""
     if group := _GROUPS.get(name.replace(" ", "").removesuffix("s")):
         return list(group)
@@ -160,13 +162,13 @@ def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column 
     return None, []
 
 
-def _clock(column: Column) -> np.ndarray | None:
+def _times_of_day(column: Column) -> np.ndarray | None:
     """Convert a column of times of day or hours to seconds since midnight (J,); None for other columns."""
     if column.kind is Kind.CLOCK:
         return column.rows() if np.nanmax(column.values) <= DAY else None
     named = any(map(column.has_topic, ("hour", "start", "end")))
     if column.kind is Kind.NAME and named and column.distinct <= 24:  # 7-22
-        seconds = _seconds([re.split(_UNTIL, text)[0] for text in column.names()])
+        seconds = _parse_times_of_day([re.split(_UNTIL, text)[0] for text in column.names()])
         return column.rows(seconds) if np.isfinite(seconds).all() else None
     if not column.whole or np.nanmin(column.values) < 0:
         return None
@@ -179,16 +181,16 @@ def _clock(column: Column) -> np.ndarray | None:
     return column.rows() * HOUR if named and last <= 24 else None
 
 
-def _seconds(texts: Sequence[str]) -> np.ndarray:
+def _parse_times_of_day(texts: Sequence[str]) -> np.ndarray:
     """Return the seconds since midnight (D,) of texts such as 07:00, 7 pm or 7; NaN for others."""
     clocks = [f"{text}:00" if text.isdecimal() else text for text in texts]
     return parse_durations(normalize_notation(pa.array(clocks, pa.string())))
 
 
-def _ends(column: Column) -> np.ndarray:
+def _range_ends(column: Column) -> np.ndarray:
     """Return the ends (J,) in cells such as 07:00-22:00; NaN if a cell has none."""
     halves = [re.split(_UNTIL, re.sub(r"^\D*", "", text)) for text in column.names()]
-    return column.rows(_seconds([both[1] if len(both) == 2 else "" for both in halves]))
+    return column.rows(_parse_times_of_day([both[1] if len(both) == 2 else "" for both in halves]))
 
 
 def _numbered_week(columns: Sequence[Column]) -> Cycle | None:

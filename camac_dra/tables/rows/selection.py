@@ -93,7 +93,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
                 (column.codes < 0) & usable, "no", column, option=f"--{role} COLUMN or --{role} none"
             )
             usable &= column.codes >= 0
-    amounts = _amounts(roles, table)
+    amounts = _read_amounts(roles, table)
     agent, resource = (
         one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.agent, roles.resource)
     )
@@ -128,11 +128,11 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
         )
         rows = rows.only(~duplicates)
     if roles.how in ("", "increase"):
-        _take_increases(roles, rows, table.notes)
+        _difference_counters(roles, rows, table.notes)
     return rows.only(np.isfinite(rows.amounts).any(axis=1))
 
 
-def _amounts(roles: Roles, table: Table) -> np.ndarray:
+def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
     """Return the amounts (J, A), with NaN for cells that are non-numeric, negative or absurdly large."""
     amounts = np.empty((len(table.lines), len(roles.amounts)))
     of_agents = roles.agent is None and not are_different_metrics(roles.amounts)
@@ -150,7 +150,7 @@ def _amounts(roles: Roles, table: Table) -> np.ndarray:
     return amounts
 
 
-def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
+def _difference_counters(roles: Roles, rows: Rows, notes: list[str]) -> None:
     """Replace cumulative readings by their increases; drop a counter that duplicates another column."""
     counters = dict[int, list[str]]()  # by column of amounts: the resources that count up
     kinds = [np.flatnonzero(rows.resource == code) for code in np.unique(rows.resource)]

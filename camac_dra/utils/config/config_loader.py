@@ -266,15 +266,15 @@ def with_placeholders(settings: Mapping[str, Any]) -> dict[str, Any]:
     `ConfigurationError`.
     """
     data: dict[str, Any] = plain(settings)
-    stand_in = cache(_StandIn)  # a setting with two names must have the same value under both
+    placeholder = cache(_Placeholder)  # a setting with two names must have the same value under both
     for section, name in FUNCTIONS:
         values = data.get(section)
         if isinstance(values, dict) and str(values.get(name)).startswith(UNIMPORTABLE):
-            values[name] = stand_in(values[name])
+            values[name] = placeholder(values[name])
     return data
 
 
-class _StandIn:
+class _Placeholder:
     def __init__(self, saved: str) -> None:
         self.saved = saved  # as `import_path` named the function
 
@@ -289,7 +289,7 @@ def as_yaml(config: Config, *, changed_only: bool = False) -> str:
 
 def import_path(function: Callable[..., Any]) -> str:
     """Return the dotted path of a function, or ``unimportable:NAME`` if it cannot be imported."""
-    if isinstance(function, _StandIn):
+    if isinstance(function, _Placeholder):
         return function.saved
     module = getattr(function, "__module__", None) or "?"
     name = getattr(function, "__qualname__", type(function).__qualname__)

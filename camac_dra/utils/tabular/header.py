@@ -63,7 +63,7 @@ def first_header(head: str) -> Header | None:
     is_split = any(len(row.names) > 1 for row in rows[","])  # by commas outside quotation marks
     if len(first.names) == 1 and is_split and ";" in rows and _is_column_of_numbers(rows[";"]):
         return rows[";"][0]
-    return _below_title(head, first) or (None if first.separator == "," else first)
+    return _find_header_below_title(head, first) or (None if first.separator == "," else first)
 
 
 def _filled_rows(head: str, separator: str) -> list[Header]:
@@ -92,7 +92,7 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
     return all(re.fullmatch(NUMBER, ";".join(row.names)) for row in rows[1:])
 
 
-def _below_title(head: str, first: Header) -> Header | None:
+def _find_header_below_title(head: str, first: Header) -> Header | None:
     """Return the header below the ``first`` row, if that row is short enough to be a title."""
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:

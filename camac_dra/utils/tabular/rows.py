@@ -21,7 +21,7 @@ _LINE_FEED = ord("\n")
 
 
 @dataclass(frozen=True)
-class _Rows:
+class _RowBlock:
     """A block of complete rows: J rows in L bytes of text."""
 
     text: np.ndarray  # (L,)
@@ -29,11 +29,11 @@ class _Rows:
     widths: np.ndarray  # (J,) in cells
     lines: np.ndarray  # (J,) in which they begin
 
-    def select(self, mask: np.ndarray) -> _Rows:
+    def select(self, mask: np.ndarray) -> _RowBlock:
         if mask.all():
             return self
         text = self.text[np.repeat(mask, self.lengths)]
-        return _Rows(text, self.lengths[mask], self.widths[mask], self.lines[mask])
+        return _RowBlock(text, self.lengths[mask], self.widths[mask], self.lines[mask])
 
 
 def read_rows(
@@ -47,14 +47,14 @@ def read_rows(
     width = len(header.names)
     is_content = np.ones(256, bool)
     is_content[list(f' \t\n"{header.separator}'.encode())] = False
-    for rows in _whole_rows(name, chunks, header):
+    for rows in _complete_rows(name, chunks, header):
         filled = np.logical_or.reduceat(is_content.take(rows.text), np.cumsum(rows.lengths) - rows.lengths)
         below = rows.select(filled & (rows.lines > header.line))
         if (wide := below.widths > width).any():
             raise too_many_cells(name, below.lines[wide][0], header, below.widths[wide][0])
         if len(below.lines):
             check_size(name, len(below.lines), width)
-            yield _cells(below, header, columns)
+            yield _parse_cells(below, header, columns)
 
 
 def too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceError:
@@ -64,7 +64,7 @@ def too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceErr
     return TraceError(f"{name}, line {line}: {problem}. {hint}")
 
 
-def _whole_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[_Rows]:
+def _complete_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[_RowBlock]:
     """Yield complete rows, starting at the header; a row split between chunks comes with the later one."""
     rest = b""
     line = 1
@@ -86,21 +86,21 @@ def _whole_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[
         raise TraceError(f"{name}, line {line}: a quotation mark is never closed")
 
 
-def _split(text: bytes, separator: str, line: int) -> _Rows:
+def _split(text: bytes, separator: str, line: int) -> _RowBlock:
     """Split a text into complete rows; ``line`` is the number of its first line."""
     codes = np.frombuffer(text, np.uint8)
     marks = np.flatnonzero((codes == _LINE_FEED) | (codes == ord(separator)))
     breaks = marks[codes[marks] == _LINE_FEED]
     if b'"' in text:
-        marks = marks[np.searchsorted(_quoted(text, separator), marks, side="right") % 2 == 0]
+        marks = marks[np.searchsorted(_quoted_spans(text, separator), marks, side="right") % 2 == 0]
     last = np.flatnonzero(codes[marks] == _LINE_FEED)
     ends = marks[last] + 1
     lengths = np.diff(ends, prepend=0)
     lines = line + np.searchsorted(breaks, ends - lengths)
-    return _Rows(codes[: lengths.sum()], lengths, np.diff(last, prepend=-1), lines)
+    return _RowBlock(codes[: lengths.sum()], lengths, np.diff(last, prepend=-1), lines)
 
 
-def _quoted(text: bytes, separator: str) -> np.ndarray:
+def _quoted_spans(text: bytes, separator: str) -> np.ndarray:
     """Return alternating start and end offsets of quoted spans, ignoring mid-cell quotes (5" disk)."""
     codes = np.frombuffer(text, np.uint8)
     quotes = np.flatnonzero(codes == ord('"'))
@@ -111,7 +111,7 @@ def _quoted(text: bytes, separator: str) -> np.ndarray:
     return np.array([found.span() for found in re.finditer(cell, text)], int).ravel()
 
 
-def _cells(rows: _Rows, header: Header, columns: Sequence[int]) -> pd.DataFrame:
+def _parse_cells(rows: _RowBlock, header: Header, columns: Sequence[int]) -> pd.DataFrame:
     """Parse the selected ``columns`` of a block of rows. No row may be wider than the header."""
     names = [str(column) for column in range(len(header.names))]
     missing = np.repeat(np.cumsum(rows.lengths) - 1, len(names) - rows.widths)

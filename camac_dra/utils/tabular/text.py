@@ -72,7 +72,7 @@ class TextFile:
         if re.search(rb"[\x01-\x08]", head):
             line, byte = fault
             raise TraceError(f"{self._path}, line {line}: is not valid UTF-8 text (byte {byte:#04x})")
-        encoding = _code_page(head.replace(b"\0", b""))
+        encoding = _guess_encoding(head.replace(b"\0", b""))
         name = encoding.replace("cp125", "Windows-125")
         self.notes.append(f"The text is not in UTF-8, so it is read as {name}.")
         return encoding
@@ -88,7 +88,7 @@ def unpacked(path: Path, max_bytes: int) -> Iterator[bytes]:
         checked_size(path, max_bytes)
         with path.open("rb") as file:
             if file.peek(2).startswith(b"\x1f\x8b"):
-                yield from _gunzipped(path, gzip.GzipFile(fileobj=file), min(max_bytes, MOST_BYTES))
+                yield from _decompress(path, gzip.GzipFile(fileobj=file), min(max_bytes, MOST_BYTES))
             else:
                 yield from iter(lambda: file.read(_CHUNK), b"")
     except OSError as error:
@@ -113,7 +113,7 @@ def head_of(text: bytes) -> str:
     return text[:end].decode("utf-8", "ignore")
 
 
-def _gunzipped(path: Path, file: gzip.GzipFile, max_bytes: int) -> Iterator[bytes]:
+def _decompress(path: Path, file: gzip.GzipFile, max_bytes: int) -> Iterator[bytes]:
     """Yield decompressed chunks up to ``max_bytes``, since a small file can expand to any size."""
     try:
         while chunk := file.read(_CHUNK):
@@ -135,7 +135,7 @@ def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:
     return None
 
 
-def _code_page(head: bytes) -> str:
+def _guess_encoding(head: bytes) -> str:
     """Guess the encoding of non-UTF-8 text: Windows-1252, unless whole words are non-ASCII."""
     lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
     guess = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None

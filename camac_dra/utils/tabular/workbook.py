@@ -25,7 +25,7 @@ _ZIP = b"PK\x03\x04"  # signature of .xlsx
 _OLE = b"\xd0\xcf\x11\xe0"  # signature of .xls
 _XML_OVERHEAD = 2  # a workbook's XML may exceed the limit for text by this factor
 _SMALL = 2**24  # bytes; up to this unpacked size, any compression ratio is allowed
-_PACKED = 100  # larger real workbooks never reach this compression ratio
+_MAX_COMPRESSION_RATIO = 100  # larger real workbooks never reach this compression ratio
 _MAX_CELLS = 30_000_000  # from A1 to the last row and column that have a value; 32 bytes each
 
 
@@ -36,7 +36,7 @@ def is_workbook(raw: bytes) -> bool:
 
 def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
     """Return the names of the sheets of a workbook, in order; arguments and errors as in `sheet_as_text`."""
-    with _opened(name, raw, max_bytes) as book:
+    with _open_workbook(name, raw, max_bytes) as book:
         return book.sheet_names
 
 
@@ -55,14 +55,16 @@ def sheet_as_text(
     Raises:
         TraceError: the file is damaged, is too large when unpacked, or has no such sheet.
     """
-    with _opened(name, raw, max_bytes) as book:
+    with _open_workbook(name, raw, max_bytes) as book:
         titles = book.sheet_names
         for title in [check_one_of(f"{name}: --sheet", sheet, titles, TraceError)] if sheet else titles:
             cells = book.get_sheet_by_name(title)
             if cells.end is not None:
                 check_size(name, cells.end[0] + 1, cells.end[1] + 1)
                 text = io.StringIO()
-                csv.writer(text, lineterminator="\n").writerows(map(_text, row) for row in cells.iter_rows())
+                csv.writer(text, lineterminator="\n").writerows(
+                    map(_format_cell, row) for row in cells.iter_rows()
+                )
                 others = ", ".join(other for other in titles if other != title)
                 note = f"Sheet {title!r} is read; {hint} {others}."
                 return text.getvalue().encode(), [note] * bool(others)
@@ -70,7 +72,7 @@ def sheet_as_text(
 
 
 @contextmanager
-def _opened(name: str, raw: bytes, max_bytes: int) -> Iterator[CalamineWorkbook]:
+def _open_workbook(name: str, raw: bytes, max_bytes: int) -> Iterator[CalamineWorkbook]:
     """Open a workbook after checking its size, and convert read errors to `TraceError`."""
     try:
         if raw[:4] == _ZIP:
@@ -97,11 +99,12 @@ def _check_archive(name: str, raw: bytes, max_bytes: int) -> None:
     """Raise `TraceError` if the cells of an .xlsx file would take too much memory."""
     with zipfile.ZipFile(io.BytesIO(raw)) as file:
         size = sum(part.file_size for part in file.infolist())
-        if size > (allowed := min(_XML_OVERHEAD * max_bytes, max(_SMALL, _PACKED * len(raw)))):
+        if size > (allowed := min(_XML_OVERHEAD * max_bytes, max(_SMALL, _MAX_COMPRESSION_RATIO * len(raw)))):
             remedy = "Save the sheet as CSV"
             if allowed < _XML_OVERHEAD * max_bytes:
                 remedy = (
-                    f"A workbook that unpacks to over {_PACKED} times its size may be a zip bomb. {remedy}"
+                    f"A workbook that unpacks to over {_MAX_COMPRESSION_RATIO} times its size may be a zip "
+                    f"bomb. {remedy}"
                 )
             raise TraceError(f"{name}: unpacks to {size:,} bytes, but the limit is {allowed:,}. {remedy}")
         if "xl/workbook.xml" not in file.namelist():
@@ -132,7 +135,7 @@ def _check_sheet(name: str, xml: bytes, lengths: np.ndarray, max_bytes: int) -> 
             raise TraceError(f"{name}: a sheet has {text:,} bytes of text, but the limit is {max_bytes:,}")
 
 
-def _text(value: object) -> str:
+def _format_cell(value: object) -> str:
     """Format a cell's value: 12 rather than 12.0, and durations as days-hh:mm:ss."""
     if isinstance(value, float):
         return f"{value:.15g}" if abs(value) < 1e15 else f"{value:.0f}"
