@@ -39,7 +39,7 @@ from camac_dra.tables.rows.clock_changes import even_out_clock_changes
 from camac_dra.tables.rows.jobs import job_log
 from camac_dra.tables.rows.missing import fill_missing
 from camac_dra.tables.rows.selection import Rows, read_quota_column, usable_rows
-from camac_dra.tables.slurm import cut_note
+from camac_dra.tables.slurm import truncation_warning
 from camac_dra.tables.step_length import StepChoice, with_step
 from camac_dra.tables.summary import summary
 from camac_dra.tables.table import Table
@@ -107,7 +107,7 @@ def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
         )
     roles = infer_roles(table, overrides)
     if table.cut_amounts and roles.counts_rows and not overrides.amounts:
-        raise TraceError(f"{table.name}: {cut_note(table.cut_amounts[0])}")
+        raise TraceError(f"{table.name}: {truncation_warning(table.cut_amounts[0])}")
     return roles
 
 

@@ -23,7 +23,7 @@ _TRES = r"(Alloc|Req)TRE[S+]"
 _OWNER = r"Account|User|Group|Partition|QOS"
 
 
-def without_cut_amounts(cells: Cells) -> tuple[Cells, list[str]]:
+def drop_truncated_amounts(cells: Cells) -> tuple[Cells, list[str]]:
     """Blank out the resource lists that sacct truncated; return the cells and the affected headings.
 
     Without ``--parsable2``, sacct ends overlong cells with a plus sign. Truncated names only get a note.
@@ -39,10 +39,10 @@ def without_cut_amounts(cells: Cells) -> tuple[Cells, list[str]]:
         pa.chunked_array([pa.array([""] * len(column)).dictionary_encode()]) if name in amounts else column
         for name, column in zip(cells.names, cells.columns, strict=True)
     ]
-    return replace(cells, columns=columns, notes=[*cells.notes, *map(cut_note, cut)]), amounts
+    return replace(cells, columns=columns, notes=[*cells.notes, *map(truncation_warning, cut)]), amounts
 
 
-def cut_note(heading: str) -> str:
+def truncation_warning(heading: str) -> str:
     """Return the warning about a column that sacct cut short."""
     effect = (
         "the column cannot be used"

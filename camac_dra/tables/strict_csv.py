@@ -22,7 +22,7 @@ from camac_dra.utils.schema.base import BUILTIN, shown
 from camac_dra.utils.shipped_data import local_copy
 from camac_dra.utils.tabular import decimals
 from camac_dra.utils.tabular.header import Header, data_above, find_header_with, folded
-from camac_dra.utils.tabular.limits import MOST_BYTES
+from camac_dra.utils.tabular.limits import MAX_BYTES
 from camac_dra.utils.tabular.rows import read_rows
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
 
@@ -49,7 +49,7 @@ class Trace:
             TraceError: the file cannot be read, is empty, or lacks a required column or has one twice.
         """
         self._path = path
-        self._file = TextFile(Path(_resolve_path(path)), MOST_BYTES)
+        self._file = TextFile(Path(_resolve_path(path)), MAX_BYTES)
         self._part: pd.DataFrame | None = None  # the cells, if this is one of the `parts`
         self._header = self._find_header(required)
         self.columns = _canonical_headings(self._header.names, [*required, *optional])

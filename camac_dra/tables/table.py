@@ -15,7 +15,7 @@ from camac_dra.tables.cells.timestamps import in_both_orders
 from camac_dra.tables.columns import Column, Kind, parse_columns
 from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
-from camac_dra.tables.slurm import memory_of_jobs, without_cut_amounts
+from camac_dra.tables.slurm import memory_of_jobs, drop_truncated_amounts
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of
 
@@ -42,7 +42,7 @@ class Table:
         """Parse cells into a table, dropping empty rows, job steps, and rows without a time (totals)."""
         if decimal and decimal not in (",", "."):
             raise TraceError(f"{name}: --decimal must be ',' or '.', got {decimal!r}")
-        cells, cut = without_cut_amounts(cells)
+        cells, cut = drop_truncated_amounts(cells)
         columns = parse_columns(cells, decimal, day_first=day_first)
         lines = np.arange(len(columns[0].codes), dtype=np.int32)
         notes = list(cells.notes)

@@ -20,7 +20,7 @@ from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipped_data import DATA, shipped_name
 
-MOST_BYTES = 90 * 2**20  # of data files; they pass through the memory of Ray's head
+MAX_BYTES = 90 * 2**20  # of data files; they pass through the memory of Ray's head
 
 logger = logging.getLogger(__name__)
 
@@ -30,11 +30,11 @@ def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
     """Yield Ray's ``py_modules`` for the code and data ``files``; the copies last until the block ends."""
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder) / DATA
-        remaining = MOST_BYTES
+        remaining = MAX_BYTES
         for file in sorted(set(files), key=os.path.getsize):
             remaining -= os.path.getsize(file)
             if remaining < 0:
-                reason = f"at most {MOST_BYTES // 2**20} MiB of data are uploaded with a run"
+                reason = f"at most {MAX_BYTES // 2**20} MiB of data are uploaded with a run"
                 logger.warning(
                     "%s must exist at this path on every node, because %s. Compressing it with gzip may help",
                     file,

@@ -16,8 +16,8 @@ from pyarrow import csv as pa_csv
 
 from camac_dra.tables.io import formats
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.tabular.layout import Layout, find_layout
-from camac_dra.utils.tabular.limits import MOST_BYTES, check_size
+from camac_dra.utils.tabular.layout import TextLayout, find_layout
+from camac_dra.utils.tabular.limits import MAX_BYTES, check_size
 from camac_dra.utils.tabular.text import TextFile, head_of, unpacked, with_line_feeds
 from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 
@@ -55,9 +55,9 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
         TraceError: the file is unreadable, too large, or not a table.
     """
     name = str(path)
-    if sheet is None and next(unpacked(path, MOST_BYTES), b"").startswith(b"PAR1"):
-        return _cells_from_arrow(formats.from_parquet(name, b"".join(unpacked(path, MOST_BYTES))))
-    file = TextFile(path, MOST_BYTES, sheet, hint="use --sheet NAME to select one of")
+    if sheet is None and next(unpacked(path, MAX_BYTES), b"").startswith(b"PAR1"):
+        return _cells_from_arrow(formats.from_parquet(name, b"".join(unpacked(path, MAX_BYTES))))
+    file = TextFile(path, MAX_BYTES, sheet, hint="use --sheet NAME to select one of")
     text = b"".join(with_line_feeds(file.chunks()))
     notes = file.notes
     if re.match(rb'\s*(\{\s*[{"}]|\[\s*[\[{"\]])', text):  # unlike [2024-03-01 10:00]
@@ -88,8 +88,8 @@ def sheets_of(path: Path) -> list[str]:
     Raises:
         TraceError: see `read_cells`.
     """
-    raw = b"".join(unpacked(path, MOST_BYTES)) if path.suffix.lower().startswith(".xls") else b""
-    return sheet_names(str(path), raw, MOST_BYTES) if is_workbook(raw) else []
+    raw = b"".join(unpacked(path, MAX_BYTES)) if path.suffix.lower().startswith(".xls") else b""
+    return sheet_names(str(path), raw, MAX_BYTES) if is_workbook(raw) else []
 
 
 def _cells_from_arrow(table: pa.Table, roles: Mapping[str, str] | None = None) -> Cells:
@@ -110,7 +110,7 @@ def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
     return text[:last] + text[last + 1 :]
 
 
-def _pad_lines(text: bytes, layout: Layout) -> bytes:
+def _pad_lines(text: bytes, layout: TextLayout) -> bytes:
     """Add or remove trailing empty cells, so that each line has one cell per heading."""
     sign = layout.separator.encode()
     width = len(layout.names)
@@ -124,7 +124,7 @@ def _pad_lines(text: bytes, layout: Layout) -> bytes:
 
 
 def _parse_delimited(
-    path: Path, text: bytes, layout: Layout, notes: list[str], *, padded: bool = False
+    path: Path, text: bytes, layout: TextLayout, notes: list[str], *, padded: bool = False
 ) -> Cells:
     """Parse delimited text into cells, skipping lines with the wrong number of cells."""
     begin = 0

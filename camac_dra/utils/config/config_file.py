@@ -12,11 +12,11 @@ from typing import Any
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
 from camac_dra.utils.input_files import read_file
 from camac_dra.utils.schema.base import shown
-from camac_dra.utils.schema.yaml_format import DEEPEST, dump_yaml, inline_yaml, parse_int, parse_yaml
+from camac_dra.utils.schema.yaml_format import MAX_DEPTH, dump_yaml, inline_yaml, parse_int, parse_yaml
 
 __all__ = ["SHIPPED", "Origin", "dump_yaml", "inline_yaml", "parse_yaml", "read_config_file"]
 
-MOST_BYTES = 4 * 2**20
+MAX_BYTES = 4 * 2**20
 
 _PACKAGE = Path(__file__).resolve().parents[2]
 _FOLDERS = (_PACKAGE / "configs", _PACKAGE.parent / "rllib_configs")  # as installed, and in the repository
@@ -89,7 +89,7 @@ def _resolve_paths(data: Any, folder: Path) -> Any:
 
 def _read_text(path: Path) -> str:
     try:
-        raw = read_file(path, MOST_BYTES)
+        raw = read_file(path, MAX_BYTES)
     except FileNotFoundError:
         folder = path.parent
         others = [str(folder / other.name) for other in folder.iterdir()] if folder.is_dir() else []
@@ -122,4 +122,4 @@ def _parse_json(text: str, name: str) -> Any:
         where = f"line {error.lineno}, column {error.colno}"
         raise ConfigurationError(f"{name}, {where}: not valid JSON: {error.msg}") from None
     except RecursionError:
-        raise ConfigurationError(f"{name}: is nested more than {DEEPEST} levels deep") from None
+        raise ConfigurationError(f"{name}: is nested more than {MAX_DEPTH} levels deep") from None

@@ -13,7 +13,7 @@ from camac_dra.utils.schema.base import (
     Positive,
     Section,
     Text,
-    marks_of,
+    setting_metadata,
     setting,
     shown,
 )
@@ -312,7 +312,7 @@ class Config(Section):
                 yield name, f"{shown(value)} contradicts {other} {shown(other_value)}. Set only one of them"
 
 
-_MARKS = dict(marks_of(Config))
+_MARKS = dict(setting_metadata(Config))
 CHANGEABLE_ON_RESUME = [
     path for path, marks in _MARKS.items() if marks.get("resumable")
 ]  # when a run is resumed

@@ -135,13 +135,13 @@ def setting(default: Any, meaning: str, *when: If, resumable: bool = False, **ch
     return Field(description=meaning, json_schema_extra={k: v for k, v in marks.items() if v}, **checks)
 
 
-def marks_of(section: type[Section], prefix: str = "") -> Iterator[tuple[str, Any]]:
+def setting_metadata(section: type[Section], prefix: str = "") -> Iterator[tuple[str, Any]]:
     """Yield the path and the `setting` metadata of every setting in a section and its subsections."""
     for name, field in section.model_fields.items():
         yield prefix + name, field.json_schema_extra or {}
         for kind in (field.annotation, *get_args(field.annotation)):
             if isinstance(kind, type) and issubclass(kind, Section):
-                yield from marks_of(kind, f"{prefix}{name}.")
+                yield from setting_metadata(kind, f"{prefix}{name}.")
 
 
 def _takes_null(field: FieldInfo) -> bool:

@@ -17,7 +17,7 @@ from camac_dra.utils.schema.base import shown
 
 MAX_DIGITS = 100  # longer integers are rejected without being parsed
 MAX_NODES = 200_000  # with aliases expanded: a small file can expand to billions
-DEEPEST = 50
+MAX_DEPTH = 50
 
 TEXT = "tag:yaml.org,2002:str"
 _RESOLVERS = (
@@ -130,7 +130,7 @@ def parse_yaml(
     except yaml.YAMLError as error:
         raise ConfigurationError(f"{name}: not valid YAML: {error}") from None
     except RecursionError:
-        raise ConfigurationError(f"{name}: is nested more than {DEEPEST} levels deep") from None
+        raise ConfigurationError(f"{name}: is nested more than {MAX_DEPTH} levels deep") from None
 
 
 def plain_tag(text: str) -> str:
@@ -152,7 +152,7 @@ def inline_yaml(value: Any) -> str:
 
 
 def _walk(node: yaml.Node, path: str, depth: int) -> Iterator[tuple[str, int]]:
-    if depth > DEEPEST:
+    if depth > MAX_DEPTH:
         raise RecursionError
     if isinstance(node, yaml.MappingNode):
         for key, value in node.value:

@@ -22,7 +22,7 @@ _COUNTED = 4  # this many consecutive integers count as headings, such as hours 
 
 
 @dataclass(frozen=True)
-class Layout:
+class TextLayout:
     """The separator, column names and first data line of a delimited text."""
 
     separator: str
@@ -34,7 +34,7 @@ class Layout:
     fit: int  # 0: there are no headings, 1: their number is off by one, 2: each column has one
 
 
-def find_layout(head: str) -> Layout | None:
+def find_layout(head: str) -> TextLayout | None:
     """Detect the layout from the first lines of a text; return None if they are not a table."""
     results = [layout for sign in SEPARATORS if (layout := _layout_for(sign, head)) is not None]
     return max(
@@ -55,7 +55,7 @@ def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
     return rows, begins[:-1]
 
 
-def _layout_for(separator: str, head: str) -> Layout | None:
+def _layout_for(separator: str, head: str) -> TextLayout | None:
     """Return the layout under the assumption that ``separator`` separates the cells."""
     rows, begins = first_rows(head, separator)
     width = Counter(len(row) for row in rows if any(row)).most_common(1)[0][0] if any(map(any, rows)) else 0
@@ -82,7 +82,7 @@ def _layout_for(separator: str, head: str) -> Layout | None:
     if not above:
         note = "The table has no header, so its columns are numbered."
         names = [f"column {n}" for n in range(1, width + 1)]
-        return Layout(separator, names, 0, begins[first], several, [note], 0)
+        return TextLayout(separator, names, 0, begins[first], several, [note], 0)
     header_row = max(above, key=lambda number: (_header_score(rows[number], usual), number))
     names = _fit_to_width(
         rows[header_row], width, last_is_empty=not any(row[-1] for row in rows[first:] if len(row) == width)
@@ -93,7 +93,7 @@ def _layout_for(separator: str, head: str) -> Layout | None:
         begins[header_row] > 1
     )
     fit = 1 + (len(rows[header_row]) == width or len(rows[header_row]) > 2)
-    return Layout(
+    return TextLayout(
         separator, _unique_names(names), begins[header_row], begins[header_row + 1], several, notes, fit
     )
 

@@ -15,7 +15,7 @@ from charset_normalizer import from_bytes
 
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.input_files import checked_size
-from camac_dra.utils.tabular.limits import MOST_BYTES
+from camac_dra.utils.tabular.limits import MAX_BYTES
 from camac_dra.utils.tabular.workbook import is_workbook, sheet_as_text
 
 _CHUNK = 2**20  # bytes
@@ -44,7 +44,7 @@ class TextFile:
         self._sheet: bytes | None = None
         if is_workbook(next(unpacked(path, max_bytes), b"")):
             raw = b"".join(unpacked(path, max_bytes))
-            self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(max_bytes, MOST_BYTES), hint)
+            self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(max_bytes, MAX_BYTES), hint)
         elif sheet is not None:
             raise TraceError(f"{path}: is not a workbook (.xlsx), so it has no sheet {sheet!r}")
         self._encoding = self._find_encoding()
@@ -88,7 +88,7 @@ def unpacked(path: Path, max_bytes: int) -> Iterator[bytes]:
         checked_size(path, max_bytes)
         with path.open("rb") as file:
             if file.peek(2).startswith(b"\x1f\x8b"):
-                yield from _decompress(path, gzip.GzipFile(fileobj=file), min(max_bytes, MOST_BYTES))
+                yield from _decompress(path, gzip.GzipFile(fileobj=file), min(max_bytes, MAX_BYTES))
             else:
                 yield from iter(lambda: file.read(_CHUNK), b"")
     except OSError as error:
