@@ -15,7 +15,7 @@ from camac_dra.tables.cells.timestamps import in_both_orders
 from camac_dra.tables.columns import Column, Kind, parse_columns
 from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
-from camac_dra.tables.slurm import memory_of_jobs, drop_truncated_amounts
+from camac_dra.tables.slurm import drop_truncated_amounts, memory_of_jobs
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of
 

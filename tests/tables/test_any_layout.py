@@ -159,7 +159,7 @@ def test_oversized_tables_are_rejected_with_the_limit(tmp_path: Path, text: str,
 
 
 def test_gzip_bomb_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
+    monkeypatch.setattr("camac_dra.tables.io.files.MAX_BYTES", 2**20)
     (tmp_path / "table.csv.gz").write_bytes(gzip.compress(b"2024-01-01,1\n" * 2**18))
     with pytest.raises(TraceError, match=r"limit of 1,048,576 bytes when decompressed"):
         read_demand(tmp_path / "table.csv.gz")

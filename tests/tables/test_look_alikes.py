@@ -281,7 +281,7 @@ def test_pbs_accounting_uses_only_finished_jobs(tmp_path: Path) -> None:
 def test_a_file_that_is_too_large_is_rejected_with_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(files, "MOST_BYTES", 1000)
+    monkeypatch.setattr(files, "MAX_BYTES", 1000)
     with pytest.raises(TraceError, match=r"has [\d,]+ bytes, but the limit is 1,000\. Export fewer"):
         demand_of(tmp_path, {"time": HOURS, "kWh": counts()})
 

@@ -120,14 +120,14 @@ def test_durations_may_exceed_a_day(tmp_path: Path) -> None:
 def test_workbook_over_the_unpacked_size_limit_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 350_000)
+    monkeypatch.setattr("camac_dra.tables.io.files.MAX_BYTES", 350_000)
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": hours(1.0) * 200}))
     with pytest.raises(TraceError, match=r"unpacks to .* bytes, but the limit is 700,000"):
         read_demand(tmp_path / "book.xlsx")
 
 
 def test_shared_strings_count_towards_the_text_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
+    monkeypatch.setattr("camac_dra.tables.io.files.MAX_BYTES", 2**20)
     rows = [[45352 + hour / 24, "x" * 30_000, 1] for hour in range(48)]
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": [["Date", "Team", "GPUs"], *rows]}))
     with pytest.raises(TraceError, match="bytes of text, but the limit is 1,048,576"):

@@ -13,8 +13,8 @@ from camac_dra.utils.schema.base import (
     Positive,
     Section,
     Text,
-    setting_metadata,
     setting,
+    setting_metadata,
     shown,
 )
 from camac_dra.utils.schema.conditions import If
