@@ -70,7 +70,7 @@ def _warn_about_layers(model: nn.Module, forward: Forward, rows: torch.Tensor) -
     if effects:
         warn_once(
             f"{name} always runs in evaluation mode, so that sampling and training use the same action "
-            f"probabilities. As a result, {'; '.join(effects)}. Use LayerNorm for normalisation and "
+            f"probabilities. Note that {'; '.join(effects)}. Use LayerNorm for normalisation and "
             "training.optimizer adamw for regularisation"
         )
 

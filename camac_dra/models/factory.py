@@ -390,7 +390,7 @@ def must_take(model: BaseModel, shape: tuple[int, ...]) -> None:
 
 
 def as_policy(model: Any, action_size: int, *, seed: Seed = None) -> JointPolicy | Policy:
-    """Return a policy for ``model``: a module that `actor_of` accepts, or an object with an ``act`` method.
+    """Return a policy for ``model``, a torch module that scores actions or an object with an ``act`` method.
 
     Raises:
         ModelError: the model is of neither kind, or its number of actions differs from ``action_size``.

@@ -54,7 +54,7 @@ def plain(value: Any, path: str = "state") -> Any:
 
 
 def arrays_of(value: Any) -> Any:
-    """Return ``value`` with its tensors copied to arrays. This inverts `plain` for states made of arrays."""
+    """Return ``value`` with its tensors copied to NumPy arrays; the inverse of `plain` for arrays."""
     if isinstance(value, torch.Tensor):
         return value.numpy().copy()
     if isinstance(value, dict):

@@ -151,7 +151,7 @@ class PriceRank(PriceRule):
     """
 
     name = "price_rank"
-    description = "waits for a low price relative to the last two days; accepts more as a deadline nears"
+    description = "waits until the price is low relative to the last two days; urgent work waits less"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return a grid (G, 3) of slacks, taken as fractions of the deadline, and pairs of rank limits."""
