@@ -26,7 +26,7 @@ from camac_dra.utils.time_limit import duration
 PACKAGES = "ray torch numpy scipy pandas pyarrow pydantic gymnasium networkx pyyaml rich".split()  # noqa: SIM905
 PROBE_SECONDS = 30.0  # time for all nodes to unpack the code and respond
 WAIT_SECONDS = 600.0  # default wait for resources; the cluster may have to scale up first
-BRIEF_SECONDS = 2.0  # wait for resources that are free, or being released by processes that just exited
+GRACE_SECONDS = 2.0  # wait for resources that are free, or being released by processes that just exited
 
 logger = logging.getLogger(__name__)
 
@@ -37,51 +37,60 @@ def check_nodes() -> None:
     Raises:
         ConfigurationError: a node lacks a package.
     """
-    versions = _versions_function()
-    here = versions() | {"camac-dra": __version__}
+    versions = _make_version_probe()
+    local_versions = versions() | {"camac-dra": __version__}
     probe = ray.remote(versions)
-    silent = silent_nodes()
+    unresponsive = silent_nodes()
     nodes = {node["NodeID"]: node_name(node) for node in ray.nodes() if node["Alive"]}
-    asked = {key: probe.options(**pinned(key)).remote() for key in nodes.keys() - silent}
-    ray.wait(list(asked.values()), num_returns=len(asked), timeout=PROBE_SECONDS)
-    remarks = defaultdict(list)  # nodes by warning
-    for key, node in nodes.items():
-        remarks[_remark(asked[key], here, node) if key in asked else "it cannot be reached"].append(node)
-    for remark in filter(None, remarks):
-        names = sorted(remarks[remark])
+    probes = {node_id: probe.options(**pinned(node_id)).remote() for node_id in nodes.keys() - unresponsive}
+    ray.wait(list(probes.values()), num_returns=len(probes), timeout=PROBE_SECONDS)
+    nodes_by_warning = defaultdict(list)
+    for node_id, node in nodes.items():
+        nodes_by_warning[
+            _describe_mismatch(probes[node_id], local_versions, node)
+            if node_id in probes
+            else "the node is unreachable"
+        ].append(node)
+    for problem in filter(None, nodes_by_warning):
+        names = sorted(nodes_by_warning[problem])
         more = f" and {len(names) - 3} more" * (len(names) > 3)
-        logger.warning("On %s%s: %s", ", ".join(names[:3]), more, remark)
+        logger.warning("On %s%s: %s", ", ".join(names[:3]), more, problem)
 
 
-def _versions_function() -> Callable[[], dict[str, str]]:
+def _make_version_probe() -> Callable[[], dict[str, str]]:
     """Return a version probe that is pickled by value, so nodes can run it without importing this package."""
     names = (*PACKAGES, "camac-dra")
 
     def versions() -> dict[str, str]:
-        found = {"Python": platform.python_version()}
+        installed = {"Python": platform.python_version()}
         for name in names:
             for package in importlib.metadata.distributions(name=name):
-                found.setdefault(name, package.version.partition("+")[0])  # CPU and GPU builds may mix
-        return found
+                installed.setdefault(name, package.version.partition("+")[0])  # CPU and GPU builds may mix
+        return installed
 
     return versions
 
 
-def _remark(answer: ray.ObjectRef, here: dict[str, str], node: str) -> str:
+def _describe_mismatch(probe: ray.ObjectRef, local_versions: dict[str, str], node: str) -> str:
     """Describe how a node's versions differ from the driver's, or return an empty string."""
     try:
-        there = ray.get(answer, timeout=0)
+        node_versions = ray.get(probe, timeout=0)
     except GetTimeoutError:
-        ray.cancel(answer)
-        return f"no answer within {PROBE_SECONDS:g} s"
+        ray.cancel(probe)
+        return f"the version check timed out after {PROBE_SECONDS:g} s"
     except RayError as error:
         return str(error).strip().rpartition("\n")[2]
-    if missing := [name for name in PACKAGES if name in here and name not in there]:
-        lacks = f"{node} lacks {', '.join(missing)}"
-        raise ConfigurationError(f"--address: every node needs what requirements.txt lists, and {lacks}")
-    differing = [name for name, version in there.items() if here.get(name, version) != version]
-    listed = ", ".join(f"{name} {there[name]} (here {here[name]})" for name in differing)
-    return listed + "; this run brings its own camac-dra along" * ("camac-dra" in differing)
+    if missing := [name for name in PACKAGES if name in local_versions and name not in node_versions]:
+        raise ConfigurationError(
+            f"--address: node {node} lacks {', '.join(missing)}. Install requirements.txt on every node"
+        )
+    differing = [
+        name for name, version in node_versions.items() if local_versions.get(name, version) != version
+    ]
+    listed = ", ".join(
+        f"{name} {node_versions[name]} (the driver has {local_versions[name]})" for name in differing
+    )
+    return listed + "; this run uses the driver's copy of camac-dra" * ("camac-dra" in differing)
 
 
 def node_name(node: dict[str, Any]) -> str:
@@ -89,7 +98,7 @@ def node_name(node: dict[str, Any]) -> str:
     return f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
 
 
-def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, instead: str) -> None:
+def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, suggestion: str) -> None:
     """Wait until the cluster can schedule these CPU and GPU bundles, and warn if that takes a while.
 
     The request is visible to an autoscaler, and nothing stays reserved afterwards. A Tune trial already has
@@ -108,35 +117,41 @@ def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, inst
         return
     group = placement_group(list(bundles))
     try:
-        if group.wait(BRIEF_SECONDS):
+        if group.wait(GRACE_SECONDS):
             return
-        lack, remedy, too_small = _lack(bundles, instead)
+        shortage, remedy, too_small = _describe_shortage(bundles, suggestion)
         if limit is None:
             limit = 0.0 if too_small and not may_grow() else WAIT_SECONDS
-        if limit > BRIEF_SECONDS:
-            logger.warning("%s: waiting up to %s; Ctrl-C, or %s", lack, duration(limit), remedy)
-        deadline = time.monotonic() + limit - BRIEF_SECONDS
+        if limit > GRACE_SECONDS:
+            logger.warning(
+                "%s. Waiting up to %s; to avoid the wait, press Ctrl-C and use %s",
+                shortage,
+                duration(limit),
+                remedy,
+            )
+        deadline = time.monotonic() + limit - GRACE_SECONDS
         while not group.wait(1.0):  # poll, because Ctrl-C cannot interrupt a wait
             if time.monotonic() > deadline:
-                lack, remedy, _ = _lack(bundles, instead)
-                raise ConfigurationError(f"{lack}: use {remedy}, or wait longer with --wait SECONDS")
+                shortage, remedy, _ = _describe_shortage(bundles, suggestion)
+                raise ConfigurationError(f"{shortage}. Use {remedy}, or wait longer with --wait SECONDS")
     finally:
         remove_placement_group(group)
 
 
-def _lack(bundles: Sequence[dict[str, float]], instead: str) -> tuple[str, str, bool]:
+def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> tuple[str, str, bool]:
     """Return the shortage, an option that avoids it, and whether even the idle cluster is too small."""
     free = ray.available_resources()
     total = ray.cluster_resources()
-    asked = {name: sum(bundle.get(name, 0.0) for bundle in bundles) for name in ("GPU", "CPU")}
-    name = "GPU" if asked["GPU"] > free.get("GPU", 0.0) or not asked["CPU"] else "CPU"
-    unit = {"GPU": "GPU", "CPU": "core"}[name] + "s" * (asked[name] > 1)
-    lack = (
-        f"{asked[name]:g} {unit} needed, {free.get(name, 0):g} of the cluster's {total.get(name, 0):g} free"
+    required = {name: sum(bundle.get(name, 0.0) for bundle in bundles) for name in ("GPU", "CPU")}
+    name = "GPU" if required["GPU"] > free.get("GPU", 0.0) or not required["CPU"] else "CPU"
+    unit = {"GPU": "GPU", "CPU": "core"}[name] + "s" * (required[name] > 1)
+    shortage = (
+        f"{required[name]:g} {unit} needed, but the cluster has "
+        f"{free.get(name, 0):g} of {total.get(name, 0):g} free"
     )
-    remedy = "--num_gpus 0" if name == "GPU" else instead.format(math.floor(free.get(name, 0.0)))
-    # A cluster without any core is waiting for its workers.
-    return lack, remedy, asked[name] > total.get(name, 0.0) and "CPU" in total
+    remedy = "--num_gpus 0" if name == "GPU" else suggestion.format(math.floor(free.get(name, 0.0)))
+    # A cluster without any cores is not too small: its worker nodes have yet to join.
+    return shortage, remedy, required[name] > total.get(name, 0.0) and "CPU" in total
 
 
 def may_grow() -> bool:
@@ -155,10 +170,10 @@ def room_to_train(training: TrainingConfig) -> None:
     if training.trainer == "rllib":
         learners = [gpu if training.num_gpus else core] * training.num_learners
         workers = training.num_workers
-        instead = "at most {} in --num_workers and --num_learners together"
+        suggestion = "--num_workers and --num_learners that add up to at most {}"
     else:
         learners = []
         workers = min(training.num_workers, training.min_workers or 1)
-        instead = "--num_workers {0}" + " --min_workers {0}" * (workers > 1)
+        suggestion = "--num_workers {0}" + " --min_workers {0}" * (workers > 1)
     learners = learners or [gpu] * (training.num_gpus > 0)
-    wait_for_room([*learners, *[core] * workers], training.wait_limit, instead)
+    wait_for_room([*learners, *[core] * workers], training.wait_limit, suggestion)

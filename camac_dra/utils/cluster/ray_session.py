@@ -36,7 +36,7 @@ CONNECT_SECONDS = 5.0
 # Ray's head speaks gRPC, so it answers the preface with a frame of this type (RFC 9113, section 3.4).
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HTTP2_SETTINGS = b"\x04"
-NOISY = ("ray.rllib", "ray.rllib.algorithms.sac.sac", "ray.tune", "ray._common.deprecation")
+NOISY_LOGGERS = ("ray.rllib", "ray.rllib.algorithms.sac.sac", "ray.tune", "ray._common.deprecation")
 
 
 @contextmanager
@@ -78,13 +78,14 @@ def _start(num_cpus: int) -> None:
     try:
         start_ray(num_cpus=num_cpus)
     except Exception as error:  # Ray raises plain Exception, for example if its processes start too slowly
+        reason = _summarize_error(error).removesuffix(".")
         raise ConfigurationError(
-            f"other processes need Ray, which did not start here: {_reason(error)}; doctor says what is "
-            "amiss, and a training with training.num_workers 0 does without"
+            f"Ray is needed for worker processes, but failed to start: {reason}. Run the `doctor` command "
+            "to diagnose this, or train without Ray by setting training.num_workers to 0"
         ) from error
 
 
-def _reason(error: Exception) -> str:
+def _summarize_error(error: Exception) -> str:
     """Return an error's first line, or the whole message on one line if the first line ends in a colon."""
     first = str(error).strip().partition("\n")[0]
     return " ".join(str(error).split()) if first.endswith(":") else first or type(error).__name__
@@ -95,34 +96,44 @@ def _connect(address: str, files: Iterable[str]) -> None:
     from ray.exceptions import RayError
 
     try:
-        _knock(address)
+        _check_address(address)
         join_ray(address, files)
     except (OSError, RuntimeError, ValueError, RayError) as error:  # RayError: missing or wrong token
-        place, wrong = " or ".join((TOKEN, f"~/{TOKEN_FILE}")), type(error) is ConnectionError  # not _knock's
-        token = f"; is the token in {place} the cluster's?" if has_token() else f"; {place} has no token"
+        sources = f"{TOKEN} or ~/{TOKEN_FILE}"
+        # A token problem is a plain ConnectionError from Ray; `_check_address` raises only its subclasses.
+        if type(error) is not ConnectionError:
+            hint = "Pass the HOST:PORT of a running cluster's head, or auto"
+        elif has_token():
+            hint = f"Check the address (HOST:PORT or auto), and that {sources} holds the cluster's token"
+        else:
+            hint = f"No token was found in {sources}. Check the address (HOST:PORT or auto) and the token"
+        reason = _summarize_error(error).removesuffix(".")
         raise ConfigurationError(
-            "--address: must be where a Ray cluster answers (HOST:PORT, or auto), "
-            f"got {address!r}: {_reason(error)}{token * wrong}"
+            f"--address: cannot connect to a Ray cluster at {address!r}: {reason}. {hint}"
         ) from None
 
 
-def _knock(address: str) -> None:
+def _check_address(address: str) -> None:
     """Fail fast if this machine cannot join the cluster at HOST:PORT; Ray would retry for minutes."""
     if address.startswith(("http://", "https://")):
-        raise ValueError("that is a dashboard, which takes `ray job submit`; the head's port is usually 6379")
+        raise ValueError(
+            "this is a dashboard URL, for use with `ray job submit`; the head's port is usually 6379"
+        )
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal():
         return
     if int(port) > 65535:
-        raise ValueError("a port is at most 65535")
+        raise ValueError(f"the port must be at most 65535, got {port}")
     with socket.create_connection((host, int(port)), timeout=CONNECT_SECONDS) as connection:
         if os.environ.get("RAY_USE_TLS", "0").lower() not in ("1", "true"):
             connection.sendall(HTTP2_PREFACE)
             if connection.recv(64)[3:4] != HTTP2_SETTINGS:
-                raise ValueError("that is not the port of Ray's head, which is usually 6379")
+                raise ValueError(
+                    "the service on this port is not a Ray head; the head's port is usually 6379"
+                )
     if not is_node():
         raise ValueError(
-            f"this machine is not one of its nodes; run `ray start --address {address}` first, or use "
+            f"this machine is not a node of the cluster; run `ray start --address {address}` first, or use "
             "`ray job submit`"
         )
 
@@ -136,8 +147,8 @@ def resources_of(config: Config) -> PlacementGroupFactory:
 
     training = config.training
     core = {"CPU": 1.0}
-    learning = {**core, "GPU": training.num_gpus}
-    bundles = [core, *[learning] * training.num_learners] if training.num_learners else [learning]
+    learner_bundle = {**core, "GPU": training.num_gpus}
+    bundles = [core, *[learner_bundle] * training.num_learners] if training.num_learners else [learner_bundle]
     bundles += [core] * training.num_workers
     return PlacementGroupFactory([{k: v for k, v in bundle.items() if v} for bundle in bundles])
 
@@ -151,5 +162,5 @@ def in_short(error: Exception) -> str:
 def quiet_ray() -> None:
     """Silence RLlib's deprecation warnings and Tune's tables. Errors are still logged."""
     os.environ.setdefault("RAY_AIR_NEW_OUTPUT", "0")
-    for name in NOISY:
+    for name in NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.ERROR)

@@ -26,12 +26,14 @@ SURROUNDINGS = {
     "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",  # GPUs stay visible to processes that request none
     "RAY_worker_niceness": "0",  # at Ray's default of 15, an agent gets 3 % of a contended core
 }
-JOB = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
-TRIES = 4  # connection attempts, one per second; a rejected token shows only as a failure to connect
+JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
+CONNECT_ATTEMPTS = (
+    4  # connection attempts, one per second; a rejected token shows only as a failure to connect
+)
 TOKEN = "RAY_AUTH_TOKEN"
 TOKEN_PATH = "RAY_AUTH_TOKEN_PATH"
 TOKEN_FILE = Path(".ray") / "auth_token"  # in the home folder, where Ray looks for it
-QUIET: dict[str, Any] = {
+QUIET_OPTIONS: dict[str, Any] = {
     "configure_logging": False,
     "log_to_driver": False,
     "logging_level": logging.ERROR,
@@ -59,8 +61,8 @@ def start_ray(**options: Any) -> None:
     set_surroundings()
     if not has_token():
         os.environ[TOKEN] = secrets.token_hex(32)
-    with _on_loopback(), _in_own_process_groups():
-        ray.init(address="local", include_dashboard=False, **{**QUIET, **options})
+    with _on_loopback(), _in_separate_process_groups():
+        ray.init(address="local", include_dashboard=False, **{**QUIET_OPTIONS, **options})
 
 
 def join_ray(address: str, files: Iterable[str] = ()) -> None:
@@ -74,16 +76,18 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
     from ray._private.authentication import authentication_token_setup
 
     set_surroundings()
-    ray_constants.NUM_REDIS_GET_RETRIES = min(TRIES, ray_constants.NUM_REDIS_GET_RETRIES)
+    ray_constants.NUM_REDIS_GET_RETRIES = min(CONNECT_ATTEMPTS, ray_constants.NUM_REDIS_GET_RETRIES)
     # Before 2.61, Ray sends the token only to a cluster that it finds on this machine.
     if has_token() and hasattr(authentication_token_setup, "maybe_enable_token_auth_if_token_available"):
         authentication_token_setup.maybe_enable_token_auth_if_token_available()
-    here = address.rpartition(":")[0] in ("127.0.0.1", "localhost")
-    with packed(files) as modules, _on_loopback() if here else nullcontext():
-        ours = {"py_modules": modules, "excludes": ["__pycache__"]}
+    is_loopback = address.rpartition(":")[0] in ("127.0.0.1", "localhost")
+    with packed(files) as modules, _on_loopback() if is_loopback else nullcontext():
+        shipped = {"py_modules": modules, "excludes": ["__pycache__"]}
         job = _job_environment() or {}
         # Ray refuses a field that both a job and its driver set.
-        ray.init(address=address, runtime_env={k: v for k, v in ours.items() if k not in job}, **QUIET)
+        ray.init(
+            address=address, runtime_env={k: v for k, v in shipped.items() if k not in job}, **QUIET_OPTIONS
+        )
 
 
 def is_node() -> bool:
@@ -91,14 +95,14 @@ def is_node() -> bool:
     from ray._private.services import find_node_ids  # `ray.init` polls this for a minute
 
     deadline = time.monotonic() + 3.0
-    while not (found := find_node_ids()) and time.monotonic() < deadline:
+    while not (node_ids := find_node_ids()) and time.monotonic() < deadline:
         time.sleep(0.5)
-    return bool(found)
+    return bool(node_ids)
 
 
 def _job_environment() -> dict[str, Any] | None:
     """Return the runtime environment of the current Ray job (``ray job submit``, RayJob), or None."""
-    text = os.environ.get(JOB)
+    text = os.environ.get(JOB_CONFIG_VARIABLE)
     return None if text is None else json.loads(text).get("runtime_env") or {}
 
 
@@ -120,9 +124,9 @@ def pinned(node_id: str | None = None) -> dict[str, Any]:
     import ray
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-    there = NodeAffinitySchedulingStrategy(node_id or ray.get_runtime_context().get_node_id(), soft=False)
+    strategy = NodeAffinitySchedulingStrategy(node_id or ray.get_runtime_context().get_node_id(), soft=False)
     # Request one byte of memory: Ray schedules zero-resource actors via a random node, which may be dead.
-    return {"num_cpus": 0, "memory": 1, "scheduling_strategy": there}
+    return {"num_cpus": 0, "memory": 1, "scheduling_strategy": strategy}
 
 
 def answers(node: dict[str, Any]) -> bool:
@@ -148,8 +152,8 @@ def silent_nodes() -> set[str]:
 
 def has_token() -> bool:
     """Return whether the user has a Ray token."""
-    named = os.environ.get(TOKEN) or os.environ.get(TOKEN_PATH)
-    return bool(named) or (Path.home() / TOKEN_FILE).is_file()
+    from_environment = os.environ.get(TOKEN) or os.environ.get(TOKEN_PATH)
+    return bool(from_environment) or (Path.home() / TOKEN_FILE).is_file()
 
 
 @contextmanager
@@ -162,16 +166,16 @@ def _on_loopback() -> Iterator[None]:
     """
     from ray._private import ray_constants
 
-    before = ray_constants.ENABLE_RAY_CLUSTER
+    original = ray_constants.ENABLE_RAY_CLUSTER
     ray_constants.ENABLE_RAY_CLUSTER = False
     try:
         yield
     finally:
-        ray_constants.ENABLE_RAY_CLUSTER = before
+        ray_constants.ENABLE_RAY_CLUSTER = original
 
 
 @contextmanager
-def _in_own_process_groups() -> Iterator[None]:
+def _in_separate_process_groups() -> Iterator[None]:
     """Start Ray's processes in separate process groups, so that they stay alive for a final checkpoint.
 
     A closing terminal and ``timeout`` both signal this process's whole group.
@@ -181,10 +185,10 @@ def _in_own_process_groups() -> Iterator[None]:
     """
     from ray._private import services
 
-    before = services.ConsolePopen
+    original = services.ConsolePopen
     if sys.platform == "linux":
-        services.ConsolePopen = partial(before, process_group=0)  # type: ignore[assignment, misc]
+        services.ConsolePopen = partial(original, process_group=0)  # type: ignore[assignment, misc]
     try:
         yield
     finally:
-        services.ConsolePopen = before  # type: ignore[misc]
+        services.ConsolePopen = original  # type: ignore[misc]

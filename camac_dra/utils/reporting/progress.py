@@ -34,7 +34,7 @@ from camac_dra.utils.streams import TolerantStream
 SECONDS_BETWEEN_LINES = 10.0
 FILE_VERSION = "brain.Event:2"  # of TensorBoard events
 WIDTH = 80  # table width in characters; grows to fit long names
-_MOST = 1000
+_MAX_WIDTH = 1000
 
 
 class Display:
@@ -45,22 +45,23 @@ class Display:
         self._stream = None if stream is None else TolerantStream(stream)
         self._seconds = seconds
         self._total = 0
-        self._last = 0.0
+        self._last_printed_at = 0.0
 
     def begin(self, title: str, done: int, total: int) -> None:
         """Print the title and start tracking progress."""
-        self._total, self._last = total, time.monotonic()
+        self._total = total
+        self._last_printed_at = time.monotonic()
         self.say(title)
 
     def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:
-        """Print the progress, the latest remark and the rate in agent steps per second.
+        """Print the progress, the status text ``remark`` and the rate in agent steps per second.
 
         Output is throttled to one line per interval, but the final update is always printed.
         """
         now = time.monotonic()
-        if now - self._last < self._seconds and done < self._total:
+        if now - self._last_printed_at < self._seconds and done < self._total:
             return
-        self._last = now
+        self._last_printed_at = now
         share = min(1.0, done / self._total)
         self.say(f"{share:6.1%}  {remark}  {rate_text(rate)}  {time_text(seconds_left)} left")
 
@@ -224,12 +225,12 @@ class EventWriter:
         Raises:
             OutputError: the disk is full or the file cannot be written.
         """
-        plain = {
+        scalars = {
             name: value for name, value in settings.items() if isinstance(value, bool | int | float | str)
         }
-        *hyperparameters, _ = summary.hparams(plain, dict.fromkeys(measures, 0.0))
-        for each in hyperparameters:
-            self._write(Event(wall_time=time.time(), summary=each))
+        *hyperparameters, _ = summary.hparams(scalars, dict.fromkeys(measures, 0.0))
+        for entry in hyperparameters:
+            self._write(Event(wall_time=time.time(), summary=entry))
         self.add_text("configuration", text)
 
     def add_text(self, tag: str, text: str) -> None:
@@ -261,39 +262,39 @@ class ResultTable(Table):
 def table_of(
     headings: Sequence[str],
     rows: Sequence[Sequence[str]],
-    ours: str | None = None,
+    highlight: str | None = None,
     *,
     title: str | None = None,
     caption: str | None = None,
     commands: Sequence[str] = (),
 ) -> Table:
-    """Build a human-readable table, highlighting the row whose first cell equals ``ours``.
+    """Build a human-readable table, highlighting the row whose first cell equals ``highlight``.
 
     Columns with a digit in their first row are treated as numeric and right-aligned.
     """
     table = ResultTable(title=title, caption=caption, box=SIMPLE_HEAD, padding=(0, 1, 0, 0))
     table.commands = commands
     table.title_justify = table.caption_justify = "left"
-    for place, column in enumerate(zip(headings, *rows, strict=True)):
-        numbers = place > 0 and any(map(str.isdigit, column[1]))
+    for index, column in enumerate(zip(headings, *rows, strict=True)):
+        is_numeric = index > 0 and any(map(str.isdigit, column[1]))
         width = max(map(len, column))
-        table.add_column(column[0], justify="right" if numbers else "left", no_wrap=True, min_width=width)
+        table.add_column(column[0], justify="right" if is_numeric else "left", no_wrap=True, min_width=width)
     for row in rows:
-        table.add_row(*map(Text, row), style="bold" if row[0] == ours else "")
+        table.add_row(*map(Text, row), style="bold" if row[0] == highlight else "")
     return table
 
 
 def as_text(table: Table) -> str:
     """Return a table as plain text."""
     console = Console(file=io.StringIO(), color_system=None)
-    needed = console.measure(table, options=console.options.update(width=_MOST)).minimum
+    needed = console.measure(table, options=console.options.update(width=_MAX_WIDTH)).minimum
     console.width = max(WIDTH, needed)
     with console.capture() as capture:
         console.print(table)
-    return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n" + _commands_of(table)
+    return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n" + _format_commands(table)
 
 
-def _commands_of(table: Table) -> str:
+def _format_commands(table: Table) -> str:
     return "".join(f"{line}\n" for line in table.commands) if isinstance(table, ResultTable) else ""
 
 
@@ -302,6 +303,6 @@ def show(table: Table) -> None:
     console = Console(file=sys.stdout, highlight=False)
     if console.is_terminal:
         console.print(table)
-        sys.stdout.write(_commands_of(table))
+        sys.stdout.write(_format_commands(table))
     else:
         sys.stdout.write(as_text(table))

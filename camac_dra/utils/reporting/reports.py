@@ -21,13 +21,13 @@ from camac_dra.utils.file_handler import (
     json_bytes,
 )
 from camac_dra.utils.reporting.drawing import (
-    DOTS,
-    MOST_PANELS,
+    DPI,
+    MAX_PANELS,
     Panel,
+    default_style,
     draw_network,
     image_bytes,
-    in_our_style,
-    panels,
+    plot_panels,
 )
 from camac_dra.utils.reporting.page import Finding, Line, Page, Section, Table, brief
 
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
 FORMATS = ("json", "csv", "hdf5", "html")
 STATISTICS: dict[str, Any] = {"mean": np.mean, "std": np.std, "min": np.min, "max": np.max}
 ITERATION = "iteration"  # x-axis for the other series in the same section
-COUNTS = (ITERATION, "env_steps", "agent_steps", "episodes")  # counters, which are not plotted against it
+COUNTERS = (ITERATION, "env_steps", "agent_steps", "episodes")  # not plotted against the iteration
 _COLUMNS = ("last", "mean", "lowest", "highest")
-TIME = "episode or iteration"  # x-axis label of all other series
+DEFAULT_X_LABEL = "episode or iteration"  # x-axis label of all other series
 
 
 class MetricsExporter:
@@ -55,7 +55,9 @@ class MetricsExporter:
         per metric) or html (a report).
         """
         if output_format not in FORMATS:
-            raise ConfigurationError(f"output_format must be {', '.join(FORMATS)}, got {output_format!r}")
+            raise ConfigurationError(
+                f"output_format must be one of {', '.join(FORMATS)}, got {output_format!r}"
+            )
         self.output_format = output_format
 
     def export(self, metrics: Mapping[str, Any], path: StrPath) -> None:
@@ -63,30 +65,35 @@ class MetricsExporter:
         if self.output_format == "html":
             self.export_html_report(metrics, path)
         elif self.output_format == "csv":
-            atomic_write_text(path, _table(metrics))
+            atomic_write_text(path, _format_csv(metrics))
         elif self.output_format == "hdf5":
-            FileHandler.save({**series_of(metrics), **_numbers(metrics)}, path)
+            FileHandler.save({**collect_series(metrics), **_collect_scalars(metrics)}, path)
         else:
             atomic_write_bytes(path, json_bytes(metrics))
 
     def export_html_report(self, metrics: Mapping[str, Any], path: StrPath) -> None:
         """Write a self-contained HTML page with each metric's curve and its last, mean, min and max value."""
-        curves = {curve.title: curve for curve in _curves(metrics)}
+        curves = {curve.title: curve for curve in _make_metric_panels(metrics)}
         summary = self.generate_summary_statistics(metrics)
         columns = ("last", "mean", "min", "max")
-        series = series_of(metrics)
-        numbers = _numbers(metrics)
+        series = collect_series(metrics)
+        scalars = _collect_scalars(metrics)
         rows = [[name, *(brief(summary[f"{name}/{column}"]) for column in columns)] for name in series]
-        rows += [[name, brief(value), "", "", ""] for name, value in numbers.items()]
-        drawn = [
-            Line(name, curves[name].lines[name], curves[name].over) if name in curves else Line(name, [])
-            for name in (*series, *numbers)
+        rows += [[name, brief(value), "", "", ""] for name, value in scalars.items()]
+        sparklines = [
+            Line(name, curves[name].lines[name], curves[name].x_values) if name in curves else Line(name, [])
+            for name in (*series, *scalars)
         ]
-        table = Table("From the first number to the last", ("metric", *_COLUMNS), rows, curves=drawn)
-        said = f"{len(rows)} metrics" if rows else "There are none"
-        Page([Finding(said, ["Metrics"], sections=[Section("All figures", table=table)] * bool(rows))]).write(
-            Path(path)
+        table = Table(
+            "Each curve runs from the first recorded value to the last",
+            ("metric", *_COLUMNS),
+            rows,
+            curves=sparklines,
         )
+        subject = f"{len(rows)} metrics" if rows else "No metrics were recorded"
+        Page(
+            [Finding(subject, ["Metrics"], sections=[Section("All metrics", table=table)] * bool(rows))]
+        ).write(Path(path))
 
     def generate_summary_statistics(self, metrics: Mapping[str, Any]) -> dict[str, float]:
         """Return ``NAME/mean``, ``std``, ``min``, ``max``, ``last`` and ``count`` for every series.
@@ -95,12 +102,13 @@ class MetricsExporter:
         ``last`` and ``count``.
         """
         summary: dict[str, float] = {}
-        for name, values in series_of(metrics).items():
+        for name, values in collect_series(metrics).items():
             finite = [value for value in values if math.isfinite(value)]
             for statistic, function in STATISTICS.items():
                 summary[f"{name}/{statistic}"] = float(function(finite)) if finite else math.nan
-            summary[f"{name}/last"], summary[f"{name}/count"] = values[-1], float(len(values))
-        return summary | _numbers(metrics)
+            summary[f"{name}/last"] = values[-1]
+            summary[f"{name}/count"] = float(len(values))
+        return summary | _collect_scalars(metrics)
 
 
 def as_cell(text: str) -> str:
@@ -108,13 +116,13 @@ def as_cell(text: str) -> str:
     return f"'{text}" if text.startswith(("=", "+", "-", "@", "\t", "\r")) else text
 
 
-def _table(metrics: Mapping[str, Any]) -> str:
+def _format_csv(metrics: Mapping[str, Any]) -> str:
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(["metric", "index", "value"])
-    for name, values in series_of(metrics).items():
+    for name, values in collect_series(metrics).items():
         writer.writerows([name, index, value] for index, value in enumerate(values))
-    writer.writerows([name, None, value] for name, value in _numbers(metrics).items())
+    writer.writerows([name, None, value] for name, value in _collect_scalars(metrics).items())
     return text.getvalue()
 
 
@@ -129,26 +137,26 @@ class Visualizer:
     """
 
     @staticmethod
-    @in_our_style()
+    @default_style()
     def plot_training_curves(metrics: Mapping[str, Any], output_path: StrPath) -> None:
         """Plot every series in ``metrics``, as returned by `Trainer.train` or loaded from a file.
 
         Each series gets a panel. If there are more than 60, series whose names differ only in digits
         share a panel.
         """
-        curves = _curves(metrics)
-        if len(curves) > MOST_PANELS:
-            together: dict[str, Panel] = {}
+        curves = _make_metric_panels(metrics)
+        if len(curves) > MAX_PANELS:
+            grouped: dict[str, Panel] = {}
             for curve in curves:
                 title = re.sub(r"\d+", "*", curve.title)
-                together.setdefault(title, Panel(title, {}, curve.label, curve.over)).lines.update(
+                grouped.setdefault(title, Panel(title, {}, curve.label, curve.x_values)).lines.update(
                     curve.lines
                 )
-            curves = list(together.values())
-        _save(panels(curves), output_path)
+            curves = list(grouped.values())
+        _save(plot_panels(curves), output_path)
 
     @staticmethod
-    @in_our_style()
+    @default_style()
     def plot_agent_trajectories(
         trajectories: Mapping[str, Any], output_path: StrPath = "agent_trajectories.png"
     ) -> None:
@@ -156,18 +164,18 @@ class Visualizer:
 
         If there are several dimensions, those that are constant for every agent are omitted.
         """
-        _save(panels(_dimensions(trajectories)), output_path)
+        _save(plot_panels(_make_trajectory_panels(trajectories)), output_path)
 
     @staticmethod
-    @in_our_style()
+    @default_style()
     def plot_resource_utilization(
         utilization: Mapping[str, Any], output_path: StrPath = "resource_utilization.png"
     ) -> None:
         """Plot the utilisation of each resource over time."""
-        _save(panels(_dimensions(utilization)), output_path)
+        _save(plot_panels(_make_trajectory_panels(utilization)), output_path)
 
     @staticmethod
-    @in_our_style()
+    @default_style()
     def create_network_graph(topology: Any, save_path: StrPath) -> None:
         """Draw the agents and weighted edges of a `Topology`.
 
@@ -175,7 +183,7 @@ class Visualizer:
         """
         from matplotlib.figure import Figure
 
-        figure = Figure(figsize=(8.0, 8.0), dpi=DOTS, layout="constrained")
+        figure = Figure(figsize=(8.0, 8.0), dpi=DPI, layout="constrained")
         draw_network(figure.add_subplot(), topology)
         _save(figure, save_path)
 
@@ -193,16 +201,16 @@ def _is_number(value: Any) -> bool:
     return isinstance(value, int | float | np.number) and not isinstance(value, bool)
 
 
-def _numbers(metrics: Mapping[str, Any]) -> dict[str, float]:
+def _collect_scalars(metrics: Mapping[str, Any]) -> dict[str, float]:
     return {name: float(value) for name, value in flat(metrics) if _is_number(value)}
 
 
-def series_of(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
+def collect_series(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
     """Return the numeric series in nested metrics, keyed by ``section/name``, with nulls replaced by NaN.
 
     A list of rows, such as ``evaluations`` in ``metrics.json``, yields one series per column.
     """
-    found = {}
+    series = {}
     for name, values in flat(metrics):
         if not isinstance(values, list | tuple | np.ndarray) or not len(values):
             continue
@@ -212,45 +220,49 @@ def series_of(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
             lists = {f"{name}/{column}": [row.get(column) for row in values] for column in columns}
         for path, numbers in lists.items():
             if all(value is None or _is_number(value) for value in numbers):
-                found[path] = [math.nan if value is None else float(value) for value in numbers]
-    return found
+                series[path] = [math.nan if value is None else float(value) for value in numbers]
+    return series
 
 
-def _curves(metrics: Mapping[str, Any]) -> list[Panel]:
+def _make_metric_panels(metrics: Mapping[str, Any]) -> list[Panel]:
     """Return a panel for each series, except for counters such as ``env_steps``."""
-    series = series_of(metrics)
+    series = collect_series(metrics)
     curves = []
     for name, values in series.items():
-        section, slash, own = name.rpartition("/")
-        over = series.get(f"{section}{slash}{ITERATION}", ())
-        if len(over) != len(values):
-            curves.append(Panel(name, {name: np.array(values)}, TIME))
-        elif own not in COUNTS:
-            curves.append(Panel(name, {name: np.array(values)}, ITERATION, np.array(over)))
+        section, slash, base_name = name.rpartition("/")
+        iterations = series.get(f"{section}{slash}{ITERATION}", ())
+        if len(iterations) != len(values):
+            curves.append(Panel(name, {name: np.array(values)}, DEFAULT_X_LABEL))
+        elif base_name not in COUNTERS:
+            curves.append(Panel(name, {name: np.array(values)}, ITERATION, np.array(iterations)))
     return curves
 
 
-def _dimensions(trajectories: Mapping[str, Any]) -> list[Panel]:
+def _make_trajectory_panels(trajectories: Mapping[str, Any]) -> list[Panel]:
     """Return one panel per dimension, with one line per trajectory of shape (steps,) or (steps, dims)."""
-    arrays = {str(name): _checked(name, values) for name, values in trajectories.items()}
-    widest = max((array.shape[1] for array in arrays.values()), default=0)
-    found = [
+    arrays = {str(name): _as_trajectory_array(name, values) for name, values in trajectories.items()}
+    num_dimensions = max((array.shape[1] for array in arrays.values()), default=0)
+    panels = [
         Panel(
-            f"dimension {column}" if widest > 1 else "",
+            f"dimension {column}" if num_dimensions > 1 else "",
             {name: array[:, column] for name, array in arrays.items() if column < array.shape[1]},
             "step",
         )
-        for column in range(widest)
+        for column in range(num_dimensions)
     ]
-    return [one for one in found if any(np.ptp(line) > 0.0 for line in one.lines.values())] or found[:1]
+    return [panel for panel in panels if any(np.ptp(line) > 0.0 for line in panel.lines.values())] or panels[
+        :1
+    ]
 
 
-def _checked(name: str, values: Any) -> np.ndarray:
+def _as_trajectory_array(name: str, values: Any) -> np.ndarray:
     """Validate a trajectory and return it as an array of shape (steps, dimensions)."""
     try:
         array = np.asarray(values, np.float64)
     except (TypeError, ValueError):
-        raise ConfigurationError(f"plot: {name} must be numbers in equal rows, got {values!r:.80}") from None
+        raise ConfigurationError(
+            f"plot: {name} must be a rectangular array of numbers, got {values!r:.80}"
+        ) from None
     if array.ndim not in (1, 2) or not len(array):
         raise ConfigurationError(
             f"plot: {name} must have shape (num_steps,) or (num_steps, state_dim), got {array.shape}"
@@ -260,7 +272,7 @@ def _checked(name: str, values: Any) -> np.ndarray:
 
 def _save(figure: Figure, path: StrPath) -> None:
     kind = Path(path).suffix.removeprefix(".")
-    known = figure.canvas.get_supported_filetypes()
-    if kind not in known:
-        raise ConfigurationError(f"{path}: must end in .{', .'.join(known)}, got {kind!r}")
+    supported = figure.canvas.get_supported_filetypes()
+    if kind not in supported:
+        raise ConfigurationError(f"{path}: must end in .{', .'.join(supported)}, got {kind!r}")
     atomic_write_bytes(path, image_bytes(figure, kind))

@@ -57,10 +57,10 @@ def stratified_bootstrap_interval(
         StatisticsError: there are no scores, or one is not finite.
     """
 
-    def of_all(*tasks: np.ndarray, axis: int) -> np.ndarray:
+    def pooled_statistic(*tasks: np.ndarray, axis: int) -> np.ndarray:
         return statistic(np.concatenate(tasks, axis=axis), axis=axis)
 
-    return _bootstrap(_by_task(scores), of_all, rng)
+    return _bootstrap(_split_by_task(scores), pooled_statistic, rng)
 
 
 def probability_of_improvement(first: ArrayLike, second: ArrayLike, rng: np.random.Generator) -> Interval:
@@ -73,21 +73,26 @@ def probability_of_improvement(first: ArrayLike, second: ArrayLike, rng: np.rand
     Raises:
         StatisticsError: there are no scores, a score is not finite, or the numbers of tasks differ.
     """
-    ours = _by_task(first)
-    theirs = _by_task(second)
-    if len(ours) != len(theirs):
-        raise StatisticsError(f"scores: must be of the same tasks, got {len(ours)} and {len(theirs)}")
+    first_tasks = _split_by_task(first)
+    second_tasks = _split_by_task(second)
+    if len(first_tasks) != len(second_tasks):
+        raise StatisticsError(
+            f"scores: both arrays must have the same number of tasks, got {len(first_tasks)} and "
+            f"{len(second_tasks)}"
+        )
 
-    def of_pairs(*tasks: np.ndarray, axis: int) -> np.ndarray:
+    def win_rate(*tasks: np.ndarray, axis: int) -> np.ndarray:
         half = len(tasks) // 2
         pairs = [
-            np.sign(mine[..., [run]] - other).mean(axis=axis)  # 1, 0 or -1 for each run of the other
-            for mine, other in zip(tasks[:half], tasks[half:], strict=True)
-            for run in range(mine.shape[axis])
+            np.sign(first_runs[..., [run]] - second_runs).mean(
+                axis=axis
+            )  # 1, 0 or -1 for each run of `second`
+            for first_runs, second_runs in zip(tasks[:half], tasks[half:], strict=True)
+            for run in range(first_runs.shape[axis])
         ]
         return 0.5 + 0.5 * np.mean(pairs, axis=0)
 
-    return _bootstrap([*ours, *theirs], of_pairs, rng)
+    return _bootstrap([*first_tasks, *second_tasks], win_rate, rng)
 
 
 def performance_profile(
@@ -98,17 +103,22 @@ def performance_profile(
     Shapes and errors are those of `stratified_bootstrap_interval`.
     """
 
-    def above(threshold: float) -> Statistic:
-        return lambda drawn, axis: (drawn > threshold).mean(axis=axis)
+    def fraction_above(threshold: float) -> Statistic:
+        return lambda resampled, axis: (resampled > threshold).mean(axis=axis)
 
-    return [stratified_bootstrap_interval(scores, rng, statistic=above(one)) for one in thresholds]
+    return [
+        stratified_bootstrap_interval(scores, rng, statistic=fraction_above(value)) for value in thresholds
+    ]
 
 
-def _by_task(scores: ArrayLike) -> list[np.ndarray]:
+def _split_by_task(scores: ArrayLike) -> list[np.ndarray]:
     """Validate the scores and split them into one array of runs per task."""
     array = np.asarray(scores, np.float64)
     if array.ndim not in (1, 2) or array.size == 0 or not np.isfinite(array).all():
-        raise StatisticsError(f"scores: must be finite, (runs,) or (runs, tasks), got {array!r:.200}")
+        raise StatisticsError(
+            "scores: must be a non-empty array of finite numbers with shape (runs,) or (runs, tasks), "
+            f"got {array!r:.200}"
+        )
     return list(np.atleast_2d(array.T))
 
 
@@ -119,7 +129,7 @@ def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random
     estimate = float(statistic(*tasks, axis=-1))
     if min(map(len, tasks)) == 1:
         return Interval(estimate, estimate, estimate)
-    found = bootstrap(
+    bounds = bootstrap(
         tasks,
         statistic,
         n_resamples=RESAMPLES,
@@ -128,7 +138,7 @@ def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random
         method="percentile",
         rng=rng,
     ).confidence_interval
-    return Interval(estimate, float(found.low), float(found.high))
+    return Interval(estimate, float(bounds.low), float(bounds.high))
 
 
 def paired_difference_interval(first: ArrayLike, second: ArrayLike, rng: np.random.Generator) -> Interval:

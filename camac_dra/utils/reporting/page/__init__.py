@@ -23,18 +23,20 @@ from camac_dra.utils.file_handler import atomic_write_text
 if TYPE_CHECKING:
     from jinja2 import Environment
 
-OURS, BEFORE, OTHER = KINDS = (
-    "ours",
-    "before",
-    "other",
-)  # the main result, its baseline, and any other series
-MOST_RESOURCES, MOST_NAMES = 2, 20  # limits on the resources and names shown in a report
-_POINTS, _FEWER = 240, 60  # maximum points per chart line, and per sparkline in a table
-_WIDE = 5  # tables with at least this many columns do not fit next to the text
-_FIGURE = 22  # cells with up to this many characters never wrap
-_SHORT = 12  # names with up to this many characters never wrap
-_STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # candidate tick spacings, as multiples of a power of ten
-_FLAT = 0.1  # minimum y range as a fraction of the maximum, so that small differences look flat
+# The kinds of series. The values are class names in page.css.
+OURS = "ours"  # the main result
+BEFORE = "before"  # the baseline
+OTHER = "other"
+KINDS = (OURS, BEFORE, OTHER)
+MOST_RESOURCES = 2  # resources shown in a report
+MAX_ROWS = 20  # rows in a per-agent table
+_MAX_CHART_POINTS = 240
+_MAX_SPARKLINE_POINTS = 60
+_MIN_WIDE_COLUMNS = 5  # tables with at least this many columns do not fit next to the text
+_MAX_UNWRAPPED_CELL = 22  # cells with up to this many characters never wrap
+_MAX_UNWRAPPED_NAME = 12  # names with up to this many characters never wrap
+_TICK_STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # candidate tick spacings, as multiples of a power of ten
+_MIN_Y_RANGE = 0.1  # minimum y range as a fraction of the maximum, so that small differences look flat
 
 
 @dataclass(frozen=True)
@@ -52,52 +54,56 @@ class Curves:
     """A chart of up to three curves, with the main curve first."""
 
     name: str  # file name without the extension
-    said: str  # one-sentence description
+    description: str  # one-sentence description
     lines: Sequence[Line]
-    across: str = "{:,.6g}"  # format of the x tick labels
+    x_format: str = "{:,.6g}"  # format of the x tick labels
     down: str = "{:,.6g}"  # format of the y tick labels
     marks: Sequence[tuple[float, str, str]] = ()  # custom x ticks, as (x, label, kind)
     backdrop: Line | None = None  # a shaded area behind the lines, over the same x, with an axis on the right
 
-    def drawn(self, most: int = _POINTS) -> dict[str, Any]:
+    def layout(self, max_points: int = _MAX_CHART_POINTS) -> dict[str, Any]:
         """Return the chart's template data, with coordinates in per cent from the top left corner."""
-        lines = [_finite(line, most) for line in self.lines]
-        known = np.concatenate([np.concatenate(line[1:]) for line in lines])
-        every = np.concatenate([line[0] for line in lines])
-        low, high = (float(bound) for bound in (known.min(initial=np.inf), known.max(initial=-np.inf)))
-        if not len(every):
+        lines = [_downsample(line, max_points) for line in self.lines]
+        y_values = np.concatenate([np.concatenate(line[1:]) for line in lines])
+        x_values = np.concatenate([line[0] for line in lines])
+        low, high = (float(bound) for bound in (y_values.min(initial=np.inf), y_values.max(initial=-np.inf)))
+        if not len(x_values):
             low = 0.0
             high = 1.0
-            every = np.array([0.0, 1.0])
-        low = min(low, high - _FLAT * abs(high))
+            x_values = np.array([0.0, 1.0])
+        low = min(low, high - _MIN_Y_RANGE * abs(high))
         low = 0.0 if 0.0 < low < 0.5 * high else low
         top = high + 0.02 * ((high - low) or 1.0)
-        left = every.min()
-        right = every.max()
+        left = x_values.min()
+        right = x_values.max()
 
-        def across(x: Any) -> Any:
+        def scale_x(x: Any) -> Any:
             return np.round(100.0 * (x - left) / ((right - left) or 1.0), 1)
 
-        def down(y: Any) -> Any:
+        def scale_y(y: Any) -> Any:
             return np.round(100.0 * (top - y) / (top - low), 1)
 
-        marks = self.marks or [(x, self.across.format(x), "") for x in dict.fromkeys((left, right))]
+        marks = self.marks or [(x, self.x_format.format(x), "") for x in dict.fromkeys((left, right))]
         return {
-            "said": self.said,
+            "description": self.description,
             "lines": [
                 {
                     "label": line.label,
                     "kind": kind,
-                    "points": _pairs(across(x), down(y)),
-                    "band": _pairs(across(np.append(x, x[::-1])), down(np.append(least, most[::-1])))
+                    "points": _format_points(scale_x(x), scale_y(y)),
+                    "band": _format_points(
+                        scale_x(np.append(x, x[::-1])), scale_y(np.append(lower, upper[::-1]))
+                    )
                     if line.band
                     else "",
                 }
-                for line, kind, (x, y, least, most) in zip(self.lines, KINDS, lines, strict=False)
+                for line, kind, (x, y, lower, upper) in zip(self.lines, KINDS, lines, strict=False)
             ],
-            "x": [(across(x), label, kind) for x, label, kind in marks],
-            "y": [(down(y), self.down.format(y)) for y in _round_numbers(low, high)],
-            "backdrop": None if self.backdrop is None else _area(self.backdrop, across, most),
+            "x": [(scale_x(x), label, kind) for x, label, kind in marks],
+            "y": [(scale_y(y), self.down.format(y)) for y in _choose_ticks(low, high)],
+            "backdrop": None
+            if self.backdrop is None
+            else _layout_backdrop(self.backdrop, scale_x, max_points),
         }
 
 
@@ -108,8 +114,8 @@ class Table:
     caption: str
     headings: Sequence[str]
     rows: Sequence[Sequence[str]]
-    ours: str | None = None  # name of the highlighted row
-    meaning: Mapping[str, str] = field(default_factory=dict)  # description shown below each name
+    highlight: str | None = None  # name of the highlighted row
+    descriptions: Mapping[str, str] = field(default_factory=dict)  # description shown below each name
     # Per-row values, drawn on a shared scale. Keys in `KINDS` become dots, and a line spans all the values,
     # including those under other keys.
     dots: Sequence[Mapping[str, float]] = ()
@@ -118,17 +124,22 @@ class Table:
     def pictures(self) -> list[dict[str, Any]]:
         """Return the template data for each row's plot, with coordinates in per cent."""
         if self.curves:
-            return [Curves("", "", [line]).drawn(_FEWER)["lines"][0] for line in self.curves]
+            return [Curves("", "", [line]).layout(_MAX_SPARKLINE_POINTS)["lines"][0] for line in self.curves]
         values = [value for row in self.dots for value in row.values()]
         low = min([0.0, *values])
         high = max(values, default=1.0)
         low = low if low < 0.0 or min(values, default=0.0) < 0.5 * high else min(values)
-        found = []
+        plots = []
         for row in self.dots:
-            at = {kind: round(100.0 * (x - low) / ((high - low) or 1.0), 1) for kind, x in row.items()}
-            dots = [(kind, at[kind]) for kind in reversed(KINDS) if kind in at]
-            found.append({"dots": dots, "line": (min(at.values()), max(at.values())) if at else (0, 0)})
-        return found
+            positions = {kind: round(100.0 * (x - low) / ((high - low) or 1.0), 1) for kind, x in row.items()}
+            dots = [(kind, positions[kind]) for kind in reversed(KINDS) if kind in positions]
+            plots.append(
+                {
+                    "dots": dots,
+                    "line": (min(positions.values()), max(positions.values())) if positions else (0, 0),
+                }
+            )
+        return plots
 
 
 @dataclass(frozen=True)
@@ -136,14 +147,16 @@ class Section:
     """A section of the page, whose heading states its conclusion."""
 
     heading: str
-    words: Sequence[str] = ()
+    paragraphs: Sequence[str] = ()
     curves: Curves | None = None
     table: Table | None = None
 
     @property
     def is_wide(self) -> bool:
         """Whether the table needs the full page width, with the text above it."""
-        return self.table is not None and self.curves is None and len(self.table.headings) >= _WIDE
+        return (
+            self.table is not None and self.curves is None and len(self.table.headings) >= _MIN_WIDE_COLUMNS
+        )
 
 
 @dataclass(frozen=True)
@@ -177,35 +190,35 @@ class Page:
         for name, table in self.tables.items():
             atomic_write_text(path.parent / name, table)
         for curves in self._curves():
-            picture = _templates().get_template("picture.svg").render(plot=curves.drawn())
+            picture = _template_environment().get_template("picture.svg").render(plot=curves.layout())
             atomic_write_text(path.parent / "pictures" / f"{curves.name}.svg", picture)
         atomic_write_text(path, self.text())
         return path
 
     def text(self) -> str:
         """Render the page as HTML."""
-        return _templates().get_template("page.html").render(page=self)
+        return _template_environment().get_template("page.html").render(page=self)
 
     def _curves(self) -> Iterator[Curves]:
         for finding in self.findings:
             yield from (section.curves for section in finding.sections if section.curves is not None)
 
 
-def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], drawn: Sequence[str]) -> Table:
+def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]) -> Table:
     """Build a table with one row per name, keeping only the largest rows if there are too many.
 
     Args:
         caption: the table caption.
         names: the N row names.
         columns: (N,) values, keyed by column heading.
-        drawn: the headings of the two columns to plot: the baseline, then the main result.
+        plotted: the headings of the two columns to plot: the baseline, then the main result.
     """
-    before, ours = (np.asarray(columns[heading], np.float64) for heading in drawn)
-    shown = np.argsort(-np.maximum(before, ours), kind="stable")[:MOST_NAMES]
-    few = f"; {len(shown)} of {len(names)} are shown" * (len(names) > len(shown))
+    baseline, result = (np.asarray(columns[heading], np.float64) for heading in plotted)
+    shown = np.argsort(-np.maximum(baseline, result), kind="stable")[:MAX_ROWS]
+    note = f"; showing the largest {len(shown)} of {len(names)}" * (len(names) > len(shown))
     rows = [[names[n], *(brief(amounts[n], 3) for amounts in columns.values())] for n in shown]
-    dots = [{BEFORE: float(before[n]), OURS: float(ours[n])} for n in shown]
-    return Table(caption + few, ("agent", *columns), rows, dots=dots)
+    dots = [{BEFORE: float(baseline[n]), OURS: float(result[n])} for n in shown]
+    return Table(caption + note, ("agent", *columns), rows, dots=dots)
 
 
 def dot(value: float, ends: Sequence[float] = (), *, ours: bool) -> dict[str, float]:
@@ -221,7 +234,7 @@ def brief(value: float, digits: int = 4) -> str:
 
 
 @cache
-def _templates() -> Environment:
+def _template_environment() -> Environment:
     from jinja2 import Environment, PackageLoader, StrictUndefined
 
     pages = Environment(
@@ -231,59 +244,59 @@ def _templates() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    pages.filters["breakable"] = _breakable
-    pages.filters["with_units"] = _with_units
-    pages.tests["prose"] = lambda cell: len(cell) > _FIGURE
+    pages.filters["breakable"] = _allow_line_breaks
+    pages.filters["with_units"] = _keep_units_attached
+    pages.tests["prose"] = lambda cell: len(cell) > _MAX_UNWRAPPED_CELL
     return pages
 
 
-def _breakable(name: str) -> Markup:
+def _allow_line_breaks(name: str) -> Markup:
     """Escape a name and, if it is long, allow line breaks after underscores and slashes."""
     text = str(escape(name))
-    return Markup(re.sub("([_/])", r"\1<wbr>", text) if len(name) > _SHORT else text)
+    return Markup(re.sub("([_/])", r"\1<wbr>", text) if len(name) > _MAX_UNWRAPPED_NAME else text)
 
 
-def _with_units(text: str) -> Markup:
+def _keep_units_attached(text: str) -> Markup:
     """Escape text and keep each number on the same line as its per cent sign."""
     return Markup(re.sub(r"-?[\d.,]*\d %", r'<span class="figure">\g<0></span>', str(escape(text))))
 
 
-def _area(line: Line, across: Callable[[Any], Any], most: int) -> dict[str, Any]:
+def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int) -> dict[str, Any]:
     """Return the outline and y ticks of the area between a line and zero, with coordinates in per cent."""
-    x, y, *_ = _finite(line, most)
+    x, y, *_ = _downsample(line, max_points)
     low = float(y.min(initial=0.0))
     high = float(y.max(initial=0.0))
     top = high + 0.02 * ((high - low) or 1.0)
 
-    def down(value: Any) -> Any:
+    def scale_y(value: Any) -> Any:
         return np.round(100.0 * (top - value) / (top - low), 1)
 
-    outline = _pairs(across(np.concatenate([x[:1], x, x[-1:]])), down(np.pad(y, min(len(y), 1))))
-    axis = [(down(value), f"{value:,.6g}") for value in _round_numbers(low, high)]
+    outline = _format_points(scale_x(np.concatenate([x[:1], x, x[-1:]])), scale_y(np.pad(y, min(len(y), 1))))
+    axis = [(scale_y(value), f"{value:,.6g}") for value in _choose_ticks(low, high)]
     return {"label": line.label, "points": outline, "y": axis}
 
 
-def _finite(line: Line, most: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """Return a line's finite x, y and band values, downsampled by averaging to at most ``most`` points."""
+def _downsample(line: Line, max_points: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
+    """Return a line's finite x, y and band values, averaged down to at most ``max_points`` points."""
     y = np.asarray(line.y, np.float64)
     x = np.arange(len(y)) if line.x is None else np.asarray(line.x, np.float64)
     columns = np.array([x, y, *(line.band or (y, y))])  # (4, points)
     columns = columns[:, np.isfinite(columns).all(axis=0)]
-    if columns.shape[1] > most:
-        columns = np.array([part.mean(axis=1) for part in np.array_split(columns, most, axis=1)]).T
+    if columns.shape[1] > max_points:
+        columns = np.array([part.mean(axis=1) for part in np.array_split(columns, max_points, axis=1)]).T
     return columns[0], columns[1], columns[2], columns[3]
 
 
-def _pairs(x: np.ndarray, y: np.ndarray) -> str:
-    return " ".join(f"{one:g},{other:g}" for one, other in zip(x, y, strict=True))
+def _format_points(x: np.ndarray, y: np.ndarray) -> str:
+    return " ".join(f"{x_value:g},{y_value:g}" for x_value, y_value in zip(x, y, strict=True))
 
 
-def _round_numbers(low: float, high: float) -> list[float]:
+def _choose_ticks(low: float, high: float) -> list[float]:
     """Return two to five round numbers from ``low`` to ``high``."""
     if not high > low:
         return [low]
     power = 10.0 ** math.floor(math.log10(high - low))
-    for step in (size * power for size in _STEPS):
+    for step in (size * power for size in _TICK_STEPS):
         first = math.ceil(low / step - 1e-9)
         last = math.floor(high / step + 1e-9)
         if last - first >= 2:
