@@ -1,7 +1,8 @@
-"""Install the build of torch that suits this machine. Run it before ``pip install -r requirements.txt``.
+"""Install the build of torch that suits this machine. Run this before ``pip install -r requirements.txt``.
 
-On Linux, PyPI's torch brings CUDA. Without an NVIDIA driver, this installs a CPU build instead: from pip's
-configured sources, or else from PyTorch's index. pip then keeps that build, and installs its dependencies.
+On Linux, PyPI's torch includes CUDA. If there is no NVIDIA driver, this script installs a CPU build instead,
+from pip's configured sources or else from PyTorch's index. pip then keeps that build, and installs its
+dependencies.
 """
 
 # Only the standard library: nothing else is installed yet.
@@ -17,8 +18,8 @@ from pathlib import Path
 
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")
 CPU_INDEX = "https://download.pytorch.org/whl/cpu"
-FAIL_FAST = ("--retries", "0", "--timeout", "10")  # a firewall may drop packets without an answer
-CUDA_SIZE = "about 4 GB more on disk than a CPU build"
+FAIL_FAST = ("--retries", "0", "--timeout", "10")  # a firewall may drop packets silently
+CUDA_SIZE = "about 4 GB more disk space than a CPU build"
 
 
 def locked_version() -> str:
@@ -35,7 +36,7 @@ def installed_version() -> str | None:
 
 
 def has_nvidia_driver() -> bool:
-    """Return whether the driver's tool or its library is present; a container may have only one."""
+    """Return whether nvidia-smi or libcuda is present; a container may have only one of them."""
     if shutil.which("nvidia-smi"):
         return True
     try:
@@ -48,14 +49,14 @@ def has_nvidia_driver() -> bool:
 def pip(command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run pip without dependencies, so that no other package comes from the source of torch."""
     options = ("--quiet", "--disable-pip-version-check", "--no-deps", "--only-binary", ":all:")
-    words = [sys.executable, "-m", "pip", command, *options, *arguments]
-    return subprocess.run(words, stderr=subprocess.PIPE, text=True, errors="replace", check=False)
+    command_line = [sys.executable, "-m", "pip", command, *options, *arguments]
+    return subprocess.run(command_line, stderr=subprocess.PIPE, text=True, errors="replace", check=False)
 
 
 def install(requirement: str, *source: str) -> str | None:
-    """Install a wheel, or return pip's error if the source cannot deliver it. Exit if installing it fails."""
+    """Install a wheel, or return pip's error if the download fails. Exit if the installation fails."""
     with tempfile.TemporaryDirectory() as folder:
-        # A step of its own, so that a read-only environment is not mistaken for a missing wheel.
+        # Download separately, so that a read-only environment is not mistaken for a missing wheel.
         download = pip("download", "--dest", folder, *source, requirement)
         if download.returncode != 0:
             return download.stderr.strip().rpartition("\n")[2]
@@ -67,7 +68,7 @@ def install(requirement: str, *source: str) -> str | None:
 
 
 def install_cpu_build(version: str, index: str) -> None:
-    """Install the CPU build from the first source that has it, or else warn of the default build's size."""
+    """Install the CPU build from the first source that has it, or warn about the default build's size."""
     requirement = f"torch=={version}+cpu"
     print(f"Installing the CPU build of torch {version}", flush=True)
     if install(requirement) is None:
@@ -76,33 +77,33 @@ def install_cpu_build(version: str, index: str) -> None:
     if error is None:
         return
     print(
-        f"Neither pip's configured sources nor {index} delivered {requirement} ({error}). "
-        f"pip will take the default build, which brings CUDA: {CUDA_SIZE}.",
+        f"Could not download {requirement} from pip's configured sources or {index} ({error}). "
+        f"pip will install the default build, which includes CUDA and needs {CUDA_SIZE}.",
         file=sys.stderr,
     )
 
 
 def install_gpu_build(version: str) -> None:
     """Install a GPU build from pip's configured sources, even if they have a CPU build too."""
-    print(f"Installing the GPU build of torch {version}: {CUDA_SIZE}", flush=True)
+    print(f"Installing the GPU build of torch {version}, which needs {CUDA_SIZE}", flush=True)
     error = install(f"torch=={version},!={version}+cpu")
     if error is not None:
         sys.exit(
-            f"pip's configured sources delivered no GPU build of torch {version} ({error}). Check the "
-            "connection and `pip config list`, or take the CPU build: --build cpu, or with make, "
-            "TORCH_BUILD=cpu"
+            f"Could not download a GPU build of torch {version} from pip's configured sources ({error}). "
+            "Check your connection and `pip config list`, or install the CPU build with --build cpu "
+            "(TORCH_BUILD=cpu with make)"
         )
 
 
 def should_keep(installed: str, version: str, build: str) -> bool:
-    """Return whether an installed torch stays: only a CPU build is replaced, if outdated or unwanted."""
+    """Return whether to keep the installed torch. Only an outdated or unwanted CPU build is replaced."""
     if not installed.endswith("+cpu"):
         return True
     return installed == f"{version}+cpu" and build != "gpu"
 
 
 def report_kept(installed: str, version: str, build: str) -> None:
-    """Print that torch stays, and the remedy if its build or its version is not the requested one."""
+    """Report that torch is kept, with advice if its build or version is not the requested one."""
     print(f"Keeping the installed torch {installed}")
     if build == "cpu" and sys.platform == "linux" and not installed.endswith("+cpu"):
         print("For the CPU build, start from a new environment; with make, run `make distclean` first")
@@ -117,9 +118,11 @@ def parse_arguments(arguments: list[str] | None) -> argparse.Namespace:
         "--build",
         choices=("auto", "cpu", "gpu"),
         default="auto",
-        help="auto, the default, means gpu if this machine has an NVIDIA driver",
+        help="Install this build. The default, auto, selects gpu if this machine has an NVIDIA driver.",
     )
-    parser.add_argument("--cpu-index", default=CPU_INDEX, metavar="URL", help=f"a mirror of {CPU_INDEX}")
+    parser.add_argument(
+        "--cpu-index", default=CPU_INDEX, metavar="URL", help=f"Use this mirror instead of {CPU_INDEX}."
+    )
     return parser.parse_args(arguments)
 
 
@@ -132,8 +135,10 @@ def main(arguments: list[str] | None = None) -> None:
         report_kept(installed, version, options.build)
     elif sys.platform != "linux":
         if options.build == "gpu":
-            sys.exit("--build gpu: PyPI has a CUDA build only for Linux; see https://pytorch.org for others")
-        print("On this system, the default build of torch has no CUDA; pip will take it")
+            sys.exit(
+                "--build gpu: PyPI has a CUDA build only for Linux; for other systems, see https://pytorch.org"
+            )
+        print("Nothing to do: pip will install the default build of torch, which has no CUDA on this system")
     elif options.build == "gpu" or (options.build == "auto" and has_nvidia_driver()):
         install_gpu_build(version)
     else:

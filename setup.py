@@ -1,4 +1,4 @@
-"""Packaging of CAMAC-DRA; ``requirements.txt`` has the exact versions it is tested with."""
+"""Packaging of CAMAC-DRA. ``requirements.txt`` pins the exact versions that it is tested with."""
 
 import re
 import sys
@@ -20,16 +20,16 @@ TEST = [
     "pytest-cov>=7",
     "hypothesis>=6.100",
     "import-linter>=2.5",
-    "mpe2>=1.1",  # others' environments to train on; brings pygame-ce, which those of PettingZoo need too
+    "mpe2>=1.1",  # third-party environments; also installs pygame-ce, which PettingZoo's environments need
     *PETTINGZOO,
 ]
 DEV = [*TEST, "ruff>=0.15", "mypy>=1.18", "types-PyYAML", "pandas-stubs"]
 
 
 class RecordCommit(egg_info):
-    """Write the commit beside the package's metadata, which an installed package has too."""
+    """Record the git commit in the package metadata, so that an installed package can report it."""
 
-    def run(self):  # noqa: D102 (its base class says it)
+    def run(self):  # noqa: D102 (documented in the base class)
         super().run()
         sys.path.insert(0, str(ROOT))
         commit = run_path(str(ROOT / "camac_dra" / "utils" / "machine.py"))["commit_of"](ROOT / "setup.py")
@@ -65,7 +65,7 @@ setup(
         ],
         "camac_dra.configs": ["*.yaml", "*.json"],
     },
-    # The oldest Python is that of numpy 2.4, pandas 3 and scipy 1.17; the newest is the last one of Ray.
+    # numpy 2.4, pandas 3 and scipy 1.17 set the minimum Python version, and Ray sets the maximum.
     python_requires=">=3.11,!=3.14.1,<3.15",
     install_requires=[
         # The versions that the tests pass with; before changing a range, see docs/development.md.

@@ -1,12 +1,12 @@
-# The project on Ray's own image, for KubeRay. From the project's folder:
+# Installs the project on Ray's official image, for KubeRay. Run this from the project's folder:
 #
 #   docker build -f cluster/Dockerfile -t REGISTRY/camac-dra:0.1.0 . && docker push REGISTRY/camac-dra:0.1.0
 #
-# For GPUs, add --build-arg PLATFORM=gpu. The image's Ray must be that of requirements.txt.
+# For GPUs, add --build-arg PLATFORM=gpu. The image's Ray version must match requirements.txt.
 ARG PLATFORM=cpu
 FROM rayproject/ray:2.60.0-py312-${PLATFORM}
 
-# As in env.sh; KubeRay sets the token and its mode.
+# The same settings as in env.sh; KubeRay sets the token and its mode.
 ENV RAY_USAGE_STATS_ENABLED=0 \
     RAY_grpc_client_keepalive_time_ms=5000 \
     RAY_grpc_client_keepalive_timeout_ms=5000 \

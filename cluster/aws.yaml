@@ -1,4 +1,4 @@
-# A Ray cluster on AWS: a head, and up to four spot machines that start when training asks for cores. It costs money
+# A Ray cluster on AWS: a head, and up to four spot machines that start when training requests cores. It costs money
 # until `ray down`. Fill in ImageId, `pip install boto3`, and have credentials that may start EC2 machines. Then:
 #
 #   ray get-auth-token --generate
@@ -18,8 +18,8 @@ auth: {ssh_user: ubuntu}
 head_node_type: head
 available_node_types:
   head:
-    max_workers: 0  # neither kind of head is started as a worker
-    resources: {CPU: 0}  # its cores are for learning
+    max_workers: 0  # never start a head node type as a worker
+    resources: {CPU: 0}  # reserve the head's cores for the learner
     node_config:
       InstanceType: m6i.xlarge
       # Ubuntu 24.04 in your region: aws ssm get-parameter --region us-west-2 --query Parameter.Value --name
@@ -31,7 +31,7 @@ available_node_types:
     resources: {CPU: 0}  # the launcher counts the GPU itself
     node_config:
       InstanceType: g4dn.xlarge
-      # Plain Ubuntu has no NVIDIA driver; this image has: aws ssm get-parameter --region us-west-2 --query Parameter.Value
+      # Plain Ubuntu has no NVIDIA driver; this image has one: aws ssm get-parameter --region us-west-2 --query Parameter.Value
       #   --name /aws/service/deeplearning/ami/x86_64/base-oss-nvidia-driver-gpu-ubuntu-24.04/latest/ami-id
       ImageId: ami-FILL-IN
       BlockDeviceMappings: [{DeviceName: /dev/sda1, Ebs: {VolumeSize: 150, VolumeType: gp3}}]  # the image is large
@@ -45,13 +45,13 @@ available_node_types:
       BlockDeviceMappings: *disk
       InstanceMarketOptions: {MarketType: spot}  # lost sampling processes are replaced
 
-# The project and your Ray token go to every node; runs and the virtual environment stay here.
+# The project and your Ray token are copied to every node; runs and the virtual environment are not.
 file_mounts: {"~/camac-dra": ".", "~/.ray/auth_token": "~/.ray/auth_token"}
 rsync_exclude: [".git", ".venv", "runs", "results", "__pycache__", "*.pyc"]
 
 setup_commands:
   - chmod 600 ~/.ray/auth_token
-  - sudo cloud-init status --wait || true  # it holds the lock of apt at first
+  - sudo cloud-init status --wait || true  # cloud-init holds the apt lock after boot
   - sudo apt-get -qq update && sudo apt-get -qq install -y make python3-venv
   - make -C ~/camac-dra install
   - >-

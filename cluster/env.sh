@@ -4,8 +4,8 @@
 export RAY_AUTH_MODE=token
 export RAY_USAGE_STATS_ENABLED=0
 
-# With Ray's defaults, a node that is cut off for 30 s is given up 25 s after it is back, because TCP is still backing off.
-# These drop a dead connection within 10 s, and give the node a minute to return.
+# With Ray's defaults, a node that is cut off for 30 s is declared dead 25 s after it reconnects, because TCP is still backing off.
+# These settings drop a dead connection within 10 s, and give the node a minute to return.
 export RAY_grpc_client_keepalive_time_ms=5000
 export RAY_grpc_client_keepalive_timeout_ms=5000
 export RAY_health_check_failure_threshold=20

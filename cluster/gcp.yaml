@@ -1,4 +1,4 @@
-# A Ray cluster on Google Cloud: a head, and up to four spot machines that start when training asks for cores. It costs
+# A Ray cluster on Google Cloud: a head, and up to four spot machines that start when training requests cores. It costs
 # money until `ray down`. Fill in project_id, `pip install google-api-python-client`, and log in with
 # `gcloud auth application-default login`. Then:
 #
@@ -17,7 +17,7 @@ auth: {ssh_user: ubuntu}
 head_node_type: head
 available_node_types:
   head:
-    resources: {CPU: 0}  # its cores are for learning
+    resources: {CPU: 0}  # reserve the head's cores for the learner
     node_config:
       machineType: n2-standard-4
       disks:
@@ -37,13 +37,13 @@ available_node_types:
         - {boot: true, autoDelete: true, type: PERSISTENT, initializeParams: {diskSizeGb: 60, sourceImage: *ubuntu}}
       scheduling: {provisioningModel: SPOT, instanceTerminationAction: DELETE}  # lost sampling processes are replaced
 
-# The project and your Ray token go to every node; runs and the virtual environment stay here.
+# The project and your Ray token are copied to every node; runs and the virtual environment are not.
 file_mounts: {"~/camac-dra": ".", "~/.ray/auth_token": "~/.ray/auth_token"}
 rsync_exclude: [".git", ".venv", "runs", "results", "__pycache__", "*.pyc"]
 
 setup_commands:
   - chmod 600 ~/.ray/auth_token
-  - sudo cloud-init status --wait || true  # it holds the lock of apt at first
+  - sudo cloud-init status --wait || true  # cloud-init holds the apt lock after boot
   - sudo apt-get -qq update && sudo apt-get -qq install -y make python3-venv
   - make -C ~/camac-dra install
   - >-

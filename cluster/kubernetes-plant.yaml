@@ -2,7 +2,7 @@
 # It can list pods and pod templates (including their env) in every namespace. It cannot read secrets or logs, or write anything.
 # Set the image, the teams and the capacities below, then: kubectl apply -f cluster/kubernetes-plant.yaml
 # To let it set quotas, add kubernetes-quotas.yaml to each team's namespace; for --evict, kubernetes-eviction.yaml too.
-# To uninstall, stop it first, or it loses its rights before it can remove the quotas:
+# To uninstall, stop the deployment first, or it loses its permissions before it can remove the quotas:
 #   kubectl -n camac-dra delete deployment camac-dra --cascade=foreground && kubectl delete --ignore-not-found -f cluster/kubernetes-plant.yaml
 #   kubectl delete role,rolebinding --all-namespaces -l app.kubernetes.io/name=camac-dra
 apiVersion: v1
@@ -19,13 +19,13 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: camac-dra}
 rules:
-  # Measuring. This is all that --shadow needs; without nodes, capacities are not checked against them.
+  # For measuring demand, which is all that --shadow needs. Without `nodes`, capacities are not checked against the cluster.
   - apiGroups: [""]
     resources: [namespaces, nodes, pods, replicationcontrollers, resourcequotas, limitranges]
     verbs: [list]
   - {apiGroups: [apps], resources: [replicasets, statefulsets, daemonsets], verbs: [list]}
   - {apiGroups: [batch], resources: [jobs], verbs: [list]}
-  # Noticing a pod that Kubernetes admits above its quota. Not used with --shadow.
+  # For detecting a pod that Kubernetes admits above its quota. Not used with --shadow.
   - {apiGroups: [""], resources: [pods], verbs: [watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,4 +1,4 @@
-# Lets the account of kubernetes-plant.yaml set quotas in one namespace. Apply it to each team's:
+# Lets the account of kubernetes-plant.yaml set quotas in one namespace. Apply it to each team's namespace:
 #   kubectl apply -n search -f cluster/kubernetes-quotas.yaml
 # Delete it only after `deploy` has stopped, or the quotas stay.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -10,9 +10,9 @@ rules:
   # RBAC can tie patch and delete to a name, but not create.
   - {apiGroups: [""], resources: [resourcequotas], verbs: [create]}
   - {apiGroups: [""], resources: [resourcequotas], resourceNames: [camac-dra, camac-dra-devices], verbs: [patch, delete]}
-  # Removing a LimitRange that an earlier release left. Optional on a new installation.
+  # For removing a LimitRange left by an earlier release. Optional on a new installation.
   - {apiGroups: [""], resources: [limitranges], resourceNames: [camac-dra], verbs: [delete]}
-  # Waking controllers after a quota was raised. Optional: without it, their pods may start minutes late.
+  # For waking controllers after a quota was raised. Optional: without it, their pods may start minutes late.
   - {apiGroups: [""], resources: [replicationcontrollers/status], verbs: [patch]}
   - {apiGroups: [apps], resources: [replicasets/status, statefulsets/status, daemonsets/status], verbs: [patch]}
   - {apiGroups: [batch], resources: [jobs/status], verbs: [patch]}

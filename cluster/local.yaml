@@ -1,11 +1,11 @@
-# A Ray cluster over ssh, on machines that you name. As it stands it makes two nodes of this machine, to try it out:
+# A Ray cluster over ssh, on machines that you list. Unchanged, it starts two nodes on this machine for a trial:
 #
 #   ray get-auth-token --generate
 #   ray up -y cluster/local.yaml
 #   ray submit cluster/local.yaml experiments/train.py -- --config rllib_configs/default.yaml --num_workers 2
 #   ray down -y cluster/local.yaml
 #
-# Every machine needs sshd, rsync, make, Python 3.11 or newer, and a login by key (`ssh root@HOST true` must work without
+# Every machine needs sshd, rsync, make, Python 3.11 or newer, and key-based login (`ssh root@HOST true` must work without
 # a password). The first `ray up` installs everything, which takes a few minutes. It stops any Ray that runs on the head.
 # Do not use `ray submit --stop`: it shuts the machines down.
 cluster_name: camac-dra
@@ -20,7 +20,7 @@ auth:
   ssh_user: root
   # ssh_private_key: ~/.ssh/id_ed25519
 
-# The project and your Ray token go to every node; runs and the virtual environment stay here.
+# The project and your Ray token are copied to every node; runs and the virtual environment are not.
 file_mounts: {"~/camac-dra": ".", "~/.ray/auth_token": "~/.ray/auth_token"}
 rsync_exclude: [".git", ".venv", "runs", "results", "__pycache__", "*.pyc"]
 
@@ -32,12 +32,12 @@ setup_commands:
     echo 'PATH="$HOME/camac-dra/.venv/bin:$PATH"; . ~/camac-dra/cluster/env.sh' >> ~/.bashrc
 
 # Version 2 of the autoscaler counts the head as a worker, so one worker would be missing.
-# Each node is known by the address at which ssh reached it. The dashboard listens on the head's loopback only.
+# Each node registers with the address that ssh connected to. The dashboard listens on the head's loopback only.
 head_start_ray_commands:
   - ray stop
   - >-
     RAY_enable_autoscaler_v2=0 ray start --head --node-ip-address=$(echo $SSH_CONNECTION | cut -d' ' -f3) --port=6379
     --dashboard-host=127.0.0.1 --autoscaling-config=~/ray_bootstrap_config.yaml
-# With workers on machines of their own, put `- ray stop` first, as above; here it would stop the head too.
+# If the workers are on separate machines, put `- ray stop` first, as above; here it would stop the head too.
 worker_start_ray_commands:
   - ray start --address=$RAY_HEAD_IP:6379 --node-ip-address=$(echo $SSH_CONNECTION | cut -d' ' -f3)

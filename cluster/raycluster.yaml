@@ -1,5 +1,5 @@
-# A standing Ray cluster on Kubernetes that grows with its jobs; needs KubeRay 1.6 or newer.
-# Set `image` to that of cluster/Dockerfile, then:
+# A long-running, autoscaling Ray cluster on Kubernetes; needs KubeRay 1.6 or newer.
+# Set `image` to the image built from cluster/Dockerfile, then:
 #
 #   kubectl apply -f cluster/raycluster.yaml
 #   kubectl port-forward service/camac-dra-head-svc 8265 &
@@ -7,7 +7,7 @@
 #   ray job submit --address http://127.0.0.1:8265 --working-dir . -- \
 #     python -m camac_dra.run --config default --num_workers 8 --storage s3://BUCKET/runs
 #
-# Pods lose their disks, so give --storage a URL, and the head the credentials for it.
+# Pod disks are ephemeral, so pass a URL to --storage, and give the head its credentials.
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
@@ -17,7 +17,7 @@ spec:
   authOptions: {mode: token}
   enableInTreeAutoscaling: true
   headGroupSpec:
-    rayStartParams: {num-cpus: "0"}  # its cores are for learning
+    rayStartParams: {num-cpus: "0"}  # reserve the head's cores for the learner
     template:
       spec:
         containers:

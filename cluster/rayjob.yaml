@@ -1,10 +1,10 @@
-# One training on Kubernetes: KubeRay (1.6 or newer) makes a cluster, runs the job, and removes the cluster.
-# Set `image` to that of cluster/Dockerfile, then:
+# One training run on Kubernetes: KubeRay (1.6 or newer) creates a cluster, runs the job, and removes the cluster.
+# Set `image` to the image built from cluster/Dockerfile, then:
 #
 #   kubectl apply -f cluster/rayjob.yaml
 #   kubectl logs -f -l job-name=camac-dra
 #
-# Results go to the claim camac-dra-runs, which outlives the cluster. A job that fails is retried, and resumes.
+# Results go to the volume claim camac-dra-runs, which outlives the cluster. A job that fails is retried, and resumes.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -26,7 +26,7 @@ spec:
     rayVersion: "2.60.0"
     authOptions: {mode: token}
     headGroupSpec:
-      rayStartParams: {num-cpus: "0"}  # its cores are for learning
+      rayStartParams: {num-cpus: "0"}  # reserve the head's cores for the learner
       template:
         spec:
           securityContext: {fsGroup: 100}  # the image's group, which may then write to the claim

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Train on Slurm. From the project's folder, whose .venv all nodes must see (home folders usually are shared):
+# Train on Slurm. Run this from the project's folder, whose .venv must be visible to all nodes (home folders usually are):
 #
 #   make install  # add TORCH_BUILD=gpu if the nodes have GPUs and the login node has none
 #   sbatch cluster/slurm.sh --config rllib_configs/default.yaml --storage runs
@@ -21,13 +21,13 @@ PATH="$PWD/.venv/bin:$PATH"
 RAY_AUTH_TOKEN=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')  # for this job alone
 export RAY_AUTH_TOKEN
 
-# Free ports and a folder of its own, so that jobs can share a node. Slurm ends Ray with the job; `ray stop` would end
+# Use free ports and a separate folder, so that jobs can share a node. Slurm stops Ray with the job; `ray stop` would kill
 # your other jobs on the node too.
 port=$(python -c 'import socket; s = socket.socket(); s.bind(("", 0)); print(s.getsockname()[1])')
 head="$(python -c 'import ray.util; print(ray.util.get_node_ip_address())'):$port"
 cores=$SLURM_CPUS_PER_TASK others=$((SLURM_JOB_NUM_NODES - 1))
 log="slurm-$SLURM_JOB_ID-ray.log"
-step=(srun --cpus-per-task="$cores" --chdir=/tmp --no-kill --kill-on-bad-exit=0)  # a lost worker ends nothing else
+step=(srun --cpus-per-task="$cores" --chdir=/tmp --no-kill --kill-on-bad-exit=0)  # losing a worker must not end the job
 node=(ray start --block --min-worker-port=0 --max-worker-port=0 --dashboard-agent-listen-port=0
   --object-store-memory=$((cores * 100000000)))
 

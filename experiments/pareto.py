@@ -1,21 +1,21 @@
-"""Service, cost and fairness against each other: train, evaluate, plot the front and its hypervolume.
+"""Train and evaluate trade-offs between service, cost and fairness, and plot their Pareto front.
 
 Run it with ``python experiments/pareto.py [--config FILE] [--sweep | --conditioned] [--weights N]
 [--seeds S ...] [--longer K] [--output DIR] [--quick] [--section.setting VALUE ...]``.
 
-- ``--sweep`` trains one policy for each of the N weights of the objectives: a lattice on the simplex, its
-  corners included (3, 6, 10, 15, ... weights; the next number is taken).
-- ``--conditioned`` trains one policy on weights that are drawn per episode and shown to it, on K times the
-  episodes of a policy of the sweep, and then tells it each of the N weights.
-- Without either, both; heuristics always play the same held-out episodes.
+- ``--sweep`` trains one policy for each of N objective weight vectors. They form a lattice on the simplex,
+  including its corners, so N is rounded up to the next lattice size (3, 6, 10, 15, ...).
+- ``--conditioned`` trains one policy that observes weights sampled per episode, for K times as many episodes
+  as a sweep policy, and then evaluates it with each of the N weight vectors.
+- By default, both are run. The heuristics are always evaluated on the same held-out episodes.
 
-What is in DIR already is not done again, and an interrupted training goes on, so that a study can be stopped
-and taken up with the same command. It writes ``pareto.json`` (all points, the front, hypervolumes with the
-reference point) and ``pareto.png``. Hypervolumes are shares of the box from the reference point, a little
-beyond the worst that any heuristic does in each objective, to the ideal: all demand served at once, nothing
-paid, perfect fairness.
+Results that are already in DIR are reused and interrupted training is resumed, so a study can be stopped and
+restarted with the same command. It writes ``pareto.json`` (all points, the front, and the hypervolumes with
+their reference point) and ``pareto.png``. Hypervolumes are fractions of the box between the reference point
+and the ideal point. The reference point is slightly worse than the worst heuristic in each objective. At the
+ideal point, all demand is served immediately, at no cost and with perfect fairness.
 
-Fronts have P points of O objectives, all to be raised: (P, O).
+A front has shape (P, O), for P points and O objectives. All objectives are maximized.
 """
 
 from __future__ import annotations
@@ -73,9 +73,9 @@ AXES = {
 
 
 def non_dominated(points: np.ndarray) -> np.ndarray:
-    """Return which of the ``points`` (P, O) no other one dominates, (P,) bool.
+    """Return a mask (P,) of the ``points`` (P, O) that no other point dominates.
 
-    A point dominates another where it is at least as good in every objective and better in one; equal points
+    A point dominates another if it is at least as good in every objective and better in one; equal points
     do not dominate each other.
     """
     points = np.asarray(points, np.float64)
@@ -87,9 +87,9 @@ def non_dominated(points: np.ndarray) -> np.ndarray:
 def hypervolume(points: np.ndarray, reference: np.ndarray) -> float:
     """Return the volume that ``points`` (P, O) dominate above the ``reference`` (O,).
 
-    Zitzler and Thiele 1999; exact, by slices along one objective after the other (Zitzler 2001), which is
-    fast enough for some hundred points of three objectives. Points that are not above the reference in every
-    objective add nothing.
+    The measure is from Zitzler and Thiele (1999). It is computed exactly by slicing along each objective in
+    turn (Zitzler 2001), which is fast enough for a few hundred points with three objectives. Points that are
+    not above the reference in every objective contribute nothing.
     """
     above = np.asarray(points, np.float64) - np.asarray(reference, np.float64)  # (P, O)
     return _volume(above[(above > 0.0).all(axis=1)])
@@ -108,77 +108,80 @@ def _volume(points: np.ndarray) -> float:
     )
 
 
-def lattice_of(objectives: int, least: int) -> np.ndarray:
-    """Return the smallest lattice of weights (P, O) that has at least so many, corners among them.
+def lattice_of(objectives: int, min_points: int) -> np.ndarray:
+    """Return the smallest simplex lattice of weights (P, O) with at least ``min_points`` points.
 
-    They add up to 1 and are multiples of one over a whole number (Das and Dennis 1998).
+    Each row sums to 1 and consists of multiples of 1/k for an integer k (Das and Dennis 1998). The corners of
+    the simplex are included.
     """
     divisions = 1
-    while math.comb(divisions + objectives - 1, objectives - 1) < least:
+    while math.comb(divisions + objectives - 1, objectives - 1) < min_points:
         divisions += 1
     parts = itertools.product(range(divisions, -1, -1), repeat=objectives)
     return np.array([part for part in parts if sum(part) == divisions]) / divisions
 
 
-def kind_of(point: Point) -> str:
-    """Return under what heading a point is reported."""
+def category_of(point: Point) -> str:
+    """Return the category of a point's policy: sweep, conditioned, heuristic or central planner."""
     if point.method in (SWEEP, CONDITIONED):
         return point.method
     return PLANNER if point.decides == "centrally" else HEURISTIC
 
 
-def values_of(points: Sequence[Point]) -> np.ndarray:
-    """Return the objectives of points (P, O)."""
+def stack_objectives(points: Sequence[Point]) -> np.ndarray:
+    """Stack the points' objective values into an array (P, O)."""
     return np.array([point.objectives for point in points]).reshape(-1, len(OBJECTIVES))
 
 
-def volumes(points: Sequence[Point], box: Box) -> dict[str, dict[str, Any]]:
-    """Return the hypervolume of each kind of policy, as a share of the box; of trained ones for each seed."""
-    found: dict[str, dict[str, Any]] = {}
-    for kind in dict.fromkeys(map(kind_of, points)):
-        own = [point for point in points if kind_of(point) == kind]
+def compute_hypervolumes(points: Sequence[Point], box: Box) -> dict[str, dict[str, Any]]:
+    """Return each policy category's hypervolume as a fraction of the box, per seed for trained policies."""
+    hypervolumes: dict[str, dict[str, Any]] = {}
+    for kind in dict.fromkeys(map(category_of, points)):
+        members = [point for point in points if category_of(point) == kind]
         by_seed = {}
-        for seed in dict.fromkeys(point.seed for point in own):
-            scaled = box.within(values_of([point for point in own if point.seed == seed]))
+        for seed in dict.fromkeys(point.seed for point in members):
+            scaled = box.within(stack_objectives([point for point in members if point.seed == seed]))
             by_seed[str(seed)] = hypervolume(scaled, np.zeros(len(OBJECTIVES)))
         mean = float(np.mean(list(by_seed.values())))
-        found[kind] = {"mean": mean, "by_seed": by_seed if own[0].seed is not None else None}
-    together = hypervolume(box.within(values_of(points)), np.zeros(len(OBJECTIVES)))
-    return {**found, "all together": {"mean": together, "by_seed": None}}
+        hypervolumes[kind] = {"mean": mean, "by_seed": by_seed if members[0].seed is not None else None}
+    together = hypervolume(box.within(stack_objectives(points)), np.zeros(len(OBJECTIVES)))
+    return {**hypervolumes, "all together": {"mean": together, "by_seed": None}}
 
 
-def utilities(points: Sequence[Point], weights: np.ndarray) -> dict[str, list[float]]:
-    """Return what the best point of each kind is worth under each of the ``weights`` (P, O).
+def compute_utilities(points: Sequence[Point], weights: np.ndarray) -> dict[str, list[float]]:
+    """Return the utility of each policy category's best point under each row of ``weights`` (P, O).
 
-    Zintgraf et al. 2015: whoever has a preference takes from a set of policies the one that suits it best.
-    Of trained policies it is the mean over seeds.
+    This assumes that users pick the policy that best suits their preference (Zintgraf et al. 2015). Utilities
+    of trained policies are averaged over seeds.
     """
-    found = {}
-    for kind in dict.fromkeys(map(kind_of, points)):
-        own = [point for point in points if kind_of(point) == kind]
+    utilities = {}
+    for kind in dict.fromkeys(map(category_of, points)):
+        members = [point for point in points if category_of(point) == kind]
         best = [
-            (weights @ values_of([p for p in own if p.seed == seed]).T).max(axis=1)
-            for seed in dict.fromkeys(point.seed for point in own)
+            (weights @ stack_objectives([p for p in members if p.seed == seed]).T).max(axis=1)
+            for seed in dict.fromkeys(point.seed for point in members)
         ]
-        found[kind] = np.mean(best, axis=0).tolist()
-    return found
+        utilities[kind] = np.mean(best, axis=0).tolist()
+    return utilities
 
 
-def draw(points: Sequence[Point], front: np.ndarray, found: dict[str, dict[str, Any]], path: Path) -> None:
-    """Write the picture: two views of the points, those on the common front filled."""
+def draw(
+    points: Sequence[Point], front: np.ndarray, hypervolumes: dict[str, dict[str, Any]], path: Path
+) -> None:
+    """Plot service against cost and against fairness, with filled markers for points on the Pareto front."""
     figure, panels = plt.subplots(1, 2, figsize=(12, 5.6))
     for axes, x in zip(panels, ("cost", "jain"), strict=True):
-        named = 0
+        num_labels = 0
         for point, best in zip(points, front, strict=True):
-            kind = kind_of(point)
-            place = -point.objectives[1] if x == "cost" else point.measures["jain"], point.objectives[0]
+            kind = category_of(point)
+            position = -point.objectives[1] if x == "cost" else point.measures["jain"], point.objectives[0]
             face = COLOURS[kind] if best else "none"
-            axes.scatter(*place, s=46, marker=MARKERS[kind], facecolors=face, edgecolors=COLOURS[kind])
+            axes.scatter(*position, s=46, marker=MARKERS[kind], facecolors=face, edgecolors=COLOURS[kind])
             if point.weights is None:
-                offset = (5, 4) if named % 2 else (5, -9)  # neighbours would else be written over each other
-                named += 1
+                offset = (5, 4) if num_labels % 2 else (5, -9)  # alternate, so nearby labels do not overlap
+                num_labels += 1
                 name = point.method.replace("_", " ")
-                axes.annotate(name, place, offset, textcoords="offset points", fontsize=7)
+                axes.annotate(name, position, offset, textcoords="offset points", fontsize=7)
         axes.set_xlabel(AXES[x])
         axes.set_ylabel(AXES["objective_service"] + " (higher is better)")
         axes.spines[["top", "right"]].set_visible(False)
@@ -187,13 +190,13 @@ def draw(points: Sequence[Point], front: np.ndarray, found: dict[str, dict[str, 
     handles = [
         plt.Line2D([], [], color=COLOURS[kind], marker=MARKERS[kind], linestyle="", label=kind)
         for kind in COLOURS
-        if kind in found
+        if kind in hypervolumes
     ]
     handles.append(
         plt.Line2D([], [], color="black", marker="o", linestyle="", fillstyle="none", label="dominated")
     )
     figure.legend(handles=handles, loc="lower center", ncols=len(handles), frameon=False, fontsize=9)
-    shares = ", ".join(f"{kind} {volume['mean']:.3f}" for kind, volume in found.items())
+    shares = ", ".join(f"{kind} {volume['mean']:.3f}" for kind, volume in hypervolumes.items())
     figure.suptitle(
         f"Hypervolume, share of the box from the reference point to the ideal:\n{shares}", fontsize=11
     )
@@ -203,44 +206,46 @@ def draw(points: Sequence[Point], front: np.ndarray, found: dict[str, dict[str, 
 
 
 def report(points: list[Point], study: ParetoStudy, box: Box, weights: np.ndarray, folder: Path) -> None:
-    """Print what was found, write ``pareto.json`` and ``pareto.png``."""
-    front = non_dominated(values_of(points))
-    found = volumes(points, box)
-    worth = utilities(points, weights)
+    """Print the results, and write ``pareto.json`` and ``pareto.png``."""
+    front = non_dominated(stack_objectives(points))
+    hypervolumes = compute_hypervolumes(points, box)
+    utilities_by_kind = compute_utilities(points, weights)
     for point, best in zip(points, front, strict=True):
-        told = "" if point.weights is None else " ".join(f"{w:.2f}" for w in point.weights)
+        weights_text = "" if point.weights is None else " ".join(f"{w:.2f}" for w in point.weights)
         run = "" if point.seed is None else f"seed {point.seed}"
         service, cost, _ = point.objectives
         print(
-            f"{point.method:<20}{told:<16}{run:<8}service {service:>8.1f}  cost {-cost:>7.1f}"
+            f"{point.method:<20}{weights_text:<16}{run:<8}service {service:>8.1f}  cost {-cost:>7.1f}"
             f"  jain {point.measures['jain']:.3f}  {'' if best else 'dominated'}"
         )
     print()
-    for kind, volume in found.items():
-        utility = f"   mean utility {np.mean(worth[kind]):>8.1f}" if kind in worth else ""
+    for kind, volume in hypervolumes.items():
+        utility = (
+            f"   mean utility {np.mean(utilities_by_kind[kind]):>8.1f}" if kind in utilities_by_kind else ""
+        )
         print(f"{kind:<18} hypervolume {volume['mean']:.4f}{utility}")
-    figures = {
+    results = {
         "objectives": list(OBJECTIVES),
         "episodes": study.config.training.evaluation_episodes,
         "evaluation_seed": study.config.training.evaluation_seed,
         "reference": box.reference.tolist(),
         "ideal": box.ideal.tolist(),
-        "hypervolume": found,
+        "hypervolume": hypervolumes,
         "weights": weights.tolist(),
-        "utility": worth,
+        "utility": utilities_by_kind,
         "points": [
             {**asdict(point), "dominated": not best} for point, best in zip(points, front, strict=True)
         ],
-        "front": [place for place, best in enumerate(front.tolist()) if best],
+        "front": [index for index, best in enumerate(front.tolist()) if best],
     }
-    atomic_write_text(folder / "pareto.json", json.dumps(figures, indent=2) + "\n")
-    draw(points, front, found, folder / "pareto.png")
+    atomic_write_text(folder / "pareto.json", json.dumps(results, indent=2) + "\n")
+    draw(points, front, hypervolumes, folder / "pareto.png")
     print(f"\nWritten: {folder / 'pareto.json'}, {folder / 'pareto.png'}")
 
 
 def main() -> int:
-    """Train, evaluate, report."""
-    options, settings = _options()
+    """Train and evaluate the policies, and report the Pareto front."""
+    options, settings = _parse_options()
     quiet_ray()
     overrides = {**(QUICK if options.quick else {}), **settings}
     config = build_config(options.config, overrides)
@@ -251,44 +256,74 @@ def main() -> int:
     )
     study = ParetoStudy(config, options.output, lambda text: print(text, flush=True))
     both = not (options.sweep or options.conditioned)
-    planned = [name for name in HEURISTICS if not (options.quick and HEURISTICS[name]().central)]
-    known = study.heuristics(planned)
+    heuristic_names = [name for name in HEURISTICS if not (options.quick and HEURISTICS[name]().central)]
+    heuristic_points = study.heuristics(heuristic_names)
     points: list[Point] = []
     if options.sweep or both:
         points += study.sweep(weights, options.seeds)
     if options.conditioned or both:
         points += study.conditioned(weights, options.seeds, options.longer)
-    report(points + known, study, study.box(known), weights, options.output)
+    report(points + heuristic_points, study, study.box(heuristic_points), weights, options.output)
     return 0
 
 
-def _options() -> tuple[argparse.Namespace, dict[str, Any]]:
+def _parse_options() -> tuple[argparse.Namespace, dict[str, Any]]:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0], allow_abbrev=False)
-    parser.add_argument("--config", **path_option("FILE", "of the problem", default=str(CONFIG)))
+    parser.add_argument(
+        "--config",
+        **path_option(
+            "FILE", "Read the problem from this configuration (default: pareto.yaml).", default=str(CONFIG)
+        ),
+    )
     kind = parser.add_mutually_exclusive_group()
-    kind.add_argument("--sweep", action="store_true", help="a policy per weights only")
-    kind.add_argument("--conditioned", action="store_true", help="one policy that is told the weights only")
-    parser.add_argument("--weights", type=_whole, default=10, metavar="N", help="at least (default: 10)")
+    kind.add_argument(
+        "--sweep", action="store_true", help="Train only the sweep, which has one policy per weight vector."
+    )
+    kind.add_argument(
+        "--conditioned", action="store_true", help="Train only the policy that observes the weights."
+    )
+    parser.add_argument(
+        "--weights",
+        type=_whole,
+        default=10,
+        metavar="N",
+        help="Use a lattice of at least N weight vectors (default: 10).",
+    )
     parser.add_argument(
         "--weight",
         nargs=len(OBJECTIVES),
         type=float,
         action="append",
         metavar=tuple(name.upper() for name in OBJECTIVES),
-        help="these instead of a lattice; may be given again",
+        help="Use this weight vector instead of a lattice. Repeat the option to add more.",
     )
     parser.add_argument(
-        "--seeds", type=_seed, nargs="+", default=[0], metavar="S", help="of training (default: 0)"
+        "--seeds",
+        type=_seed,
+        nargs="+",
+        default=[0],
+        metavar="S",
+        help="Train with each of these seeds (default: 0).",
     )
     parser.add_argument(
         "--longer",
         type=_whole,
         default=1,
         metavar="K",
-        help="conditioned: on K times the episodes (default: 1)",
+        help="Train the conditioned policy for K times as many episodes (default: 1).",
     )
-    parser.add_argument("--output", type=Path, default=Path("runs/pareto"), metavar="DIR")
-    parser.add_argument("--quick", action="store_true", help="64 episodes each, 3 weights, no planners")
+    parser.add_argument(
+        "--output",
+        type=Path,
+        default=Path("runs/pareto"),
+        metavar="DIR",
+        help="Store the study in DIR (default: runs/pareto).",
+    )
+    parser.add_argument(
+        "--quick",
+        action="store_true",
+        help="Train for 64 episodes with 3 weight vectors, and skip the central planners.",
+    )
     options, settings = parse_arguments(parser, sys.argv[1:])
     options.output = options.output.expanduser()
     if options.quick:

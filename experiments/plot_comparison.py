@@ -1,4 +1,4 @@
-"""Draw how far policies are from the clairvoyant optimum, from the figures of a comparison.
+"""Plot each policy's share of the clairvoyant optimum from a comparison file.
 
 Run it with ``python experiments/plot_comparison.py runs/NAME/comparison.json docs/default_problem.png``, or
 with the file that ``experiments/benchmarks/learning.py --json`` wrote. Bars are shares of the optimum;
@@ -23,22 +23,22 @@ LABELS = {"alone": "each agent alone", "together": "after an agreement", "centra
 
 
 def draw(rows: list[dict[str, Any]], path: Path) -> None:
-    """Write the picture of the comparison's rows, the best policy on top."""
+    """Write a bar chart of the comparison's rows, with the best policy on top."""
     rows = sorted(
         (row for row in rows if row["share_of_oracle"] is not None), key=lambda r: r["share_of_oracle"]
     )
     figure, axes = plt.subplots(figsize=(7.5, 0.38 * len(rows) + 1.1))
-    for place, row in enumerate(rows):
+    for index, row in enumerate(rows):
         colour = TRAINED if row["name"] == "trained" else COLOURS[row["decides"]]
         share = 100 * row["share_of_oracle"]
-        axes.barh(place, share, color=colour, height=0.7)
+        axes.barh(index, share, color=colour, height=0.7)
         edge = max(share, 0.0)
         if row["interval"] is not None:
             low = 100 * row["interval"]["low"]
             high = 100 * row["interval"]["high"]
-            axes.plot([low, high], [place, place], color="black", linewidth=1.2)
+            axes.plot([low, high], [index, index], color="black", linewidth=1.2)
             edge = max(edge, high)
-        axes.text(edge + 1.5, place, f"{share:.0f} %", va="center", fontsize=9)
+        axes.text(edge + 1.5, index, f"{share:.0f} %", va="center", fontsize=9)
     axes.set_yticks(range(len(rows)), [row["name"].replace("_", " ") for row in rows])
     axes.axvline(100, color="black", linestyle=":", linewidth=1)
     axes.set_xlim(right=112)
@@ -55,13 +55,15 @@ def draw(rows: list[dict[str, Any]], path: Path) -> None:
 
 
 def main() -> None:
-    """Read the comparison, write the picture."""
+    """Read the comparison file and write the chart."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("figures", type=Path, metavar="COMPARISON_JSON")
-    parser.add_argument("picture", type=Path, metavar="PNG")
+    parser.add_argument(
+        "figures", type=Path, metavar="COMPARISON_JSON", help="Read the comparison from this file."
+    )
+    parser.add_argument("picture", type=Path, metavar="PNG", help="Write the chart to this file.")
     options = parser.parse_args()
-    figures = json.loads(options.figures.read_text(encoding="utf-8"))
-    draw(figures.get("comparison", figures)["rows"], options.picture)
+    results = json.loads(options.figures.read_text(encoding="utf-8"))
+    draw(results.get("comparison", results)["rows"], options.picture)
 
 
 if __name__ == "__main__":

@@ -1,13 +1,13 @@
-"""A real plant: worker processes that share this machine's cores, each held to the CPU time it is granted.
+"""Run an example plant: worker processes that share this machine's cores, limited to their granted CPU time.
 
-Run it with ``python experiments/process_group_plant.py [--steps N]`` to see fair shares at work, or deploy
+Run it with ``python experiments/process_group_plant.py [--steps N]`` to see fair-share allocation, or deploy
 trained agents on it with ``python -m camac_dra.run deploy --checkpoint RUN --plant
-experiments.process_group_plant.make_plant``. It needs Linux: CPU time is read from ``/proc``.
+experiments.process_group_plant.make_plant``. It needs Linux, because CPU time is read from ``/proc``.
 
-It shows all that an adapter to something real has to do: `measure` what is pending, `actuate` what was
-granted. Here an agent is a process with jobs to do, one resource is shared (seconds of CPU time per step),
-and a process that has used up its grant is stopped until the next step (SIGSTOP, SIGCONT), which needs no
-privileges. With ``--shadow`` nothing is granted and nobody is stopped: the operating system shares the cores.
+It shows the two methods that an adapter for a real system needs: `measure` returns the pending demand, and
+`actuate` applies the grants. Here each agent is a process with a queue of jobs, and the only resource is CPU
+seconds per step. A process that exhausts its grant is paused until the next step (SIGSTOP, SIGCONT), which
+needs no privileges. With ``--shadow``, no process is paused, and the operating system schedules the cores.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 JOB_SECONDS = 0.01  # CPU time of one job
-GOVERNOR_PERIOD = 0.005  # seconds between two looks at the CPU time used
+GOVERNOR_PERIOD = 0.005  # seconds between checks of the CPU time used
 TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def work(submitted: Synchronized[int], done: Synchronized[int], parent: int) -> None:
-    """Do jobs, one after the other, as long as the parent lives."""
+    """Run submitted jobs sequentially until the parent process exits."""
     with done.get_lock():
-        done.value = 0  # it was -1 until now
+        done.value = 0  # replaces the initial -1 to signal readiness
     while os.getppid() == parent:
         if done.value >= submitted.value:
             time.sleep(0.002)
@@ -65,7 +65,7 @@ class ProcessGroupPlant(MeasuredPlant):
         load: float = 0.9,
         seed: int = 0,
     ) -> None:
-        """Start a worker per agent. Jobs arrive at random, ``load`` of the capacity on average."""
+        """Start one worker per agent. Jobs arrive randomly, at a mean rate of ``load`` times the capacity."""
         context = multiprocessing.get_context("spawn")  # forks of threaded processes hang
         section = (
             config if isinstance(config, EnvironmentConfig) else EnvironmentConfig.model_validate(config)
@@ -93,7 +93,7 @@ class ProcessGroupPlant(MeasuredPlant):
         super().__init__(section, interval)
 
     def measure(self) -> Measurement:
-        """Submit the jobs of a step, and return the CPU time that everybody's unfinished jobs will take."""
+        """Submit this step's jobs, and return the CPU time that each worker's unfinished jobs need."""
         mean = self._load * self._capacity / JOB_SECONDS / len(self._workers)
         for submitted, jobs in zip(self._submitted, self._rng.poisson(mean, len(self._workers)), strict=True):
             submitted.value += int(jobs)
@@ -103,7 +103,7 @@ class ProcessGroupPlant(MeasuredPlant):
         return Measurement(np.array(waiting, float)[:, None] * JOB_SECONDS, used=self._used - before)
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Let every worker use its grant of CPU time, from now on."""
+        """Set each worker's CPU budget to its grant, counted from now."""
         for index, (worker, grant) in enumerate(zip(self._workers, grants[:, 0].tolist(), strict=True)):
             assert worker.pid is not None
             self._budgets[index] = cpu_seconds(worker.pid) + grant
@@ -111,7 +111,7 @@ class ProcessGroupPlant(MeasuredPlant):
             self._governor.start()
 
     def close(self) -> None:
-        """End the workers."""
+        """Terminate the workers."""
         self._closing.set()
         if self._governor.is_alive():
             self._governor.join(timeout=5.0)
@@ -122,7 +122,7 @@ class ProcessGroupPlant(MeasuredPlant):
 
     @property
     def finished_jobs(self) -> list[int]:
-        """How many jobs each worker has done."""
+        """The number of jobs that each worker has finished."""
         return [done.value for done in self._done]
 
     def _cpu_seconds(self) -> np.ndarray:
@@ -130,9 +130,9 @@ class ProcessGroupPlant(MeasuredPlant):
         return np.array([[cpu_seconds(worker.pid)] for worker in self._workers if worker.pid is not None])
 
     def _govern(self) -> None:
-        """Stop whoever has used up its budget, and let the others run.
+        """Pause workers that have exhausted their budget, and resume the others.
 
-        Nobody else sends these signals: a stop that was decided before a new grant would outlast it.
+        Only this thread sends these signals. Otherwise, a pause decided before a new grant could outlast it.
         """
         while not self._closing.wait(GOVERNOR_PERIOD):
             for worker, budget in zip(self._workers, self._budgets, strict=True):
@@ -148,7 +148,7 @@ def make_plant(config: EnvironmentConfig, seed: int) -> ProcessGroupPlant:
 
 
 def example_config(num_agents: int, interval: float) -> EnvironmentConfig:
-    """Return a problem of so many workers on all cores of this machine."""
+    """Return a configuration in which ``num_agents`` workers share this machine's cores."""
     cores = available_cores()
     return EnvironmentConfig.model_validate(
         {
@@ -161,11 +161,11 @@ def example_config(num_agents: int, interval: float) -> EnvironmentConfig:
 
 
 def main() -> None:
-    """Run the workers under fair shares and print what they got."""
+    """Run the workers with fair-share allocation, and print their demand and grants."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--steps", type=int, default=10)
+    parser.add_argument("--steps", type=int, default=10, help="Run this number of steps (default: 10).")
     options = parser.parse_args()
     plant = ProcessGroupPlant(example_config(4, 0.5))
     try:

@@ -1,9 +1,9 @@
-"""Trade-offs between objectives: one policy per compromise, or one that does what it is told, as points.
+"""Multi-objective studies that train policies for different objective weights and evaluate their trade-offs.
 
-A **sweep** trains a policy for each of several weights of the objectives; a **conditioned** policy is trained
-once, on weights drawn per episode and shown to it, and is then told each of them in turn (Abels et al. 2019;
-Yang, Sun and Narasimhan 2019). All play the same held-out episodes, as heuristics do, so that every policy
-becomes a point, and the quality of a set of points is its hypervolume (Zitzler and Thiele 1999).
+A **sweep** trains one policy per weight vector. A **conditioned** policy is trained once, observing weights
+that are sampled per episode, and is then evaluated with each weight vector (Abels et al. 2019; Yang, Sun and
+Narasimhan 2019). Policies and heuristics are evaluated on the same held-out episodes, so each becomes a point
+in objective space. The quality of a set of points is its hypervolume (Zitzler and Thiele 1999).
 
 Axes: E episodes, O objectives in the order of `OBJECTIVES`.
 """
@@ -39,7 +39,7 @@ RUNS = "runs"
 POINTS = "points"
 SWEEP = "sweep"
 CONDITIONED = "conditioned"
-_SHOWN = (
+_REPORTED_METRICS = (
     *(f"objective_{name}" for name in OBJECTIVES),
     "efficiency",
     "jain",
@@ -47,61 +47,63 @@ _SHOWN = (
     "lost_share",
     "success_rate",
 )
-_BEYOND = 0.1  # of what the worst lacks to the ideal: where the reference is
-_DONE = (Status.COMPLETE.value, Status.OUT_OF_TIME.value, Status.STOPPED_EARLY.value)
+_REFERENCE_MARGIN = 0.1  # fraction of the worst heuristic's distance to the ideal
+_FINISHED = (Status.COMPLETE.value, Status.OUT_OF_TIME.value, Status.STOPPED_EARLY.value)
 
-Say = Callable[[str], None]
+Log = Callable[[str], None]
 
 
 @dataclass(frozen=True)
 class Point:
-    """What one policy reached, as means over the held-out episodes."""
+    """One policy's objective values and metrics, averaged over the held-out episodes."""
 
     method: str  # sweep, conditioned, or the name of a heuristic
     objectives: tuple[float, ...]  # (O,) sums over steps and agents
     measures: dict[str, float]
     decides: str  # alone, together or centrally
-    seed: int | None = None  # of the training
-    weights: tuple[float, ...] | None = None  # (O,) that it was trained for, or told
+    seed: int | None = None  # training seed
+    weights: tuple[float, ...] | None = None  # (O,) objective weights used in training or evaluation
 
 
 @dataclass(frozen=True)
 class Box:
-    """Between which values objectives lie that are counted: from the reference point to the ideal one.
+    """The bounds used to normalize objectives, from the reference point to the ideal point.
 
-    The ideal is out of reach: all demand served at once, for everybody alike, nothing paid. The reference
-    lies beyond the worst that any heuristic does in each objective, by a tenth of what that lacks to the
-    ideal, so that the worst counts too. Neither depends on any trained policy.
+    The ideal is unattainable: all demand is served immediately and equally, at no cost. In each objective,
+    the reference is worse than the worst heuristic by a tenth of that heuristic's distance to the ideal, so
+    that even the worst heuristic adds volume. Neither bound depends on a trained policy.
     """
 
     reference: np.ndarray  # (O,)
     ideal: np.ndarray  # (O,)
 
     def within(self, points: np.ndarray) -> np.ndarray:
-        """Return points (P, O) on the scale from 0, the reference, to 1, the ideal."""
+        """Normalize points (P, O) so that the reference is 0 and the ideal is 1."""
         return (points - self.reference) / (self.ideal - self.reference)
 
 
 class ParetoStudy:
-    """Trains, evaluates and remembers in a folder: what is there already is not done again.
+    """Trains and evaluates policies, caching the results in a folder so that no work is repeated.
 
     ::
 
-        DIR/study.json        the configuration that all of it belongs to
-            runs/NAME/        a run per policy, as `camac_dra.run` writes it
-            points/NAME.json  what that policy reached
+        DIR/study.json        the study's configuration
+            runs/NAME/        one run per policy, in the format of `camac_dra.run`
+            points/NAME.json  that policy's evaluation results
     """
 
-    def __init__(self, config: Config, folder: Path, say: Say = lambda text: None) -> None:
-        """Take up a study, or begin one.
+    def __init__(self, config: Config, folder: Path, say: Log = lambda text: None) -> None:
+        """Resume the study in ``folder``, or start a new one.
 
         Args:
-            config: the problem, with reward_function ``weighted`` and weights ``sampled``; how long to train.
-            folder: where all of it is kept.
-            say: is told what is being done.
+            config: the problem and training settings, with reward_function ``weighted`` and objective
+                weights ``sampled``.
+            folder: the folder that stores the study.
+            say: receives progress messages.
 
         Raises:
-            ConfigurationError: the problem has no weights to vary, or the folder has a study of another one.
+            ConfigurationError: the objective weights are not sampled, or the folder contains a study with
+                different settings.
         """
         if config.environment.objective_weights != SAMPLED:
             raise ConfigurationError(
@@ -110,24 +112,24 @@ class ParetoStudy:
             )
         self.config = config
         self.folder = folder
-        self._say = say
-        own = comparable_settings(config, ("name", "output_dir", "seed"))
+        self._log = say
+        settings = comparable_settings(config, ("name", "output_dir", "seed"))
         path = folder / STUDY
         if path.exists():
-            check_same_settings(folder, json.loads(path.read_text(encoding="utf-8")), own)
+            check_same_settings(folder, json.loads(path.read_text(encoding="utf-8")), settings)
         else:
-            self._write(path, own)
+            self._write(path, settings)
 
     def sweep(self, weights: Iterable[Sequence[float]], seeds: Iterable[int]) -> list[Point]:
         """Train and evaluate one policy for each of the ``weights`` (O,) and each seed."""
         grid = [(seed, tuple(map(float, w))) for seed in seeds for w in weights]
-        return [self._swept(seed, w) for seed, w in grid]
+        return [self._sweep_point(seed, w) for seed, w in grid]
 
     def conditioned(
         self, weights: Iterable[Sequence[float]], seeds: Iterable[int], longer: int = 1
     ) -> list[Point]:
-        """Train one policy per seed, on ``longer`` times the episodes; evaluate it under all ``weights``."""
-        told = [tuple(map(float, w)) for w in weights]
+        """Train one policy per seed for ``longer`` times the episodes; evaluate it with all ``weights``."""
+        weight_vectors = [tuple(map(float, w)) for w in weights]
         points = []
         for seed in seeds:
             name = f"{CONDITIONED}_x{longer}_seed{seed}"
@@ -137,85 +139,85 @@ class ParetoStudy:
             limit = self.config.training.time_limit
             if limit is not None:
                 changes["training"]["time_limit"] = longer * limit
-            config = self._changed(changes, name, seed)
+            config = self._make_run_config(changes, name, seed)
             policy = None
-            for w in told:
-                file = f"{name}_{_label(w)}"
-                if (known := self._known(file)) is None:
-                    policy = policy or self._trained(config)
-                    played = self._played(config, policy, w)
-                    known = self._keep(file, _point(CONDITIONED, played, seed, w))
-                points.append(known)
+            for w in weight_vectors:
+                file = f"{name}_{_format_weights(w)}"
+                if (point := self._load_point(file)) is None:
+                    policy = policy or self._train_or_load(config)
+                    result = self._evaluate(config, policy, w)
+                    point = self._save_point(file, _make_point(CONDITIONED, result, seed, w))
+                points.append(point)
         return points
 
     def heuristics(self, names: Iterable[str]) -> list[Point]:
-        """Evaluate heuristics, which have no weights to go by."""
+        """Evaluate the named heuristics, which ignore the objective weights."""
         points = []
         for name in names:
-            if (known := self._known(f"heuristic_{name}")) is None:
-                self._say(f"Evaluating {name}")
-                played = self._played(self.config, HEURISTICS[name]())
-                known = self._keep(f"heuristic_{name}", _point(name, played))
-            points.append(known)
+            if (point := self._load_point(f"heuristic_{name}")) is None:
+                self._log(f"Evaluating {name}")
+                result = self._evaluate(self.config, HEURISTICS[name]())
+                point = self._save_point(f"heuristic_{name}", _make_point(name, result))
+            points.append(point)
         return points
 
     def box(self, heuristics: Sequence[Point]) -> Box:
-        """Return between which values points count, by what these heuristics reach."""
+        """Compute the normalization bounds from the total demand and the heuristics' results."""
         training = self.config.training
         problem = self.config.environment.held_out()
-        known = record_episodes(problem, training.evaluation_episodes, training.evaluation_seed)
+        episodes = record_episodes(problem, training.evaluation_episodes, training.evaluation_seed)
         share = VectorEnvironment(problem).constraints.unit * problem.num_resources  # (R,)
-        demand = (known.demanded / share).sum(axis=2)  # (E, N)
-        worth = float((demand * known.weights).sum(axis=1).mean())
-        ideal = np.array([worth, 0.0, float(demand.sum(axis=1).mean())])
+        demand = (episodes.demanded / share).sum(axis=2)  # (E, N)
+        total_value = float((demand * episodes.weights).sum(axis=1).mean())
+        ideal = np.array([total_value, 0.0, float(demand.sum(axis=1).mean())])
         worst = np.array([p.objectives for p in heuristics]).min(axis=0)
-        return Box(worst - _BEYOND * (ideal - worst), ideal)
+        return Box(worst - _REFERENCE_MARGIN * (ideal - worst), ideal)
 
     # One policy
 
-    def _swept(self, seed: int, weights: tuple[float, ...]) -> Point:
-        name = f"{SWEEP}_{_label(weights)}_seed{seed}"
-        known = self._known(name)
-        if known is not None:
-            return known
+    def _sweep_point(self, seed: int, weights: tuple[float, ...]) -> Point:
+        name = f"{SWEEP}_{_format_weights(weights)}_seed{seed}"
+        cached = self._load_point(name)
+        if cached is not None:
+            return cached
         fixed = {
             "objective_weights": dict(zip(OBJECTIVES, weights, strict=True)),
             "objective_concentration": 1.0,
         }
-        config = self._changed({"environment": fixed}, name, seed)
-        played = self._played(config, self._trained(config))
-        return self._keep(name, _point(SWEEP, played, seed, weights))
+        config = self._make_run_config({"environment": fixed}, name, seed)
+        result = self._evaluate(config, self._train_or_load(config))
+        return self._save_point(name, _make_point(SWEEP, result, seed, weights))
 
     @staticmethod
-    def _played(
-        config: Config, policy: RequestPolicy, told: Sequence[float] | None = None
+    def _evaluate(
+        config: Config, policy: RequestPolicy, weights: Sequence[float] | None = None
     ) -> EvaluationResult:
-        """Play the held-out episodes, in which trained agents are ``told`` these weights."""
+        """Evaluate a policy on the held-out episodes. Conditioned agents observe ``weights``."""
         training = config.training
         return evaluate(
-            policy, config.held_out(), training.evaluation_episodes, training.evaluation_seed, told
+            policy, config.held_out(), training.evaluation_episodes, training.evaluation_seed, weights
         )
 
-    def _trained(self, config: Config) -> JointPolicy:
-        """Return the best policy of a run, which is trained, or trained to its end, where that is needed."""
+    def _train_or_load(self, config: Config) -> JointPolicy:
+        """Return a run's best policy, first starting or resuming its training if that is unfinished."""
         path = Path(config.training.output_dir) / str(config.training.name)
-        if _status(path) not in _DONE:
-            self._say(f"{'Going on with' if path.exists() else 'Training'} {path.name}")
+        if _read_status(path) not in _FINISHED:
+            self._log(f"{'Resuming' if path.exists() else 'Training'} {path.name}")
             with Experiment.begin_or_resume(config) as experiment:
                 if experiment.train() is Status.INTERRUPTED:
                     raise KeyboardInterrupt
         return load_policy(path, trust=config)
 
-    def _changed(self, changes: Mapping[str, Mapping[str, Any]], name: str, seed: int) -> Config:
-        own = {"name": name, "seed": seed, "output_dir": str(self.folder / RUNS)}
+    def _make_run_config(self, changes: Mapping[str, Mapping[str, Any]], name: str, seed: int) -> Config:
+        settings = {"name": name, "seed": seed, "output_dir": str(self.folder / RUNS)}
         data = self.config.model_dump()
-        for section, values in {**changes, "training": {**changes.get("training", {}), **own}}.items():
+        for section, values in {**changes, "training": {**changes.get("training", {}), **settings}}.items():
             data[section].update(values)
         return validated(data)
 
-    # The folder
+    # Storage
 
-    def _known(self, name: str) -> Point | None:
+    def _load_point(self, name: str) -> Point | None:
         path = self.folder / POINTS / f"{name}.json"
         if not path.exists():
             return None
@@ -229,7 +231,7 @@ class ParetoStudy:
             }
         )
 
-    def _keep(self, name: str, point: Point) -> Point:
+    def _save_point(self, name: str, point: Point) -> Point:
         self._write(self.folder / POINTS / f"{name}.json", asdict(point))
         return point
 
@@ -239,21 +241,21 @@ class ParetoStudy:
         atomic_write_text(path, json.dumps(data, indent=2) + "\n")
 
 
-def _point(
-    method: str, played: EvaluationResult, seed: int | None = None, weights: tuple[float, ...] | None = None
+def _make_point(
+    method: str, result: EvaluationResult, seed: int | None = None, weights: tuple[float, ...] | None = None
 ) -> Point:
-    measures = {name: float(played.episodes[name].mean()) for name in _SHOWN}
+    measures = {name: float(result.episodes[name].mean()) for name in _REPORTED_METRICS}
     objectives = tuple(measures[f"objective_{name}"] for name in OBJECTIVES)
-    return Point(method, objectives, measures, played.decides, seed, weights)
+    return Point(method, objectives, measures, result.decides, seed, weights)
 
 
-def _label(weights: Sequence[float]) -> str:
-    """Return weights as part of a file's name: ``0.5-0.25-0.25``."""
+def _format_weights(weights: Sequence[float]) -> str:
+    """Format weights for a file name, such as ``0.5-0.25-0.25``."""
     return "-".join(f"{weight:.4g}" for weight in weights)
 
 
-def _status(run: Path) -> str | None:
-    """Return how a run's training ended, None where it has not."""
+def _read_status(run: Path) -> str | None:
+    """Return a run's recorded training status, or None if there is none."""
     try:
         status: str = json.loads((run / METRICS).read_text(encoding="utf-8"))["status"]
     except (FileNotFoundError, ValueError, KeyError):

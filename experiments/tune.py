@@ -1,16 +1,16 @@
-"""Search hyperparameters with Ray Tune: ASHA stops the trials that fall behind on held-out episodes.
+"""Search hyperparameters with Ray Tune, using ASHA to stop trials that fall behind on held-out episodes.
 
 ::
 
     python experiments/tune.py --config rllib_configs/default.yaml --space experiments/spaces/default.yaml
                                [--samples N] [--output DIR] [--resume] [--address ADDRESS]
 
-Any setting can be given as well (``--training.num_episodes 400``); it is the same in all trials. Trials run
-side by side as far as there are cores: one for each trial, and one for each of its ``training.num_workers``.
-Each is a run as any other, in ``DIR/trials``; ``DIR/results.csv`` has a row per trial,
-``DIR/best.yaml`` is the best one's configuration, for ``python -m camac_dra.run --config DIR/best.yaml``. Its
-score is that of the best of many on the same held-out episodes, so it promises a little too much. An
-interrupted search goes on with ``--resume`` and all else as it was, its trials from their latest checkpoints.
+Any setting can be overridden (``--training.num_episodes 400``), and then applies to all trials. Trials run in
+parallel as cores allow: each needs one core, plus one per ``training.num_workers``. Each trial is an ordinary
+run in ``DIR/trials``, and has a row in ``DIR/results.csv``. ``DIR/best.yaml`` is the best trial's
+configuration, for ``python -m camac_dra.run --config DIR/best.yaml``. Its score is slightly optimistic, since
+it is the best of many on the same held-out episodes. To resume an interrupted search, repeat the command with
+``--resume``; trials continue from their latest checkpoints.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import available_cores
 
-MOST_ROWS = 20
+MAX_ROWS = 20
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -39,42 +39,57 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return run_command(partial(_run, list(sys.argv[1:] if arguments is None else arguments)))
 
 
-def _run(given: list[str]) -> int:
-    known, overrides = parse_arguments(_parser(), given)
-    if known.samples < 1:
-        raise ConfigurationError(f"--samples: must be at least 1, got {known.samples}")
-    config = build_config(known.config, overrides)
-    space = read_space(known.space, config)
-    folder = Path(known.output)
-    search = Search(config, space, folder, known.samples)
-    trials = known.samples * num_grid_points(space)
+def _run(arguments: list[str]) -> int:
+    options, overrides = parse_arguments(_parser(), arguments)
+    if options.samples < 1:
+        raise ConfigurationError(f"--samples: must be at least 1, got {options.samples}")
+    config = build_config(options.config, overrides)
+    space = read_space(options.space, config)
+    folder = Path(options.output)
+    search = Search(config, space, folder, options.samples)
+    trials = options.samples * num_grid_points(space)
     print(f"{trials} trials of {search.processes} processes each, in {folder}", flush=True)
     quiet_ray()
-    with ray_session(max(available_cores(), search.processes) - 1, known.address):
-        found = search.run(resume=known.resume)
-    show(found, list(space))
-    print(f"All of them: {folder / RESULTS}\nThe best:    {folder / BEST}")
+    with ray_session(max(available_cores(), search.processes) - 1, options.address):
+        ranked_trials = search.run(resume=options.resume)
+    show(ranked_trials, list(space))
+    print(f"All trials:  {folder / RESULTS}\nBest config: {folder / BEST}")
     return 0
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0], allow_abbrev=False)
-    parser.add_argument("--config", "--scenario", **path_option("FILE", "without it, the default problem"))
-    parser.add_argument("--space", **path_option("FILE", "what may change, and how", required=True))
-    parser.add_argument("--samples", type=int, default=16, metavar="N", help="draws of it (16)")
     parser.add_argument(
-        "--output", **path_option("DIR", "of the search (runs/search)", default="runs/search")
+        "--config",
+        "--scenario",
+        **path_option("FILE", "Tune this configuration instead of the default problem."),
     )
-    parser.add_argument("--resume", action="store_true", help="go on with the search in DIR")
-    parser.add_argument("--address", help="of a running Ray cluster: HOST:PORT, or auto")
+    parser.add_argument("--space", **path_option("FILE", "Read the search space from FILE.", required=True))
+    parser.add_argument(
+        "--samples",
+        type=int,
+        default=16,
+        metavar="N",
+        help="Draw N samples from the search space (default: 16).",
+    )
+    parser.add_argument(
+        "--output",
+        **path_option("DIR", "Store the search in DIR (default: runs/search).", default="runs/search"),
+    )
+    parser.add_argument("--resume", action="store_true", help="Resume the search in DIR.")
+    parser.add_argument(
+        "--address", help="Connect to the running Ray cluster at HOST:PORT, or pass auto to find it."
+    )
     return parser
 
 
 def show(trials: list[Trial], names: list[str]) -> None:
     """Print the best trials, best first."""
-    heads = [name.rpartition(".")[2] for name in names]
-    print("  ".join([f"{'score':>10}", f"{'env steps':>10}", *(f"{head:>14}" for head in heads), "status"]))
-    for trial in trials[:MOST_ROWS]:
+    headings = [name.rpartition(".")[2] for name in names]
+    print(
+        "  ".join([f"{'score':>10}", f"{'env steps':>10}", *(f"{head:>14}" for head in headings), "status"])
+    )
+    for trial in trials[:MAX_ROWS]:
         score = "" if trial.score is None else f"{trial.score:.5g}"
         values = [trial.settings[name] for name in names]
         cells = [f"{v:.4g}" if isinstance(v, float) else str(v) for v in values]

@@ -1,7 +1,6 @@
-"""What ``messaging.py`` compares the message bus with: Ray's queue, plain actor calls, Redis Streams.
+"""Baselines for the message bus benchmark: Ray's queue, plain actor calls and Redis Streams.
 
-Run ``messaging.py``; this file only holds the others. Redis is spoken to over its socket, without a client
-library.
+Run ``messaging.py``, not this file. Redis is accessed directly over its socket, without a client library.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ MESSAGE = {"type": "request", "amount": 1.5, "resource": "cpu", "round": 3, "not
 BATCH = 100
 
 
-def run_threads(works: Sequence[Callable[[], None]]) -> float:
-    """Run all at once, each in a thread; return the seconds that took."""
-    threads = [threading.Thread(target=work) for work in works]
+def run_threads(functions: Sequence[Callable[[], None]]) -> float:
+    """Run the functions concurrently, one per thread, and return the elapsed seconds."""
+    threads = [threading.Thread(target=work) for work in functions]
     start = time.perf_counter()
     for thread in threads:
         thread.start()
@@ -36,9 +35,7 @@ def run_threads(works: Sequence[Callable[[], None]]) -> float:
 
 
 def queue_rate(pairs: int, seconds: float) -> float:
-    """Return messages/s of ``ray.util.queue``: so many putting and getting threads, one queue for each
-    pair.
-    """
+    """Return messages/s of ``ray.util.queue`` with ``pairs`` producer-consumer pairs, each with its queue."""
     queues = [Queue(actor_options={"num_cpus": 0}) for _ in range(pairs)]
     counts = [0] * pairs
     for queue in queues:
@@ -55,12 +52,12 @@ def queue_rate(pairs: int, seconds: float) -> float:
         while queues[index].get() is not None:
             counts[index] += 1
 
-    spent = run_threads(
+    elapsed = run_threads(
         [*(partial(put, queue) for queue in queues), *(partial(get, index) for index in range(pairs))]
     )
     for queue in queues:
         queue.shutdown()
-    return sum(counts) / spent
+    return sum(counts) / elapsed
 
 
 def queue_batch_rate(pairs: int, seconds: float) -> float:
@@ -75,21 +72,21 @@ def queue_batch_rate(pairs: int, seconds: float) -> float:
             queues[index].put_nowait_batch(batch)
             counts[index] += len(queues[index].get_nowait_batch(BATCH))
 
-    spent = run_threads([partial(work, index) for index in range(pairs)])
+    elapsed = run_threads([partial(work, index) for index in range(pairs)])
     for queue in queues:
         queue.shutdown()
-    return sum(counts) / spent
+    return sum(counts) / elapsed
 
 
 class Sink:
-    """An actor that takes messages."""
+    """An actor that discards the messages it receives."""
 
     def take(self, message: object) -> None:
-        """Take one."""
+        """Discard a message."""
 
 
 def pipelined_rate(pairs: int, seconds: float) -> float:
-    """Return messages/s of plain actor calls, 200 under way per thread; nobody receives anything."""
+    """Return messages/s of plain actor calls, with 200 in flight per thread and no receiver."""
     factory: Any = ray.remote(num_cpus=0)(Sink)
     sinks = [factory.remote() for _ in range(pairs)]
     ray.get([sink.take.remote(None) for sink in sinks])
@@ -101,22 +98,20 @@ def pipelined_rate(pairs: int, seconds: float) -> float:
             ray.get([sinks[index].take.remote(MESSAGE) for _ in range(200)])
             counts[index] += 200
 
-    spent = run_threads([partial(work, index) for index in range(pairs)])
+    elapsed = run_threads([partial(work, index) for index in range(pairs)])
     for sink in sinks:
         ray.kill(sink)
-    return sum(counts) / spent
+    return sum(counts) / elapsed
 
 
 @contextlib.contextmanager
 def redis_server(folder: Path) -> Iterator[str | None]:
-    """Run Debian's redis-server with its log in ``folder``; give the path of its socket, or None without
-    one.
-    """
+    """Run redis-server with its log in ``folder``; yield its socket path, or None if it is not installed."""
     program = shutil.which("redis-server")
     if program is None:
         yield None
         return
-    folder = folder.resolve()  # it changes to that folder before it reads the other settings
+    folder = folder.resolve()  # Redis changes to this folder before it reads the other settings
     path = folder / "redis.sock"
     options = {"port": "0", "unixsocket": str(path), "dir": str(folder), "appendonly": "yes", "save": ""}
     options["appendfsync"] = "everysec"
@@ -133,7 +128,7 @@ def redis_server(folder: Path) -> Iterator[str | None]:
 
 
 def redis_rate(path: str, clients: int, seconds: float, payload: bytes) -> float:
-    """Return entries/s that clients add to streams of their own, in pipelines of 100, answers awaited."""
+    """Return acknowledged entries/s when each client appends to a separate stream in pipelines of 100."""
     counts = [0] * clients
     deadline = time.perf_counter() + seconds
 
@@ -145,10 +140,10 @@ def redis_rate(path: str, clients: int, seconds: float, payload: bytes) -> float
             connection.connect(path)
             while time.perf_counter() < deadline:
                 connection.sendall(pipeline)
-                answered = 0
-                while answered < 2 * BATCH:  # each answer is a length and an entry's name, a line each
-                    answered += connection.recv(2**16).count(b"\r\n")
+                reply_lines = 0
+                while reply_lines < 2 * BATCH:  # each reply has two lines: a length and an entry id
+                    reply_lines += connection.recv(2**16).count(b"\r\n")
                 counts[index] += BATCH
 
-    spent = run_threads([partial(work, index) for index in range(clients)])
-    return sum(counts) / spent
+    elapsed = run_threads([partial(work, index) for index in range(clients)])
+    return sum(counts) / elapsed

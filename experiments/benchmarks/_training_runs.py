@@ -1,4 +1,4 @@
-"""Trained policies for benchmarks: one seed, from its configuration to its best checkpoint."""
+"""Training and argument-parsing helpers for the benchmarks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from camac_dra.utils.schema import Config
 
 
 def train(config: Config) -> tuple[JointPolicy, dict[str, Any]]:
-    """Train one seed and return its best policy, and what it took."""
+    """Train one seed, and return its best policy and run statistics."""
     with Experiment.start(config) as experiment:
         status = experiment.train()
         policy = load_policy(experiment.best_checkpoint(), trust=config)
@@ -29,7 +29,7 @@ def train(config: Config) -> tuple[JointPolicy, dict[str, Any]]:
 
 
 def positive(kind: type[int] | type[float]) -> Callable[[str], float]:
-    """Return the ``type`` of an option such as ``--seeds``, which must be above zero."""
+    """Return an argparse ``type`` that accepts only positive numbers."""
 
     def number(text: str) -> float:
         if not kind(text) > 0:

@@ -1,14 +1,15 @@
-"""What training is worth: several seeds of one configuration beside every heuristic and the optimum.
+"""Train several seeds of one configuration, and compare them with the heuristics and the optimum.
 
 Run it with ``python experiments/benchmarks/learning.py [--config FILE] [--seeds N] [--minutes M] [--quick]
-[--json FILE]``. Each seed trains for as long as the configuration says, at most M minutes (5 by default),
-one after the other in this process, as ``python -m camac_dra.run`` does with ``num_workers: 0``. The best
-checkpoint of each, chosen on episodes of its own, then plays the same held-out episodes as the heuristics,
-all with the configuration's protocol in the loop.
-The figure of a method is the interquartile mean over seeds and episodes of the share of the clairvoyant
-optimum, with a stratified bootstrap 95 % interval (Agarwal et al. 2021), beside the share of the sums.
-Below the table stands by how much the seeds' mean is above the best heuristic that decides as they do, over
-the same episodes.
+[--json FILE]``. The seeds train sequentially in this process, as ``python -m camac_dra.run`` does with
+``num_workers: 0``, each for the configured length but at most M minutes (5 by default). Each seed's best
+checkpoint is chosen on separate episodes, and is then evaluated on the same held-out episodes as the
+heuristics, all with the configured protocol in the loop.
+
+A method's score is its share of the clairvoyant optimum: the interquartile mean over seeds and episodes, with
+a stratified bootstrap 95 % interval (Agarwal et al. 2021). The ratio of the totals is shown too. The line
+below the table gives the lead of the seeds' mean, on the same episodes, over the best heuristic with the same
+decision mode (alone, together or centrally).
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ QUICK_MINUTES = 0.25
 
 
 def main() -> None:
-    """Train, compare, print, write."""
-    options = _options()
+    """Train each seed, compare the policies with the heuristics, and report the results."""
+    options = _parse_options()
     quiet_ray()
     overrides: dict[str, Any] = {"training.time_limit": 60.0 * options.minutes}
     runs = []
@@ -53,37 +54,39 @@ def main() -> None:
         for seed in range(options.seeds):
             settings = {**overrides, "training.seed": seed, "training.output_dir": folder}
             config = build_config(options.config, {**settings, "training.name": f"seed{seed}"})
-            policy, took = train(config)
+            policy, stats = train(config)
             policies.append(policy)
-            runs.append(took)
+            runs.append(stats)
             print(
-                f"seed {seed}: {took['status']} after {took['seconds']:.0f} s, "
-                f"{took['agent_steps'] / 1e6:.1f} M agent steps",
+                f"seed {seed}: {stats['status']} after {stats['seconds']:.0f} s, "
+                f"{stats['agent_steps'] / 1e6:.1f} M agent steps",
                 flush=True,
             )
     training = config.training
-    rivals = [HEURISTICS[name]() for name in options.heuristics]
+    baselines = [HEURISTICS[name]() for name in options.heuristics]
     comparison = compare(
-        [*policies, *rivals],
+        [*policies, *baselines],
         config.held_out(),
         training.evaluation_episodes,
         training.evaluation_seed,
     )
     Console(width=200).print(comparison.table())
-    print(_lead(policies, comparison, config))
+    print(_describe_lead(policies, comparison, config))
     if options.json is not None:
         options.json.write_text(json.dumps({"runs": runs, "comparison": comparison.to_dict()}, indent=2))
 
 
-def _lead(policies: Sequence[JointPolicy], comparison: Comparison, config: Config) -> str:
-    """Say by how much of the optimum the policies are above the best heuristic that decides alike."""
+def _describe_lead(policies: Sequence[JointPolicy], comparison: Comparison, config: Config) -> str:
+    """Describe the trained policies' lead over the best heuristic with the same decision mode."""
     rows = comparison.rows
     optimum = comparison.reference.optimum
     decides = rows[JointPolicy.name].decides
-    alike = [row for name, row in rows.items() if name in HEURISTICS and row.decides == decides]
-    if optimum is None or not alike:
-        return "No heuristic decides alike, or the optimum is not known."
-    best = max(alike, key=lambda row: row.share_of_oracle or -math.inf).name
+    comparable = [row for name, row in rows.items() if name in HEURISTICS and row.decides == decides]
+    if optimum is None or not comparable:
+        return (
+            "The lead cannot be computed: the optimum is unknown, or no heuristic has the same decision mode."
+        )
+    best = max(comparable, key=lambda row: row.share_of_oracle or -math.inf).name
 
     def shares(policy: RequestPolicy) -> np.ndarray:  # (E,)
         return evaluate(policy, config.held_out(), len(optimum), comparison.seed).efficiency / optimum
@@ -91,21 +94,41 @@ def _lead(policies: Sequence[JointPolicy], comparison: Comparison, config: Confi
     trained = np.mean([shares(policy) for policy in policies], axis=0)
     lead = paired_difference_interval(trained, shares(HEURISTICS[best]()), np.random.default_rng(0))
     low, estimate, high = (100.0 * value for value in (lead.low, lead.estimate, lead.high))
-    return f"Above {best} by {estimate:.1f} [{low:.1f}, {high:.1f}] points of the optimum"
+    return f"Lead over {best}: {estimate:.1f} [{low:.1f}, {high:.1f}] percentage points of the optimum"
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("--config", metavar="FILE", help="without it, the default problem")
     parser.add_argument(
-        "--seeds", type=positive(int), default=5, metavar="N", help="seeds 0 to N - 1 (default: 5)"
+        "--config", metavar="FILE", help="Train this configuration instead of the default problem."
     )
     parser.add_argument(
-        "--minutes", type=positive(float), default=5.0, metavar="M", help="at most, per seed (default: 5)"
+        "--seeds",
+        type=positive(int),
+        default=5,
+        metavar="N",
+        help="Train with seeds 0 to N - 1 (default: 5).",
     )
-    parser.add_argument("--heuristics", nargs="*", default=list(HEURISTICS), metavar="NAME")
-    parser.add_argument("--quick", action="store_true", help="two seeds of a quarter of a minute, no planner")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures there")
+    parser.add_argument(
+        "--minutes",
+        type=positive(float),
+        default=5.0,
+        metavar="M",
+        help="Train each seed for at most M minutes (default: 5).",
+    )
+    parser.add_argument(
+        "--heuristics",
+        nargs="*",
+        default=list(HEURISTICS),
+        metavar="NAME",
+        help="Compare with these heuristics (default: all).",
+    )
+    parser.add_argument(
+        "--quick",
+        action="store_true",
+        help="Train two seeds for 15 seconds each, and skip the central planners.",
+    )
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()
     if options.quick:
         options.seeds = min(options.seeds, 2)

@@ -12,7 +12,7 @@ JOB_LOGS ?=
 
 # These measure results, not time, and run two at a time.
 shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus
-# These measure time, and need the machine to themselves.
+# These measure time, so they run one at a time.
 alone := training_cost online_actors rllib_speed tables whole_jobs year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
 online_summer := online_learning.py --only summer

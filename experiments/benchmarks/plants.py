@@ -1,14 +1,14 @@
-"""Whether `deploy` keeps its promises on a real Kubernetes API server and on real control groups.
+"""Check the guarantees of `deploy` on a real Kubernetes API server and on real control groups.
 
 Run it with ``python experiments/benchmarks/plants.py [--quick] [--only PART] [--seeds FIRST LAST] [--json
-FILE]``. It starts its own control plane (see ``tests/tools/kubernetes.sh``), and says so where a part cannot
-run on this machine.
+FILE]``. It starts a private control plane (see ``tests/tools/kubernetes.sh``), and reports any part that
+cannot run on this machine.
 
-- days: 20 days in fast motion, 70 s each. Four namespaces share 8 cores, and `deploy` is killed three times.
-- miscounts: the same days, with quotas that are made to miss a pod, as Kubernetes' own recounts rarely do.
-- eviction: the days with miscounts, and with ``--evict``.
-- namespaces: seconds and requests per decision for 100 namespaces with 500 pods.
-- cgroups: the same days with four control groups. Needs root and version 2 with cpu and memory.
+- days: simulates 20 days in 70 s each. Four namespaces share 8 cores, and `deploy` is killed three times.
+- miscounts: repeats those days with quotas forced to miss a pod, which Kubernetes does on rare occasions.
+- eviction: repeats the days that have miscounts, with ``--evict``.
+- namespaces: measures seconds and API requests per decision for 100 namespaces with 500 pods.
+- cgroups: repeats the days on four control groups. It needs root, and cgroup v2 with cpu and memory.
 """
 
 from __future__ import annotations
@@ -39,63 +39,83 @@ from tests.real_kubernetes import ControlPlane, control_plane, eventually, why_u
 DAYS = ("days", "miscounts", "eviction")
 PARTS = (*DAYS, "namespaces", "cgroups")
 INTERVAL = 1.0  # seconds between the decisions of a day
-SHUT_OUT = 3  # decisions: one to see the demand, one to act, and one turn of somebody else
+MAX_STARVED_DECISIONS = 3  # one to see the demand, one to act, and one for another team's turn
 Row = dict[str, Any]
 
 
 def day_on_kubernetes(plane: ControlPlane, folder: Path, part: str, seed: int, decisions: int) -> Row:
-    """Return the findings of a day, and whether it met the targets."""
-    provoke = part != "days"
+    """Simulate a day on Kubernetes, and return its measurements and whether it met the targets."""
+    force_miscounts = part != "days"
     evict = part == "eviction"
-    found = kubernetes_day(plane, folder / f"{part}_{seed}", seed, decisions, INTERVAL, provoke, evict)
+    day_result = kubernetes_day(
+        plane, folder / f"{part}_{seed}", seed, decisions, INTERVAL, force_miscounts, evict
+    )
     if evict:
-        kept = all(cores <= max(POD.values()) and seconds <= INTERVAL for cores, seconds in found.over)
+        within_capacity = all(
+            cores <= max(POD.values()) and seconds <= INTERVAL for cores, seconds in day_result.over
+        )
     else:  # only a miscount may exceed the capacity, and nothing is evicted
-        kept = len(found.over) <= found.miscounts and not found.eviction_requests
-    faults = found.late + found.unsafe + found.wronged
-    met = kept and found.judged > 0 and not faults and found.held_at_zero <= SHUT_OUT
-    return {"seed": seed, **asdict(found), "met": met}
+        within_capacity = len(day_result.over) <= day_result.miscounts and not day_result.eviction_requests
+    faults = day_result.late + day_result.unsafe + day_result.wronged
+    met = (
+        within_capacity
+        and day_result.judged > 0
+        and not faults
+        and day_result.held_at_zero <= MAX_STARVED_DECISIONS
+    )
+    return {"seed": seed, **asdict(day_result), "met": met}
 
 
 def day_in_cgroups(folder: Path, seed: int, decisions: int) -> Row:
-    """Return the findings of a day, and whether it met the targets. The smallest limit stands for a pod."""
-    found = cgroup_day(folder / f"cgroups_{seed}", seed, decisions, INTERVAL)
-    met = found.looks > 0 and found.limits_over <= 1.0 and found.held_at_zero <= SHUT_OUT
-    return {"seed": seed, **asdict(found), "met": met}
+    """Simulate a day on control groups, and return its measurements and whether it met the targets.
+
+    The smallest limit takes the place of a pod.
+    """
+    day_result = cgroup_day(folder / f"cgroups_{seed}", seed, decisions, INTERVAL)
+    met = (
+        day_result.looks > 0
+        and day_result.limits_over <= 1.0
+        and day_result.held_at_zero <= MAX_STARVED_DECISIONS
+    )
+    return {"seed": seed, **asdict(day_result), "met": met}
 
 
 def many_namespaces(plane: ControlPlane, folder: Path, count: int) -> list[Row]:
-    """Time decisions without any pause between them: the first, settled ones, and while all teams change."""
+    """Time back-to-back decisions at startup, in the steady state, and while all teams change demand."""
     os.environ["KUBECONFIG"] = kubeconfig(plane, folder / "kubeconfig", {"token": account_token(plane)})
     teams = [Team(plane, "team") for _ in range(count)]
     names = [team.name for team in teams]
 
-    def held() -> list[float]:
+    def requested_cores() -> list[float]:
         pods = plane.request("GET", "/api/v1/pods")["items"]
         return [sum(cores_of(pod) for pod in pods if pod["metadata"]["namespace"] == name) for name in names]
 
-    def phase(name: str, least: int, replicas: list[int]) -> Row:
+    def phase(name: str, min_decisions: int, replicas: list[int]) -> Row:
         steps: list[tuple[float, int]] = []
-        while len(steps) < least or held() != replicas:
+        while len(steps) < min_decisions or requested_cores() != replicas:
             assert len(steps) < 200, "the pods never started"
             with plane.audit(ACCOUNT) as requests:
                 begun = time.monotonic()
                 plant.apply(plant.allocate(plant.observe().askable))
-                took = time.monotonic() - begun
-            steps.append((took, len(requests)))
+                elapsed = time.monotonic() - begun
+            steps.append((elapsed, len(requests)))
         seconds = np.array(steps)[:, 0]
-        most = max(requests for _, requests in steps) / count
+        max_requests = max(requests for _, requests in steps) / count
         row = {
             "phase": name,
             "decisions": len(steps),
             "median_s": np.median(seconds),
             "longest_s": seconds.max(),
         }
-        return {**row, "requests_per_namespace": most, "met": bool(seconds.max() < 2.0 and most <= 3.0)}
+        return {
+            **row,
+            "requests_per_namespace": max_requests,
+            "met": bool(seconds.max() < 2.0 and max_requests <= 3.0),
+        }
 
     for team in teams:
         team.run("replicasets", "web", 1, replicas=5)
-    eventually(lambda: held() == [5.0] * count, 300.0)
+    eventually(lambda: requested_cores() == [5.0] * count, 300.0)
     with contextlib.closing(KubernetesPlant("", problem(names, cpu=5.0 * count), 0.0)) as plant:
         plant.check_writable()
         rows = [phase("first", 10, [5] * count), phase("settled", 10, [5] * count)]
@@ -105,8 +125,8 @@ def many_namespaces(plane: ControlPlane, folder: Path, count: int) -> list[Row]:
         return [*rows, phase("all change", 1, changed)]
 
 
-def shown(row: Row) -> Row:
-    """Print a row as soon as it is known, and return it."""
+def print_row(row: Row) -> Row:
+    """Print a result row immediately, and return it."""
     cells = (
         f"{name} {value:.2f}" if isinstance(value, float) else f"{name} {value}"
         for name, value in row.items()
@@ -117,19 +137,27 @@ def shown(row: Row) -> Row:
 
 
 def main() -> None:
-    """Run the parts that were asked for."""
+    """Run the selected parts and print the results."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--quick", action="store_true", help="one short day, and 10 namespaces")
-    parser.add_argument("--only", choices=PARTS)
-    parser.add_argument("--seeds", nargs=2, type=int, metavar=("FIRST", "LAST"))
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    given = parser.parse_args()
-    first, last = given.seeds or (1, 1 if given.quick else 20)
+    parser.add_argument(
+        "--quick", action="store_true", help="Simulate one short day, and use only 10 namespaces."
+    )
+    parser.add_argument("--only", choices=PARTS, help="Run only this part.")
+    parser.add_argument(
+        "--seeds",
+        nargs=2,
+        type=int,
+        metavar=("FIRST", "LAST"),
+        help="Simulate one day for each seed from FIRST to LAST (default: 1 to 20).",
+    )
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
+    options = parser.parse_args()
+    first, last = options.seeds or (1, 1 if options.quick else 20)
     seeds = range(first, last + 1)
-    decisions = 4 if given.quick else 12
-    parts = [given.only] if given.only else list(PARTS)
+    decisions = 4 if options.quick else 12
+    parts = [options.only] if options.only else list(PARTS)
     results: dict[str, list[Row]] = {part: [] for part in parts}
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
@@ -139,17 +167,17 @@ def main() -> None:
             with control_plane(folder / "plane") as plane:
                 for part in (part for part in DAYS if part in parts):
                     day = partial(day_on_kubernetes, plane, folder, part)
-                    results[part] = [shown(day(seed, decisions)) for seed in seeds]
+                    results[part] = [print_row(day(seed, decisions)) for seed in seeds]
                 if "namespaces" in parts:
                     results["namespaces"] = [
-                        *map(shown, many_namespaces(plane, folder, 10 if given.quick else 100))
+                        *map(print_row, many_namespaces(plane, folder, 10 if options.quick else 100))
                     ]
         if "cgroups" in parts and cgroup_root() is None:
-            print("Control groups were not run: they need root, and version 2 with cpu and memory")
+            print("Control groups were not run: they need root, and cgroup v2 with cpu and memory enabled")
         elif "cgroups" in parts:
-            results["cgroups"] = [shown(day_in_cgroups(folder, seed, decisions)) for seed in seeds]
-    if given.json:
-        given.json.write_text(json.dumps(results, indent=1))
+            results["cgroups"] = [print_row(day_in_cgroups(folder, seed, decisions)) for seed in seeds]
+    if options.json:
+        options.json.write_text(json.dumps(results, indent=1))
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""The processor time of training, as a ratio to that of an earlier commit.
+"""Measure the CPU time of training, relative to an earlier commit.
 
 Run it with ``python experiments/benchmarks/training_cost.py [--against COMMIT] [--quick] [--json FILE]`` in a
-clone; it takes about 25 minutes. Each version trains the same runs in a process of its own, with validation
-and checkpoints at their default intervals. The two take turns after every iteration, so that a slow moment of
-the machine hits both.
+clone; it takes about 25 minutes. Each version trains the same runs in a separate process, with validation and
+checkpoints at their default intervals. The two processes alternate after every iteration, so that temporary
+slowdowns of the machine affect both.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 MAX_RATIO = 1.03
 REPEATS = 5  # in new processes, whose speeds differ by a few per cent with their memory layout
 PARTS = ("sampling and learning", "with validation and checkpoints")
-# The configuration, changes to it, and iterations that end with a validation
+# Per problem: the configuration, its overrides, and an iteration count that ends with a validation.
 PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
     "default": (None, {}, 20),
     "per_agent": (None, {"training.policies": "per_agent"}, 20),
@@ -32,7 +32,7 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
     "gpu_carbon": ("gpu_carbon", {}, 10),
     "simple_spread": ("simple_spread", {}, 50),
 }
-# It uses only what released versions have too.
+# This program must use only APIs that also exist in released versions.
 TRAINING = """
 import json, sys, time
 import torch
@@ -60,10 +60,10 @@ with Experiment.start(build_config(*json.loads(sys.argv[1]))) as experiment:
 
 
 class Training:
-    """A training in another process, which makes one iteration at a time."""
+    """A training run in a subprocess, which is advanced one iteration at a time."""
 
     def __init__(self, source: Path, problem: str, folder: Path) -> None:
-        """Start it with the package in ``source``, and wait until it is ready."""
+        """Start the subprocess with the package in ``source``, and wait until it is ready."""
         name, overrides, _ = PROBLEMS[problem]
         overrides = {**overrides, "training.output_dir": str(folder), "training.time_limit": None}
         self._process = subprocess.Popen(
@@ -74,25 +74,25 @@ class Training:
             stdout=subprocess.PIPE,
             text=True,
         )
-        self._answer()
-        self.seconds = np.zeros(len(PARTS))  # of the processor, in all iterations so far
+        self._read_times()
+        self.seconds = np.zeros(len(PARTS))  # total CPU time so far
 
     def iterate(self) -> None:
-        """Make an iteration, and validate and save if that is due."""
+        """Run one iteration, including validation and checkpointing if they are due."""
         print(file=self._process.stdin, flush=True)
-        self.seconds += self._answer()
+        self.seconds += self._read_times()
 
-    def _answer(self) -> np.ndarray:
+    def _read_times(self) -> np.ndarray:
         assert self._process.stdout is not None
         return np.array(self._process.stdout.readline().split(), float)
 
     def close(self) -> None:
-        """End the process."""
+        """Stop the subprocess."""
         self._process.communicate(timeout=60)
 
 
-def ratios_of(problem: str, earlier: Path, iterations: int, folder: Path) -> np.ndarray:
-    """Return the time of some iterations with today's code over that with the earlier one, by `PARTS`."""
+def measure_ratios(problem: str, earlier: Path, iterations: int, folder: Path) -> np.ndarray:
+    """Return the current code's CPU time divided by the earlier commit's, for each of `PARTS`."""
     with ExitStack() as stack:
         trainings = []
         for source in (earlier, ROOT):
@@ -112,33 +112,37 @@ def check_out(commit: str, folder: Path) -> None:
 
 
 def main() -> None:
-    """Measure, print, write."""
+    """Measure the time ratios, print them, and optionally write them as JSON."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("--against", default="HEAD", metavar="COMMIT", help="to compare with (HEAD)")
-    parser.add_argument("--only", choices=PROBLEMS, help="one problem")
-    parser.add_argument("--quick", action="store_true", help="two iterations of the default problem")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to FILE")
+    parser.add_argument(
+        "--against", default="HEAD", metavar="COMMIT", help="Compare with this commit (default: HEAD)."
+    )
+    parser.add_argument("--only", choices=PROBLEMS, help="Measure only this problem.")
+    parser.add_argument(
+        "--quick", action="store_true", help="Run only two iterations of the default problem."
+    )
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()
     repeats = 1 if options.quick else REPEATS
     problems = [options.only or "default"] if options.quick or options.only else list(PROBLEMS)
-    figures = {}
+    results = {}
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         check_out(options.against, folder)
-        print(f"Time over that of {options.against}: median [least, most] of {repeats}")
+        print(f"CPU time relative to {options.against}: median [min, max] of {repeats} runs")
         print(f"{'':15}{PARTS[0]:24}{PARTS[1]}")
         for problem in problems:
             iterations = 2 if options.quick else PROBLEMS[problem][2]
             ratios = np.array(
-                [ratios_of(problem, folder, iterations, folder / "runs") for _ in range(repeats)]
+                [measure_ratios(problem, folder, iterations, folder / "runs") for _ in range(repeats)]
             )
-            figures[problem] = dict(zip(PARTS, ratios.T.tolist(), strict=True))
+            results[problem] = dict(zip(PARTS, ratios.T.tolist(), strict=True))
             cells = [f"{np.median(part):.3f} [{part.min():.3f}, {part.max():.3f}]" for part in ratios.T]
             missed = not options.quick and np.median(ratios, axis=0).max() > MAX_RATIO
-            remark = f"  missed {MAX_RATIO}" if missed else ""
+            remark = f"  missed the target of {MAX_RATIO}" if missed else ""
             print(f"{problem:15}{cells[0]:24}{cells[1]}{remark}", flush=True)
     if options.json is not None:
-        options.json.write_text(json.dumps({"against": options.against, "ratios": figures}, indent=2))
+        options.json.write_text(json.dumps({"against": options.against, "ratios": results}, indent=2))
 
 
 if __name__ == "__main__":

@@ -1,10 +1,11 @@
-"""The units that whole jobs need in one pool, beside those that pausable work would need.
+"""Compare the capacity that one pool needs for non-preemptible jobs and for pausable work.
 
-Run it with ``python experiments/benchmarks/whole_jobs.py [LOG ...] [--quick] [--json FILE]``: about 20 s
-for 200,000 jobs. A log is an SWF file, or a CSV file with seconds in ``submit_time``; either may be gzipped.
-Without logs, one is generated. Each log is read as it is, with all times 12 hours later, and cut to its first
-tenth. "needed" has 99 % of all work on time, and "enough" 99 % of each week's. Seconds are CPU time after
-compilation: for reading the file, and for each model's search.
+Run it with ``python experiments/benchmarks/whole_jobs.py [LOG ...] [--quick] [--json FILE]``; it takes about
+20 s for 200,000 jobs. A log is an SWF file, or a CSV file with seconds in ``submit_time``; either may be
+gzipped. If no log is passed, one is generated. Each log is read three times: unchanged, shifted by 12 hours,
+and truncated to its first tenth. The "needed" capacity completes 99 % of all work on time, and the "enough"
+capacity 99 % of each week's work. Times are CPU seconds after compilation, for reading the file and for each
+model's search.
 """
 
 from __future__ import annotations
@@ -35,20 +36,23 @@ ROW = "{:10}{:>9}{:>9}{:>12}{:>8}{:>9}{:>12}{:>8}{:>9}{:>11}"
 
 @dataclass(frozen=True)
 class Search:
-    """One model's need, and the CPU time of its search."""
+    """The capacity that one job model needs, and the CPU time of the search for it."""
 
     need: Need
     seconds: float
 
     def cells(self) -> list[str]:
-        """Return the figures as they are printed."""
-        figures = (self.need.needed, self.need.enough)
-        return [*("never" if units is None else f"{units:.4g}" for units in figures), f"{self.seconds:.2f}"]
+        """Format the capacities and the search time as table cells."""
+        capacities = (self.need.needed, self.need.enough)
+        return [
+            *("never" if units is None else f"{units:.4g}" for units in capacities),
+            f"{self.seconds:.2f}",
+        ]
 
 
 @dataclass(frozen=True)
 class Comparison:
-    """Both models on the first resource of a log."""
+    """The results of both job models for the first resource of a log."""
 
     jobs: int
     whole: Search
@@ -57,7 +61,7 @@ class Comparison:
 
 
 def search(simulator: Simulator) -> Search:
-    """Return the need of one pool. Mean waits are not bounded, so both models have the same standard."""
+    """Find the capacity that one pool needs. Mean waits are unbounded, so both models share one target."""
     standard = simulator.standard(IN_TIME)
     started = time.process_time()
     need = simulator.need(simulator.pool, replace(standard, waits=standard.waits + np.inf))
@@ -65,19 +69,19 @@ def search(simulator: Simulator) -> Search:
 
 
 def compare(path: Path, patience: str) -> Comparison:
-    """Read a log as ``plan`` does, and search with both models."""
+    """Read a log as ``plan`` does, and find the required capacity under both job models."""
     started = time.process_time()
     case = read_case(Source(str(path), patience=patience))
     reading_seconds = time.process_time() - started
     if not case.jobs:
-        raise SystemExit(f"{path.name}: must be a log of jobs, with their submissions and runtimes")
+        raise SystemExit(f"{path.name}: is not a job log with submission times and runtimes")
     resource, jobs = next(iter(case.jobs.items()))
     whole = search(WholeJobs(jobs, case.guessed))
     pausable = search(PausableWork(case.work[resource], case.step_seconds))
     return Comparison(len(jobs.submit), whole, pausable, reading_seconds)
 
 
-def generated(path: Path, count: int) -> Path:
+def generate_log(path: Path, count: int) -> Path:
     """Write a log of jobs from eight teams, one every ten minutes on average."""
     rng = np.random.default_rng(0)
     runtime = np.ceil(rng.lognormal(7.0, 1.5, count))
@@ -93,7 +97,7 @@ def generated(path: Path, count: int) -> Path:
 
 
 def variants(log: Path, folder: Path) -> Iterator[tuple[str, Path]]:
-    """Yield the log and its changed copies by title. They are files, so that the reader is measured too."""
+    """Yield (title, path) for a log and its modified copies, which are files so that reading is timed too."""
     with (gzip.open if log.suffix == ".gz" else open)(log, "rt") as file:
         lines = [line for line in file.read().splitlines() if line.strip()]
     if ".swf" in log.suffixes:
@@ -122,33 +126,39 @@ def report(log: Path, folder: Path) -> Iterator[dict[str, object]]:
     print(ROW.format("", "jobs", "patience", *2 * ("needed", "enough", "seconds"), "reading s"))
     for title, path in variants(log, folder):
         for patience in PATIENCES:
-            found = compare(path, patience)
-            cells = (*found.whole.cells(), *found.pausable.cells(), f"{found.reading_seconds:.2f}")
-            print(ROW.format(title, f"{found.jobs:,}", patience, *cells), flush=True)
-            yield {"log": log.name, "variant": title, "patience": patience, **asdict(found)}
+            comparison = compare(path, patience)
+            cells = (
+                *comparison.whole.cells(),
+                *comparison.pausable.cells(),
+                f"{comparison.reading_seconds:.2f}",
+            )
+            print(ROW.format(title, f"{comparison.jobs:,}", patience, *cells), flush=True)
+            yield {"log": log.name, "variant": title, "patience": patience, **asdict(comparison)}
 
 
 def main() -> int:
-    """Compare the models on each log."""
-    options = _options()
+    """Compare the two job models on each log."""
+    options = _parse_options()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        compare(generated(folder / "warm_up.csv", 300), PATIENCES[0])  # compiles the simulators
-        logs = options.logs or [generated(folder / "generated.csv", 3_000 if options.quick else 30_000)]
+        compare(generate_log(folder / "warm_up.csv", 300), PATIENCES[0])  # compiles the simulators
+        logs = options.logs or [generate_log(folder / "generated.csv", 3_000 if options.quick else 30_000)]
         rows = [row for log in logs for row in report(log, folder)]
     if options.json is not None:
         options.json.write_text(json.dumps(rows, indent=2) + "\n")
     return 0
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0], allow_abbrev=False)
-    parser.add_argument("logs", nargs="*", type=Path, metavar="LOG", help="logs of jobs")
-    parser.add_argument("--quick", action="store_true", help="generate 3,000 jobs instead of 30,000")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures there")
+    parser.add_argument(
+        "logs", nargs="*", type=Path, metavar="LOG", help="Read these job logs (default: generate one)."
+    )
+    parser.add_argument("--quick", action="store_true", help="Generate 3,000 jobs instead of 30,000.")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()
     if options.quick and options.logs:
-        parser.error("--quick takes no logs")
+        parser.error("--quick cannot be combined with log files")
     for log in options.logs:
         if not log.is_file():
             parser.error(f"{log}: no such file")

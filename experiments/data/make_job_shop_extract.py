@@ -1,13 +1,13 @@
-"""Make the extract of job-shop instances that comes with the package, and the makespans that tests go by.
+"""Build the packaged extract of job-shop instances, and the reference makespans for the tests.
 
-Run ``python experiments/data/make_job_shop_extract.py`` where job-shop-lib is installed. Of its benchmark it
-takes the instances of Fisher and Thompson (ft) and of Lawrence (la). It writes
+Run ``python experiments/data/make_job_shop_extract.py`` with job-shop-lib installed. It takes the instances
+of Fisher and Thompson (ft) and of Lawrence (la) from that library's benchmark, and writes:
 
-- ``instances.csv.gz``: every operation, and when it begins in an optimal schedule. CP-SAT finds that, which
-  job-shop-lib brings, in seconds to minutes per instance; for la29, whose optimum is 1152, it finds 1165 in a
-  quarter of an hour. Schedules that the file has already are kept;
-- ``job_shop_makespans.csv``: the optima that the benchmark states, and the makespans that job-shop-lib's own
-  dispatcher reaches by the rules of the field. Of equal priorities, it takes the order of the lowest number.
+- ``instances.csv.gz``: every operation, with its start time in an optimal schedule. CP-SAT, which is
+  installed with job-shop-lib, finds a schedule in seconds to minutes per instance; for la29, whose optimum is
+  1152, it reaches 1165 in 15 minutes. Schedules that are already in the file are kept;
+- ``job_shop_makespans.csv``: the benchmark's stated optima, and the makespans that job-shop-lib's dispatcher
+  reaches with the scenario's dispatching rules. Ties go to the order with the lowest index.
 """
 
 from __future__ import annotations
@@ -28,14 +28,16 @@ ROOT = Path(__file__).resolve().parents[2]
 EXTRACT = ROOT / "camac_dra" / "environment" / "data" / "job_shop" / "instances.csv.gz"
 MAKESPANS = ROOT / "tests" / "environment" / "scenarios" / "job_shop_makespans.csv"
 COLUMNS = ("instance", "order", "machine", "time", "optimal_start")
-DUE, LOOK_AHEAD = 1.5, 3.0  # as in `Manufacturing`
-MOST_SECONDS = 900.0  # for an optimum
+# The due-date factor and the look-ahead match those of `Manufacturing`.
+DUE = 1.5
+LOOK_AHEAD = 3.0
+MAX_SECONDS = 900.0  # solver time limit per instance
 
 Starts = list[list[int]]
 
 
 def main() -> None:
-    """Write both files."""
+    """Write the instance extract and the makespan table."""
     instances = {name: i for name, i in load_all_benchmark_instances().items() if name[:2] in ("ft", "la")}
     with MAKESPANS.open("w", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
@@ -43,18 +45,16 @@ def main() -> None:
         for name, instance in instances.items():
             solved = [DispatchingRuleSolver(rule).solve(instance).makespan() for rule in RULES.values()]
             writer.writerow([name, instance.metadata["optimum"], *solved])
-    known = read_starts()
+    schedules = read_starts()
     for name, instance in instances.items():
-        if name not in known:
-            known[name] = optimal_starts(instance)
+        if name not in schedules:
+            schedules[name] = optimal_starts(instance)
             print(f"{name}: solved", flush=True)
-            write({name: instance for name, instance in instances.items() if name in known}, known)
+            write({name: instance for name, instance in instances.items() if name in schedules}, schedules)
 
 
 def optimal_starts(instance: Any) -> Starts:
-    """Return when each operation begins in the best schedule found: the optimum that the benchmark states, or
-    what takes ``MOST_SECONDS`` to find.
-    """
+    """Return each operation's start time in an optimal schedule, or the best found within ``MAX_SECONDS``."""
     model = cp_model.CpModel()
     optimum = instance.metadata["optimum"]
     horizon = 2 * optimum
@@ -64,35 +64,37 @@ def optimal_starts(instance: Any) -> Starts:
     for job in instance.jobs:
         earliest = 0
         latest = horizon - sum(operation.duration for operation in job)
-        mine = []
+        job_starts = []
         for operation in job:
-            mine.append(model.new_int_var(earliest, latest, ""))
+            job_starts.append(model.new_int_var(earliest, latest, ""))
             size = operation.duration
-            interval = model.new_interval_var(mine[-1], size, mine[-1] + size, "")
+            interval = model.new_interval_var(job_starts[-1], size, job_starts[-1] + size, "")
             machines.setdefault(operation.machine_id, []).append(interval)
             earliest = earliest + size
             latest = latest + size
-        for before, after, operation in zip(mine, mine[1:], job, strict=False):
+        for before, after, operation in zip(job_starts, job_starts[1:], job, strict=False):
             model.add(after >= before + operation.duration)
-        model.add(end >= mine[-1] + job[-1].duration)
-        begins.append(mine)
+        model.add(end >= job_starts[-1] + job[-1].duration)
+        begins.append(job_starts)
     for intervals in machines.values():
         model.add_no_overlap(intervals)
     model.minimize(end)
     solver = cp_model.CpSolver()
-    solver.parameters.max_time_in_seconds = MOST_SECONDS
-    solver.parameters.num_workers = 8  # strategies, on however many cores
+    solver.parameters.max_time_in_seconds = MAX_SECONDS
+    solver.parameters.num_workers = 8  # search strategies, regardless of the core count
     solver.solve(model)
-    return at_once(instance, [[solver.value(begin) for begin in mine] for mine in begins])
+    return shift_left(instance, [[solver.value(begin) for begin in job_starts] for job_starts in begins])
 
 
-def at_once(instance: Any, starts: Starts) -> Starts:
-    """Return the same schedule with every operation as early as its order and its machine allow."""
-    line = sorted((begin, j, k) for j, mine in enumerate(starts) for k, begin in enumerate(mine))
+def shift_left(instance: Any, starts: Starts) -> Starts:
+    """Shift every operation of a schedule to the earliest time that its job and its machine allow."""
+    by_start_time = sorted(
+        (begin, j, k) for j, job_starts in enumerate(starts) for k, begin in enumerate(job_starts)
+    )
     order = [0] * len(starts)
     machine = [0] * instance.num_machines
-    earlier = [list(mine) for mine in starts]
-    for _, j, k in line:
+    earlier = [list(job_starts) for job_starts in starts]
+    for _, j, k in by_start_time:
         operation = instance.jobs[j][k]
         earlier[j][k] = max(order[j], machine[operation.machine_id])
         order[j] = machine[operation.machine_id] = earlier[j][k] + operation.duration
@@ -100,14 +102,14 @@ def at_once(instance: Any, starts: Starts) -> Starts:
 
 
 def read_starts() -> dict[str, Starts]:
-    """Return the schedules that the extract has already."""
-    known: dict[str, dict[str, list[int]]] = {}
+    """Return the schedules that are already stored in the extract."""
+    schedules: dict[str, dict[str, list[int]]] = {}
     if EXTRACT.exists():
         with gzip.open(EXTRACT, "rt") as file:
             for row in csv.DictReader(file):
-                jobs = known.setdefault(row["instance"], {})
+                jobs = schedules.setdefault(row["instance"], {})
                 jobs.setdefault(row["order"], []).append(int(row["optimal_start"]))
-    return {name: list(jobs.values()) for name, jobs in known.items()}
+    return {name: list(jobs.values()) for name, jobs in schedules.items()}
 
 
 def write(instances: dict[str, Any], starts: dict[str, Starts]) -> None:
@@ -124,42 +126,44 @@ def write(instances: dict[str, Any], starts: dict[str, Starts]) -> None:
 
 
 def rule(priority: Callable[[Any, int, Any, int], float]) -> Callable[[Any], Any]:
-    """Return a rule of job-shop-lib: of the operations that can begin now, the one of the highest priority.
+    """Return a job-shop-lib dispatching rule that picks the available operation with the highest priority.
 
-    ``priority`` gets the dispatcher, the time, an operation, and the work of its job from there on.
+    ``priority`` receives the dispatcher, the current time, an operation, and the remaining work of its job.
     """
 
     def choose(dispatcher: Any) -> Any:
         now = dispatcher.current_time()
-        left = [0] * dispatcher.instance.num_jobs
+        remaining = [0] * dispatcher.instance.num_jobs
         for operation in dispatcher.unscheduled_operations():
-            left[operation.job_id] += operation.duration
+            remaining[operation.job_id] += operation.duration
         ready = dispatcher.available_operations()
-        return max(ready, key=lambda operation: priority(dispatcher, now, operation, left[operation.job_id]))
+        return max(
+            ready, key=lambda operation: priority(dispatcher, now, operation, remaining[operation.job_id])
+        )
 
     return choose
 
 
-def due(dispatcher: Any, operation: Any) -> float:
-    """Return when the operation's job is due."""
-    return DUE * sum(one.duration for one in dispatcher.instance.jobs[operation.job_id])
+def due_date(dispatcher: Any, operation: Any) -> float:
+    """Return the due date of the operation's job."""
+    return DUE * sum(step.duration for step in dispatcher.instance.jobs[operation.job_id])
 
 
-def apparent_cost(dispatcher: Any, now: int, operation: Any, left: int) -> float:
+def apparent_cost(dispatcher: Any, now: int, operation: Any, remaining: int) -> float:
     """Return the logarithm of the apparent tardiness cost."""
-    times = [one.duration for job in dispatcher.instance.jobs for one in job]
-    slack = max(due(dispatcher, operation) - now - left, 0.0)
+    times = [step.duration for job in dispatcher.instance.jobs for step in job]
+    slack = max(due_date(dispatcher, operation) - now - remaining, 0.0)
     return -math.log(operation.duration) - slack / (LOOK_AHEAD * sum(times) / len(times))
 
 
 RULES: dict[str, Any] = {
     "spt": "shortest_processing_time",
     "mwkr": "most_work_remaining",
-    # Its own first_come_first_served goes by the number of operations done.
+    # job-shop-lib's first_come_first_served sorts by the number of operations done.
     "fifo": rule(
-        lambda dispatcher, now, operation, left: -dispatcher.job_next_available_time[operation.job_id]
+        lambda dispatcher, now, operation, remaining: -dispatcher.job_next_available_time[operation.job_id]
     ),
-    "edd": rule(lambda dispatcher, now, operation, left: -due(dispatcher, operation)),
+    "edd": rule(lambda dispatcher, now, operation, remaining: -due_date(dispatcher, operation)),
     "atc": rule(apparent_cost),
 }
 

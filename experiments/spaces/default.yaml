@@ -1,5 +1,5 @@
-# What experiments/tune.py may change: settings by dotted path. Kinds: uniform and loguniform (between two
-# numbers), randint (whole numbers, both ends among them), choice (one of a list), grid (all of a list).
+# The search space of experiments/tune.py, keyed by dotted setting path. Distributions: uniform and loguniform
+# (between two numbers), randint (integers, both ends inclusive), choice (one of a list), grid (all of a list).
 
 model.learning_rate: {loguniform: [1e-4, 1e-2]}
 model.gamma: {choice: [0.9, 0.95, 0.98]}

@@ -1,8 +1,8 @@
-"""Edge computing: trained users against the nearest server, the least loaded one and two random choices.
+"""Compare trained edge-computing users with the nearest-server, least-loaded and two-random-choices rules.
 
 Run it with ``python experiments/benchmarks/scenarios/edge.py``; ``--help`` lists the options. Each seed
-trains on 208 users and 32 servers, and its best checkpoint also plays the full size, 816 users and 125
-servers. ``--sites`` and ``--users`` add the original map of Melbourne; see docs/scenarios/edge.md.
+trains on 208 users and 32 servers, and its best checkpoint is also evaluated at the full size of 816 users
+and 125 servers. ``--sites`` and ``--users`` add the original map of Melbourne; see docs/scenarios/edge.md.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 
 import matplotlib.pyplot as plt
 import numpy as np
-from _fields import CONFIGS, data_of, options_of, run
+from _fields import CONFIGS, data_settings, parse_options, run
 from matplotlib.axes import Axes
 from matplotlib.collections import LineCollection
 
@@ -32,52 +32,52 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 
 FILES = {
-    "sites": "original map: LATITUDE and LONGITUDE of the servers",
-    "users": "the same of users",
-    "picture": "draw who asks whom, PNG",
+    "sites": "Read the servers' LATITUDE and LONGITUDE on the original map from FILE.",
+    "users": "Read the users' LATITUDE and LONGITUDE on the original map from FILE.",
+    "picture": "Plot each user's choice of server to FILE as a PNG.",
 }
-SECOND = 50  # of an episode, which is drawn
+PLOTTED_SECOND = 50  # time within the episode
 
 
 def main() -> int:
-    """Train, compare, print, write."""
-    options, settings = options_of(__doc__, FILES)
-    given = data_of(options, "sites", "users")
+    """Train each seed, compare the policies with the baselines, and report the results."""
+    options, settings = parse_options(__doc__, FILES)
+    data = data_settings(options, "sites", "users")
 
     def show(checkpoint: Path) -> None:
         if options.picture:
-            draw_cities(checkpoint, options.picture, settings | given)
+            draw_cities(checkpoint, options.picture, settings | data)
 
-    return run("edge", options, settings, given, show)
+    return run("edge", options, settings, data, show)
 
 
 def draw_cities(checkpoint: Path, path: str, settings: dict[str, Any]) -> None:
-    """Draw one second of the full size side by side: everybody at the nearest server, and trained users."""
+    """Plot one second of the full-size city under the nearest-server rule and under the trained policy."""
     problem = build_config(str(CONFIGS / "edge.yaml"), settings, "full").environment.held_out()
-    rivals: dict[str, RequestPolicy] = {
+    policies: dict[str, RequestPolicy] = {
         "nearest server": heuristics_of(problem)["nearest"](),
         "trained": load_policy_for(checkpoint, problem),
     }
     figure, axes = plt.subplots(1, 2, figsize=(12, 3.6), layout="constrained")
-    for axis, (name, policy) in zip(axes, rivals.items(), strict=True):
+    for axis, (name, policy) in zip(axes, policies.items(), strict=True):
         draw_city(axis, problem, name, policy)
-    figure.colorbar(axes[0].collections[-1], ax=axes, label="load (1: the server is just busy)")
+    figure.colorbar(axes[0].collections[-1], ax=axes, label="load (1 = full capacity)")
     figure.savefig(path, dpi=90)
 
 
 def draw_city(axis: Axes, problem: EnvironmentConfig, name: str, policy: RequestPolicy) -> None:
-    """Draw servers by size and load, and a line from each user to the server that it asks."""
+    """Plot servers by size and load, with a line from each user to the server it selected."""
     env = VectorEnvironment(problem, seed=0)
     env.reset()
     policy.begin(env)
     done = needed = 0.0
-    for _ in range(SECOND):
+    for _ in range(PLOTTED_SECOND):
         requests = policy.requests(env)
-        field = env.dynamics
+        scenario = env.dynamics
         capacity = env.state.draw["capacity"][0]
-        assert isinstance(field, Edge)
-        users = field.users[0].copy()
-        sites = field.sites[0]
+        assert isinstance(scenario, Edge)
+        users = scenario.users[0].copy()
+        sites = scenario.sites[0]
         info = env.step_requests(requests).info
         done = done + info["served"].sum()
         needed = needed + info["served"].sum() + info["lost"].sum()

@@ -1,8 +1,8 @@
-"""Radio channels: trained nodes against channel hopping, best channel, slotted ALOHA and max weight.
+"""Compare trained radio nodes with channel hopping, best channel, slotted ALOHA and max weight.
 
 Run it with ``python experiments/benchmarks/scenarios/iot.py``; ``--help`` lists the options. Each seed trains
-on 13 nodes and 4 channels, and its best checkpoint also plays the full size, 50 nodes on 16 channels.
-``--links`` also plays the full size with a trace of delivery ratios; see docs/scenarios/iot.md.
+on 13 nodes and 4 channels, and its best checkpoint is also evaluated at the full size of 50 nodes and 16
+channels. ``--links`` adds a full-size evaluation on a trace of delivery ratios; see docs/scenarios/iot.md.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 
 import matplotlib.pyplot as plt
 import numpy as np
-from _fields import CONFIGS, data_of, options_of, run
+from _fields import CONFIGS, data_settings, parse_options, run
 
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
@@ -27,40 +27,47 @@ from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.utils.command_line import run_command
 from camac_dra.utils.config.config_loader import build_config
 
-FILES = {"links": "trace of delivery ratios", "picture": "draw the small size's channels, PNG"}
+FILES = {
+    "links": "Also evaluate the full size on the trace of delivery ratios in FILE.",
+    "picture": "Plot the channel loads at the small size to FILE as a PNG.",
+}
 
 
 def main() -> int:
-    """Train, compare, print, write."""
-    options, settings = options_of(__doc__, FILES)
+    """Train each seed, compare the policies with the baselines, and report the results."""
+    options, settings = parse_options(__doc__, FILES)
 
     def show(checkpoint: Path) -> None:
         if options.picture:
             draw_channels(checkpoint, options.picture, settings)
 
-    return run("iot", options, settings, data_of(options, "links"), show)
+    return run("iot", options, settings, data_settings(options, "links"), show)
 
 
 def draw_channels(checkpoint: Path, path: str, settings: dict[str, Any]) -> None:
-    """Draw how much of each channel is asked for over a day: everybody on its best one, and trained nodes."""
+    """Plot each channel's load over a day, under the best-channel rule and under the trained policy."""
     problem = build_config(str(CONFIGS / "iot.yaml"), settings).environment.held_out()
-    rivals: dict[str, RequestPolicy] = {
-        "everybody on its best channel": heuristics_of(problem)["best_channel"](),
+    policies: dict[str, RequestPolicy] = {
+        "each node on its best channel": heuristics_of(problem)["best_channel"](),
         "trained": load_policy_for(checkpoint, problem),
     }
-    figure, axes = plt.subplots(len(rivals), 1, figsize=(9, 3.6), sharex=True, layout="constrained")
-    for axis, (name, policy) in zip(axes, rivals.items(), strict=True):
+    figure, axes = plt.subplots(len(policies), 1, figsize=(9, 3.6), sharex=True, layout="constrained")
+    for axis, (name, policy) in zip(axes, policies.items(), strict=True):
         env = VectorEnvironment(problem, seed=0)
         env.reset()
         policy.begin(env)
         results = [env.step_requests(policy.requests(env)) for _ in range(env.episode_length)]
         load = np.stack([result.info["load"][0, 0] for result in results], axis=1)  # (R, T)
         lost = np.sum([result.info["lost"].sum() for result in results])
-        late = lost / np.sum([result.info["served"].sum() + result.info["lost"].sum() for result in results])
-        drawn = axis.imshow(load, cmap="coolwarm", vmin=0.0, vmax=2.0, aspect="auto", interpolation="nearest")
-        axis.set(title=f"{name}: {late:.0%} of the readings lost", ylabel="channel", yticks=range(len(load)))
+        lost_share = lost / np.sum(
+            [result.info["served"].sum() + result.info["lost"].sum() for result in results]
+        )
+        image = axis.imshow(load, cmap="coolwarm", vmin=0.0, vmax=2.0, aspect="auto", interpolation="nearest")
+        axis.set(
+            title=f"{name}: {lost_share:.0%} of the readings lost", ylabel="channel", yticks=range(len(load))
+        )
     axes[-1].set_xlabel("quarter of an hour")
-    figure.colorbar(drawn, ax=axes, label="asked for (1: full)")
+    figure.colorbar(image, ax=axes, label="load (1 = full capacity)")
     figure.savefig(path, dpi=90)
 
 

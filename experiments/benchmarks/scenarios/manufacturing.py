@@ -1,10 +1,9 @@
-"""What learned bids are worth in a job shop: gaps to the optimum beside the dispatching rules.
+"""Compare learned bids with dispatching rules in a job shop, by their gap to the optimal makespan.
 
 Run it with ``python experiments/benchmarks/scenarios/manufacturing.py [--seeds N] [--quick] [--json FILE]
-[--picture FILE.png]``: about five minutes. Bids are learned on the small
-size, where 15 orders on 10 machines are drawn anew in every episode, and then play the published instances
-la21 to la40 (``--size full``). The figure is the mean gap to their proven
-optima; 95 % intervals are over instances.
+[--picture FILE.png]``; it takes about five minutes. Bids are learned at the small size, where each episode
+has 15 new random orders on 10 machines. They are then evaluated on the published instances la21 to la40
+(``--size full``). The metric is the mean gap to the proven optima, with 95 % intervals over instances.
 """
 
 from __future__ import annotations
@@ -43,38 +42,38 @@ from camac_dra.utils.schema import EnvironmentConfig
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "manufacturing.yaml"
 SIZES = {"15 x 10": slice(0, 5), "20 x 10": slice(5, 10), "30 x 10": slice(10, 15), "15 x 15": slice(15, 20)}
 INSTANCES = 20  # la21 to la40, five of each size
-MOST_OF_GAP = 0.75  # of the best rule's
-SHOWN = "la18"  # in the picture
+MAX_GAP_RATIO = 0.75  # relative to the best rule's gap
+PLOTTED_INSTANCE = "la18"
 MINUTES = 5.0  # of training for each seed
 
 
 def main() -> int:
-    """Learn, play, compare, print, write."""
-    options = _options()
+    """Train each seed, compare the policies with the dispatching rules, and report the results."""
+    options = _parse_options()
     quiet_ray()
     problem = build_config(str(CONFIG), size="full").environment.held_out()
     with tempfile.TemporaryDirectory() as folder:
         seeds = options.seeds or (1 if options.quick else 3)
         minutes = QUICK_MINUTES if options.quick else MINUTES
-        checkpoints, took = train_seeds(str(CONFIG), seeds, folder, minutes)
+        checkpoints, runs = train_seeds(str(CONFIG), seeds, folder, minutes)
         trained = [load_policy_for(checkpoint, problem) for checkpoint in checkpoints]
         if options.picture is not None:
             draw(options.picture, checkpoints[0])
-    gaps = {JointPolicy.name: np.stack([gaps_of(policy, problem) for policy in trained])}
-    gaps |= {rule.name: gaps_of(rule(), problem)[None] for rule in Manufacturing.heuristics}
-    figures = {"runs": took, "rows": show(gaps)}
+    gaps = {JointPolicy.name: np.stack([compute_gaps(policy, problem) for policy in trained])}
+    gaps |= {rule.name: compute_gaps(rule(), problem)[None] for rule in Manufacturing.heuristics}
+    results = {"runs": runs, "rows": show(gaps)}
     if options.json is not None:
-        options.json.write_text(json.dumps(figures, indent=2) + "\n")
+        options.json.write_text(json.dumps(results, indent=2) + "\n")
     return 0
 
 
-def gaps_of(policy: RequestPolicy, problem: EnvironmentConfig) -> np.ndarray:
-    """Return by what share a policy's makespans exceed the optima (20,)."""
+def compute_gaps(policy: RequestPolicy, problem: EnvironmentConfig) -> np.ndarray:
+    """Return the relative gap between a policy's makespan and the optimum on each instance, shape (20,)."""
     return evaluate(policy, problem, INSTANCES, seed=0).episodes["gap"]
 
 
 def show(gaps: dict[str, np.ndarray]) -> list[dict[str, Any]]:
-    """Print the mean gaps (runs, instances) and whether the target is met; return the rows."""
+    """Print the mean gaps and whether the target is met, and return the rows. Gaps are (runs, instances)."""
     rules = [name for name in gaps if name != JointPolicy.name]
     best = min(rules, key=lambda name: gaps[name].mean())
     print(
@@ -82,35 +81,40 @@ def show(gaps: dict[str, np.ndarray]) -> list[dict[str, Any]]:
     )
     print(f"{'all':>7}{f'above {best}':>14}{'95 % interval':>18}")
     rows = []
-    for name, found in gaps.items():
+    for name, policy_gaps in gaps.items():
         rng = np.random.default_rng(0)
-        above = paired_difference_interval(found.mean(axis=0), gaps[best][0], rng)
-        row = {size: 100 * float(found[:, which].mean()) for size, which in SIZES.items()}
-        row |= {"all": 100 * float(found.mean()), "above": 100 * above.estimate}
+        above = paired_difference_interval(policy_gaps.mean(axis=0), gaps[best][0], rng)
+        row = {size: 100 * float(policy_gaps[:, instances].mean()) for size, instances in SIZES.items()}
+        row |= {"all": 100 * float(policy_gaps.mean()), "above": 100 * above.estimate}
         low = 100 * above.low
         high = 100 * above.high
-        label = name if len(found) == 1 else f"{name} ({len(found)} seeds)"
+        label = name if len(policy_gaps) == 1 else f"{name} ({len(policy_gaps)} seeds)"
         print(f"{label:<20}" + "".join(f"{row[size]:>9.1f}" for size in SIZES), end="")
         print(f"{row['all']:>7.1f}{row['above']:>14.1f}{f'[{low:.1f}, {high:.1f}]':>18}")
-        rows.append({"name": name, "runs": len(found), **row, "low": low, "high": high})
-    part = gaps[JointPolicy.name].mean() / gaps[best].mean()
-    met = "met   " if part <= MOST_OF_GAP else "MISSED"
-    print(f"\n{met}  at most {MOST_OF_GAP:.0%} of the gap of {best}, the best rule: {part:.0%}")
+        rows.append({"name": name, "runs": len(policy_gaps), **row, "low": low, "high": high})
+    gap_ratio = gaps[JointPolicy.name].mean() / gaps[best].mean()
+    met = "met   " if gap_ratio <= MAX_GAP_RATIO else "MISSED"
+    print(f"\n{met}  gap at most {MAX_GAP_RATIO:.0%} of the best rule's ({best}): {gap_ratio:.0%}")
     return rows
 
 
 def draw(path: Path, checkpoint: Path) -> None:
-    """Write a picture of what the machines do in one instance: by a rule, as trained, and at best."""
-    options = {"environment.num_agents": 10, "environment.dynamics.options.evaluation.instances": [SHOWN]}
+    """Plot Gantt charts of one instance for a dispatching rule, the trained policy and the optimum."""
+    options = {
+        "environment.num_agents": 10,
+        "environment.dynamics.options.evaluation.instances": [PLOTTED_INSTANCE],
+    }
     problem = build_config(str(CONFIG), options).environment.held_out()
     plan = solve_oracle(record_episodes(problem, 1, seed=0)).grants
-    players: dict[str, RequestPolicy] = {
+    policies: dict[str, RequestPolicy] = {
         "most work remaining": MostWork(),
         "trained": load_policy_for(checkpoint, problem),
         "optimum": Replay(plan),
     }
     figure = Figure(figsize=(8.0, 6.0), layout="constrained")
-    for axes, (name, policy) in zip(figure.subplots(len(players), sharex=True), players.items(), strict=True):
+    for axes, (name, policy) in zip(
+        figure.subplots(len(policies), sharex=True), policies.items(), strict=True
+    ):
         env = VectorEnvironment(problem, 1, autoreset=False)
         env.reset(0)
         policy.begin(env)
@@ -128,12 +132,12 @@ def draw(path: Path, checkpoint: Path) -> None:
         axes.set_title(f"{name}: {episodes[0]['makespan']:.0f}", loc="left", fontsize=10)
         axes.set(ylabel="machine", yticks=range(0, 10, 3))
         axes.spines[["top", "right"]].set_visible(False)
-    axes.set_xlabel(f"time; each colour is an order of {SHOWN}")
+    axes.set_xlabel(f"time; each colour is an order of {PLOTTED_INSTANCE}")
     figure.savefig(path, dpi=110)
 
 
 class Replay(Heuristic):
-    """Asks for what was planned (T, B, N, R)."""
+    """A policy that replays a precomputed plan of requests with shape (T, B, N, R)."""
 
     name = "plan"
     description = "the optimal schedule"
@@ -146,12 +150,16 @@ class Replay(Heuristic):
         return self._plan[env.state.time]
 
 
-def _options() -> argparse.Namespace:
+def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0], allow_abbrev=False)
-    parser.add_argument("--seeds", type=positive(int), metavar="N", help="seeds 0 to N - 1 (default: 3)")
-    parser.add_argument("--quick", action="store_true", help="one seed, hardly trained")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures there")
-    parser.add_argument("--picture", type=Path, metavar="FILE", help="draw what machines do in one instance")
+    parser.add_argument(
+        "--seeds", type=positive(int), metavar="N", help="Train with seeds 0 to N - 1 (default: 3)."
+    )
+    parser.add_argument("--quick", action="store_true", help="Train one seed for a few seconds.")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
+    parser.add_argument(
+        "--picture", type=Path, metavar="FILE", help="Plot the machine schedules of one instance to FILE."
+    )
     return parser.parse_args()
 
 

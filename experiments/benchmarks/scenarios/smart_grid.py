@@ -1,24 +1,22 @@
-"""What training is worth at charging stations: energy delivered and emissions saved on days of another year.
+"""Measure the energy that trained charging stations deliver, and the emissions they save, in a held-out year.
 
-Run it with ``python experiments/benchmarks/scenarios/smart_grid.py``; ``--help`` lists the options.
-Each seed trains ``rllib_configs/smart_grid.yaml`` for at most five minutes,
-one after the other in this process. The best checkpoint of each, chosen on the days of the training, then
-plays every day on which evaluation plays (all of May to August 2021) once, and once more at the site as it
-was built (size ``full``). So do the heuristics of the field, among them
+Run it with ``python experiments/benchmarks/scenarios/smart_grid.py``; ``--help`` lists the options. The seeds
+train ``rllib_configs/smart_grid.yaml`` sequentially in this process, for at most five minutes each. Each
+seed's best checkpoint, chosen on the training days, is run once on every evaluation day (May to August 2021),
+and once more at the site as it was built (size ``full``). So are the scenario's heuristics, including:
 
-- least laxity, which charges as soon as it can: energy is shown as a share of what it delivers, and savings
-  are of its emissions per kWh;
-- each station's own plan: what it would do by itself with the forecasts and its announced departure, which is
-  what agents observe besides all else;
-- the rolling plan: a linear programme solved anew in every slot with the real forecasts of the emissions and
-  the announced departures, nothing else;
-- the clairvoyant plan: the best grants of the whole day, everything known.
+- least laxity, which charges as early as possible. Energy is shown as a share of its energy, and savings are
+  relative to its emissions per kWh;
+- each station's individual plan, made from the forecasts and its announced departure. Agents observe this
+  plan in addition to their other inputs;
+- the rolling plan: a linear programme that is re-solved in every slot, using only the real emission forecasts
+  and the announced departures;
+- the clairvoyant plan: the optimal grants for the whole day, with perfect information.
 
-Plans put energy first: a unit lost costs them ``PLAN_LOSS_COST`` whatever it costs in training, so that the
-rolling plan delivers what least laxity does. The optimum is what the clairvoyant plan gains by that measure:
-what the energy is worth, less its emissions. Intervals are percentile bootstrap intervals over days and
-seeds; days are drawn for all policies alike, so that what makes a day clean or dirty cancels out of the
-difference between two of them.
+Plans put energy first: an undelivered unit costs them ``PLAN_LOSS_COST`` regardless of its cost in training,
+so that the rolling plan delivers as much as least laxity. The optimum is the clairvoyant plan's objective:
+the value of the energy minus its emissions. Intervals are percentile bootstrap intervals over days and seeds.
+All policies use the same resampled days, so day-to-day variation in emissions cancels out of differences.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ from typing import Any
 
 import matplotlib.pyplot as plt
 import numpy as np
-from _fields import options_of
+from _fields import parse_options
 from _training_runs import train
 
 from camac_dra.environment.scenarios.smart_grid.sessions import SessionsDynamics
@@ -53,7 +51,7 @@ from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "smart_grid.yaml"
 BASELINE = "least_laxity"
-RIVAL = "rolling_plan"
+MAIN_COMPETITOR = "rolling_plan"
 BOUND = "clairvoyant_plan"
 HEURISTICS = (
     "first_come",
@@ -62,37 +60,37 @@ HEURISTICS = (
     BASELINE,
     "experienced_laxity",
     "own_plan",
-    RIVAL,
+    MAIN_COMPETITOR,
 )
 SIZES = (None, "full")
-LEAST_ENERGY = 0.995  # of what least laxity delivers
-LEAST_SAVING = 0.014  # of least laxity's emissions per kWh
-LEAST_SHORT = 0.2  # of the active slots, those in which a limit must bind under least laxity
+MIN_ENERGY = 0.995  # share of the energy that least laxity delivers
+MIN_SAVING = 0.014  # of least laxity's emissions per kWh
+MIN_BINDING_SHARE = 0.2  # share of active slots in which a limit binds under least laxity
 RESAMPLES = 2_000
 PLAN_LOSS_COST = 15.0
 SLACK = 1e-9  # kW
 QUICK_DAYS = 10
 FILES = {
-    "config": "another site's configuration",
-    "picture": "draw the day on which training saves the most, PNG",
+    "config": "Use this site configuration instead of smart_grid.yaml.",
+    "picture": "Plot the day with the largest saving to FILE as a PNG.",
 }
 
 
 @dataclass(frozen=True)
-class Days:
-    """What one policy did on each of D days."""
+class DailyResults:
+    """One policy's results on each of D days."""
 
     kwh: np.ndarray  # (D,) energy delivered
     kg: np.ndarray  # (D,) emissions of that energy
-    short: np.ndarray  # (K,) share of the slots with anybody to charge in which each group could take more
-    worth: float  # kg of emissions that a kWh is worth
+    short: np.ndarray  # (K,) share of active slots in which each group's demand exceeds its limit
+    energy_value: float  # value of one kWh, in kg of emissions
     power: np.ndarray  # (T, D) kW in each slot
     rate: np.ndarray  # (T, D) kg per kWh
 
 
 @dataclass(frozen=True)
 class Estimate:
-    """A figure and its bootstrap 95 % interval."""
+    """A point estimate with its bootstrap 95 % interval."""
 
     value: float
     low: float
@@ -101,26 +99,26 @@ class Estimate:
 
 @dataclass(frozen=True)
 class Row:
-    """One method: energy over least laxity's, and savings of emissions per kWh."""
+    """One method's delivered energy and emission savings, relative to least laxity."""
 
     name: str
     runs: int
     kwh: float
     kg_per_kwh: float
-    energy: Estimate  # share of what least laxity delivers
+    energy: Estimate  # share of the energy that least laxity delivers
     saving: Estimate  # share of least laxity's emissions per kWh
-    of_optimum: Estimate  # share of what the clairvoyant plan gains: energy's worth less its emissions
+    of_optimum: Estimate  # share of the clairvoyant plan's objective: energy value minus emissions
     above_rival: Estimate  # kg per kWh above the rolling plan's
 
 
 class Clairvoyant(Heuristic):
-    """Knows all sessions, departures and prices of the day, and follows the best plan."""
+    """Follows the optimal plan, given perfect knowledge of the day's sessions, departures and prices."""
 
     name = BOUND
-    description = "the best plan for the day, everything known in advance"
+    description = "the optimal plan for the day, with perfect foresight"
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Plan the whole day of every copy."""
+        """Plan the whole day for every environment."""
         rng = np.random.default_rng(0)  # nothing is drawn once the days are chosen
         draws = [env.dynamics.draw(rng, time) for time in range(env.episode_length)]
         plan = env.dynamics.plan(env.state.weights, draws)
@@ -132,100 +130,108 @@ class Clairvoyant(Heuristic):
         return self._grants[env.state.time]
 
 
-def every_day(problem: EnvironmentConfig, most: int | None) -> VectorEnvironment:
-    """Return an environment with a copy for each day (the first ``most``) on which evaluation plays."""
+def make_daily_environments(problem: EnvironmentConfig, max_days: int | None) -> VectorEnvironment:
+    """Return a vector environment with one environment per evaluation day, limited to ``max_days`` if set."""
     sessions = problem.dynamics.sessions
     assert sessions is not None
     dynamics = problem.dynamics.model_copy(
         update={"sessions": sessions.model_copy(update={"order": "sequential"})}
     )
-    # Credit only redistributes rewards, at the cost of a larger step; what agents see depends on neither.
-    # That waiting costs something is for learning alone.
+    # Credit assignment only redistributes rewards and slows the step, and the holding cost only helps
+    # learning. Observations depend on neither.
     costs = {"loss_cost": PLAN_LOSS_COST, "holding_cost": 0.0}
     changes = {"dynamics": dynamics, "credit": "individual", **costs}
     problem = problem.model_copy(update=changes)
-    known = VectorEnvironment(problem).dynamics
-    assert isinstance(known, SessionsDynamics)
-    number = len(known.table.midnights)
-    return VectorEnvironment(problem, num_envs=number if most is None else min(most, number), autoreset=False)
+    session_dynamics = VectorEnvironment(problem).dynamics
+    assert isinstance(session_dynamics, SessionsDynamics)
+    num_days = len(session_dynamics.table.midnights)
+    return VectorEnvironment(
+        problem, num_envs=num_days if max_days is None else min(max_days, num_days), autoreset=False
+    )
 
 
-def play(policy: RequestPolicy, env: VectorEnvironment) -> Days:
-    """Play all days once."""
+def run_days(policy: RequestPolicy, env: VectorEnvironment) -> DailyResults:
+    """Run a policy once on every day, and return the daily results."""
     env.reset(seed=0)
     policy.begin(env)
     dynamics = env.dynamics
     assert isinstance(dynamics, SessionsDynamics)
     config = dynamics.settings
     power, rate = np.zeros((2, env.episode_length, env.num_envs))
-    active, short = 0, np.zeros(env.num_groups)  # slots
+    active = 0  # slots
+    short = np.zeros(env.num_groups)  # slots in which each group's limit binds
     while True:
         wanted = env.constraints.groups.load(env.state.offer.most)[..., 0]  # (D, K) kW
         time = env.state.time
-        besides = config.price_base + dynamics.tariff(np.array([time]))[0]
+        other_charges = config.price_base + dynamics.tariff(np.array([time]))[0]
         result = env.step_requests(policy.requests(env))
         active += int(np.count_nonzero(wanted.max(axis=1) > SLACK))
         short += np.count_nonzero(wanted > result.info["capacity"][..., 0] + SLACK, axis=0)
         power[time] = result.info["grants"].sum(axis=(1, 2))
-        rate[time] = (result.info["price"][:, 0, 0] - besides) / config.price_scale
+        rate[time] = (result.info["price"][:, 0, 0] - other_charges) / config.price_scale
         if result.done.all():
             kwh, kg = (np.sum(flow, axis=0) * dynamics.slot_hours for flow in (power, power * rate))
-            worth = (1.0 + env.config.loss_cost) / config.price_scale
-            return Days(kwh, kg, short / active, worth, power, rate)
+            energy_value = (1.0 + env.config.loss_cost) / config.price_scale
+            return DailyResults(kwh, kg, short / active, energy_value, power, rate)
 
 
-def summarise(name: str, runs: Sequence[Days], known: dict[str, Days]) -> Row:
-    """Return the row of a method from its runs; ``known`` has the days of those it is compared with."""
+def summarise(name: str, runs: Sequence[DailyResults], references: dict[str, DailyResults]) -> Row:
+    """Bootstrap a method's table row from its runs. ``references`` holds the baselines' daily results."""
     rng = np.random.default_rng(0)
-    mine = np.stack([np.stack([run.kwh, run.kg]) for run in runs])  # (M, 2, D)
-    others = {key: np.stack([known[key].kwh, known[key].kg]) for key in (BASELINE, RIVAL, BOUND)}  # (2, D)
-    worth = known[BOUND].worth
-    figures = np.empty((RESAMPLES + 1, 4))
+    totals = np.stack([np.stack([run.kwh, run.kg]) for run in runs])  # (M, 2, D)
+    others = {
+        key: np.stack([references[key].kwh, references[key].kg]) for key in (BASELINE, MAIN_COMPETITOR, BOUND)
+    }  # (2, D)
+    energy_value = references[BOUND].energy_value
+    samples = np.empty((RESAMPLES + 1, 4))
     for sample in range(RESAMPLES + 1):
-        chosen = np.arange(len(mine))
-        days = np.arange(mine.shape[2])
-        if sample:  # the first one is what was seen
+        chosen = np.arange(len(totals))
+        days = np.arange(totals.shape[2])
+        if sample:  # sample 0 is the observed data
             chosen = rng.integers(len(chosen), size=len(chosen))
             days = rng.integers(len(days), size=len(days))
-        kwh, kg = mine[chosen][:, :, days].sum(axis=(0, 2)) / len(chosen)
-        energy = {key: days_of[0, days].sum() for key, days_of in others.items()}
-        rate = {key: days_of[1, days].sum() / energy[key] for key, days_of in others.items()}
+        kwh, kg = totals[chosen][:, :, days].sum(axis=(0, 2)) / len(chosen)
+        energy = {key: daily[0, days].sum() for key, daily in others.items()}
+        rate = {key: daily[1, days].sum() / energy[key] for key, daily in others.items()}
         saved = rate[BASELINE] - kg / kwh
-        figures[sample] = (
+        samples[sample] = (
             kwh / energy[BASELINE],
             saved / rate[BASELINE],
-            (worth * kwh - kg) / (energy[BOUND] * (worth - rate[BOUND])),
-            kg / kwh - rate[RIVAL],
+            (energy_value * kwh - kg) / (energy[BOUND] * (energy_value - rate[BOUND])),
+            kg / kwh - rate[MAIN_COMPETITOR],
         )
-    low, high = np.quantile(figures[1:], (0.025, 0.975), axis=0)
-    estimates = [Estimate(*map(float, figure)) for figure in zip(figures[0], low, high, strict=True)]
-    kwh, kg = mine.sum(axis=(0, 2)) / len(mine)
-    return Row(name, len(mine), float(kwh), float(kg / kwh), *estimates)
+    low, high = np.quantile(samples[1:], (0.025, 0.975), axis=0)
+    estimates = [Estimate(*map(float, figure)) for figure in zip(samples[0], low, high, strict=True)]
+    kwh, kg = totals.sum(axis=(0, 2)) / len(totals)
+    return Row(name, len(totals), float(kwh), float(kg / kwh), *estimates)
 
 
 def targets(trained: Row, short: float) -> list[tuple[str, str, bool]]:
-    """Return each target, what was reached, and whether it is met; ``short`` is least laxity's."""
+    """Return each target's description, its measured value, and whether it was met.
+
+    ``short`` is the share of active slots in which the transformer limit binds under least laxity.
+    """
     energy = trained.energy
     saving = trained.saving
     above = trained.above_rival
     return [
         (
-            f"the transformer binds in at least {LEAST_SHORT:.0%} of the active slots under least laxity",
+            f"the transformer binds in at least {MIN_BINDING_SHARE:.0%} of active slots under least laxity",
             f"{short:.1%}",
-            short >= LEAST_SHORT,
+            short >= MIN_BINDING_SHARE,
         ),
         (
-            f"trained policies deliver at least {LEAST_ENERGY:.1%} of least laxity's energy",
+            f"trained policies deliver at least {MIN_ENERGY:.1%} of least laxity's energy",
             f"{energy.value:.2%} [{energy.low:.2%}, {energy.high:.2%}]",
-            energy.value >= LEAST_ENERGY,
+            energy.value >= MIN_ENERGY,
         ),
         (
-            f"their emissions per kWh are more than {LEAST_SAVING:.1%} below least laxity's",
+            f"trained emissions per kWh are more than {MIN_SAVING:.1%} below least laxity's",
             f"{saving.value:.2%} [{saving.low:.2%}, {saving.high:.2%}]",
-            saving.value > LEAST_SAVING,
+            saving.value > MIN_SAVING,
         ),
         (
-            "their emissions per kWh are no higher than the rolling plan's",
+            "trained emissions per kWh are no higher than the rolling plan's",
             f"{1000 * above.value:+.2f} g [{1000 * above.low:+.2f}, {1000 * above.high:+.2f}]",
             above.value <= 0.0,
         ),
@@ -233,7 +239,7 @@ def targets(trained: Row, short: float) -> list[tuple[str, str, bool]]:
 
 
 def show(rows: Sequence[Row]) -> None:
-    """Print the table."""
+    """Print the results table."""
     print(
         f"{'policy':<24}{'kWh':>9}{'of least laxity':>17}{'g/kWh':>8}{'saving':>9}{'':>18}"
         f"{'of optimum':>12}{'':>16}{'g/kWh above the rolling plan':>32}"
@@ -253,30 +259,32 @@ def show(rows: Sequence[Row]) -> None:
     print()
 
 
-def judge(
+def compare_with_baselines(
     policies: Sequence[RequestPolicy],
     problem: EnvironmentConfig,
-    most: int | None,
-    aims: bool,
+    max_days: int | None,
+    check_targets: bool,
     picture: str | None = None,
 ) -> dict[str, Any]:
-    """Play all held-out days (the first ``most``) with the policies and what they are compared with; print,
-    and return as plain values. Where the site has ``aims``, say which are met; draw a day if asked to.
+    """Evaluate the policies and baselines on the held-out days, and print and return the results.
+
+    ``max_days`` limits the number of days. ``check_targets`` also reports which targets are met. If
+    ``picture`` is set, the day with the largest saving is plotted to that path.
     """
-    env = every_day(problem.held_out(), most)
+    env = make_daily_environments(problem.held_out(), max_days)
     methods: dict[str, type[Heuristic]] = {**heuristics_of(env.config), BOUND: Clairvoyant}
-    known = {name: play(methods[name](), env) for name in (*HEURISTICS, BOUND)}
-    trained = [play(policy, env) for policy in policies]
-    rows = [summarise(JointPolicy.name, trained, known)]
-    rows += [summarise(name, [days], known) for name, days in known.items()]
+    references = {name: run_days(methods[name](), env) for name in (*HEURISTICS, BOUND)}
+    trained = [run_days(policy, env) for policy in policies]
+    rows = [summarise(JointPolicy.name, trained, references)]
+    rows += [summarise(name, [days], references) for name, days in references.items()]
     if picture is not None:
-        draw_day(known[BASELINE], trained[0], picture)
-    short = dict(zip(env.constraints.group_names, known[BASELINE].short.tolist(), strict=True))
+        draw_day(references[BASELINE], trained[0], picture)
+    short = dict(zip(env.constraints.group_names, references[BASELINE].short.tolist(), strict=True))
     binding = ", ".join(f"{name} {share:.0%}" for name, share in short.items())
     print(f"{env.num_envs} held-out days; 95 % intervals over days and seeds")
     print(f"active slots in which limits bind under least laxity: {binding}")
     show(rows)
-    reached = targets(rows[0], short["pool"]) if aims else []
+    reached = targets(rows[0], short["pool"]) if check_targets else []
     for text, value, met in reached:
         print(f"{'met   ' if met else 'MISSED'}  {text}: {value}", flush=True)
     return {
@@ -287,8 +295,8 @@ def judge(
     }
 
 
-def draw_day(least_laxity: Days, trained: Days, path: str) -> None:
-    """Draw what the site takes on the day on which training saves the most, and how clean the energy is."""
+def draw_day(least_laxity: DailyResults, trained: DailyResults, path: str) -> None:
+    """Plot the site's power draw and the emission rate on the day with the largest emission saving."""
     both = least_laxity, trained
     energy = np.maximum([run.kwh for run in both], SLACK)  # (2, D)
     rates = np.array([run.kg for run in both]) / energy
@@ -307,31 +315,37 @@ def draw_day(least_laxity: Days, trained: Days, path: str) -> None:
 
 
 def main() -> int:
-    """Train, compare, print, write."""
-    options, settings = options_of(__doc__, FILES)
+    """Train each seed, compare the policies with the baselines, and report the results."""
+    options, settings = parse_options(__doc__, FILES)
     options.config = options.config or str(CONFIG)
     quiet_ray()
     overrides = {"training.time_limit": 60.0 * options.minutes, **settings}
     policies = []
-    took = []
+    run_stats = []
     with tempfile.TemporaryDirectory() as folder:
         for seed in range(options.seeds):
-            own = {"training.seed": seed, "training.output_dir": folder, "training.name": f"seed{seed}"}
-            config = build_config(options.config, {**overrides, **own})
+            run_settings = {
+                "training.seed": seed,
+                "training.output_dir": folder,
+                "training.name": f"seed{seed}",
+            }
+            config = build_config(options.config, {**overrides, **run_settings})
             policy, run = train(config)
             policies.append(policy)
-            took.append(run)
+            run_stats.append(run)
             print(f"seed {seed}: {run['status']} after {run['seconds']:.0f} s", flush=True)
     sizes = {}
     for size in SIZES:
         name = size or "small"
         print(f"\n{name}")
         problem = build_config(options.config, settings, size).environment
-        most = QUICK_DAYS if options.quick else None
+        max_days = QUICK_DAYS if options.quick else None
         small = size is None
-        sizes[name] = judge(policies, problem, most, small, options.picture if small else None)
+        sizes[name] = compare_with_baselines(
+            policies, problem, max_days, small, options.picture if small else None
+        )
     if options.json is not None:
-        options.json.write_text(json.dumps({"runs": took, "sizes": sizes}, indent=2) + "\n")
+        options.json.write_text(json.dumps({"runs": run_stats, "sizes": sizes}, indent=2) + "\n")
     return 0
 
 

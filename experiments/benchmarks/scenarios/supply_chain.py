@@ -1,10 +1,11 @@
-"""What training is worth in a supply chain: profits beside base stock, a rolling plan and the optimum.
+"""Compare the profit of trained supply-chain policies with base stock, a rolling plan and the optimum.
 
 Run it with ``python experiments/benchmarks/scenarios/supply_chain.py [--seeds N] [--minutes M] [--quick]
-[--json FILE] [--picture FILE.png] [--section.setting VALUE ...]``: about five minutes.
-Each seed trains on ``rllib_configs/supply_chain.yaml``, where missing sales are lost; its best checkpoint
-also plays the problem in which they are owed. The figure of a policy is its share of what perfect foresight
-earns: the interquartile mean over seeds and episodes with a stratified bootstrap 95 % interval.
+[--json FILE] [--picture FILE.png] [--section.setting VALUE ...]``; it takes about five minutes. Each seed
+trains on ``rllib_configs/supply_chain.yaml``, where unmet demand is lost. Its best checkpoint is also
+evaluated on the variant where unmet demand is backlogged. A policy's score is its share of the
+perfect-foresight profit: the interquartile mean over seeds and episodes, with a stratified bootstrap 95 %
+interval.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
-from _fields import options_of
+from _fields import parse_options
 from _training_runs import train
 from matplotlib.figure import Figure
 
@@ -39,53 +40,60 @@ from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "supply_chain.yaml"
 HEURISTICS = ("what_was_sold", "newsvendor", "base_stock", "run_out", "rolling_plan")
-RIVAL, LEAST_SHARE = "base_stock", 0.85  # what training has to beat, and to reach of the optimum
-PUBLISHED = (98, 213, 415)  # levels of base stock for or-gym's problem
+BASELINE = "base_stock"  # the trained policies must beat this heuristic
+MIN_SHARE = 0.85  # target, as a share of the optimum
+PUBLISHED = (98, 213, 415)  # base-stock levels for or-gym's problem
 EPISODES = 256
 QUICK_EPISODES = 8
 PROBLEMS = {"lost sales (InvManagement-v1)": None, "backlog (InvManagement-v0)": "backlog"}
 
 
 def main() -> int:
-    """Train, compare, print, write."""
-    options, settings = options_of(__doc__, {"picture": "draw what policies keep in stock"})
+    """Train each seed, compare the policies with the baselines, and report the results."""
+    options, settings = parse_options(__doc__, {"picture": "Plot each policy's inventory over time to FILE."})
     quiet_ray()
     policies = []
-    took = []
+    run_stats = []
     with tempfile.TemporaryDirectory() as folder:
         for seed in range(options.seeds):
-            own = {"training.seed": seed, "training.output_dir": folder, "training.name": f"seed{seed}"}
+            run_settings = {
+                "training.seed": seed,
+                "training.output_dir": folder,
+                "training.name": f"seed{seed}",
+            }
             limit = {"training.time_limit": 60.0 * options.minutes}
-            policy, run = train(build_config(str(CONFIG), {**limit, **settings, **own}))
+            policy, run = train(build_config(str(CONFIG), {**limit, **settings, **run_settings}))
             policies.append(policy)
-            took.append(run)
+            run_stats.append(run)
             print(f"seed {seed}: {run['status']} after {run['seconds']:.0f} s", flush=True)
-    figures: dict[str, Any] = {"runs": took}
+    results: dict[str, Any] = {"runs": run_stats}
     for title, size in PROBLEMS.items():
         config = build_config(str(CONFIG), settings, size)
         problem = config.environment.held_out()
-        known = heuristics_of(config.environment)
+        by_name = heuristics_of(config.environment)
         published = BaseStock(PUBLISHED)
         published.name = "published_levels"
-        players: list[RequestPolicy] = [*policies, *(known[name]() for name in HEURISTICS), published]
+        candidates: list[RequestPolicy] = [*policies, *(by_name[name]() for name in HEURISTICS), published]
         episodes = QUICK_EPISODES if options.quick else EPISODES
-        found = compare(players, problem, episodes, config.training.evaluation_seed)
-        show(title, found)
-        figures[title] = found.to_dict()
+        outcome = compare(candidates, problem, episodes, config.training.evaluation_seed)
+        show(title, outcome)
+        results[title] = outcome.to_dict()
         if options.picture is not None and size is None:
-            draw(Path(options.picture), problem, [policies[0], known[RIVAL](), published])
+            draw(Path(options.picture), problem, [policies[0], by_name[BASELINE](), published])
     if options.json is not None:
-        options.json.write_text(json.dumps(figures, indent=2) + "\n")
+        options.json.write_text(json.dumps(results, indent=2) + "\n")
     return 0
 
 
-def show(title: str, found: Comparison) -> None:
+def show(title: str, outcome: Comparison) -> None:
     """Print a table, and whether the targets are met."""
-    optimum = found.reference.optimum
+    optimum = outcome.reference.optimum
     assert optimum is not None
-    print(f"\n{title}: {found.num_episodes} held-out episodes, perfect foresight earns {optimum.mean():.0f}")
+    print(
+        f"\n{title}: {outcome.num_episodes} held-out episodes, perfect foresight earns {optimum.mean():.0f}"
+    )
     print(f"{'policy':<22}{'profit':>8}{'of the optimum [95 %]':>24}{'fill rate':>11}{'bullwhip':>10}")
-    for name, row in found.rows.items():
+    for name, row in outcome.rows.items():
         assert row.interval is not None
         label = name if row.runs == 1 else f"{name} ({row.runs} seeds)"
         share, low, high = (
@@ -97,36 +105,36 @@ def show(title: str, found: Comparison) -> None:
             f"{label:<22}{measures['profit']:>8.0f}{interval:>24}{100 * measures['fill_rate']:>9.0f} %"
             f"{measures['bullwhip']:>10.1f}"
         )
-    trained = found.rows[JointPolicy.name].interval
-    rival = found.rows[RIVAL].interval
+    trained = outcome.rows[JointPolicy.name].interval
+    baseline = outcome.rows[BASELINE].interval
     assert trained is not None
-    assert rival is not None
+    assert baseline is not None
     for text, met in (
-        (f"above {RIVAL}", trained.low > rival.high),
-        (f"at least {LEAST_SHARE:.0%} of the optimum", trained.low >= LEAST_SHARE),
+        (f"above {BASELINE}", trained.low > baseline.high),
+        (f"at least {MIN_SHARE:.0%} of the optimum", trained.low >= MIN_SHARE),
     ):
         print(f"{'met   ' if met else 'MISSED'}  {text}")
 
 
-def goods(policy: RequestPolicy, problem: EnvironmentConfig) -> np.ndarray:
-    """Return what there is in the whole chain before each period (T,), the mean of 64 episodes."""
+def mean_inventory(policy: RequestPolicy, problem: EnvironmentConfig) -> np.ndarray:
+    """Return the chain's total inventory before each period (T,), averaged over 64 episodes."""
     env = VectorEnvironment(problem, 64, seed=0, autoreset=False)
     env.reset()
     policy.begin(env)
-    there = []
+    inventory = []
     for _ in range(env.episode_length):
         world = env.state.world
-        there.append(float((world["stock"].sum(axis=1) + world["transit"].sum(axis=(1, 2))).mean()))
+        inventory.append(float((world["stock"].sum(axis=1) + world["transit"].sum(axis=(1, 2))).mean()))
         env.step_requests(policy.requests(env))
-    return np.array(there)
+    return np.array(inventory)
 
 
 def draw(path: Path, problem: EnvironmentConfig, policies: Sequence[RequestPolicy]) -> None:
-    """Write a picture of how much each policy keeps in the chain."""
+    """Plot each policy's total inventory over time."""
     figure = Figure(figsize=(6.0, 3.0), layout="constrained")
     axes = figure.subplots()
     for policy in policies:
-        axes.plot(goods(policy, problem), label=policy.name.replace("_", " "))
+        axes.plot(mean_inventory(policy, problem), label=policy.name.replace("_", " "))
     axes.set(xlabel="period", ylabel="units in the whole chain", ylim=(0.0, None))
     axes.legend(frameon=False)
     axes.spines[["top", "right"]].set_visible(False)
