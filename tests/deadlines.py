@@ -17,10 +17,10 @@ HELD_OUT_HOURS = 10 * 24
 
 
 def shifting(folder: Path, names: Sequence[str] = ("agent_0", "agent_1", "agent_2")) -> Config:
-    """Each agent needs 2 units an hour, which can wait 6 hours.
+    """Return a problem whose prices shift after training. Each agent needs 2 units an hour, due in 6 hours.
 
-    In training the price is 1 in every fourth hour and 3 otherwise. Afterwards it is 8 and 12: agents that
-    wait for a price of 1 wait in vain.
+    In training, the price is 1 in every fourth hour and 3 otherwise. Afterwards it is 8 and 12, so agents
+    that wait for a price of 1 never see it.
     """
     hours = np.arange(TRAINING_HOURS + HELD_OUT_HOURS)
     before = np.where(hours % 4 == 0, 1.0, 3.0)

@@ -1,4 +1,4 @@
-"""The marker ``exclusive``: while such a test runs, the other processes of ``pytest -n`` start none."""
+"""The ``exclusive`` marker: while a marked test runs, the other ``pytest -n`` workers start no tests."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ def locked(path: Path, mode: int) -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)  # outside the test's timeout
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Run a test under a lock that all processes share, unless it is exclusive."""
+    """Run each test under a file lock: an exclusive lock for marked tests, and a shared lock otherwise."""
     if not hasattr(item.config, "workerinput"):
         return (yield)
     folder = Path(item.config.option.basetemp).parent
     mode = fcntl.LOCK_EX if item.get_closest_marker("exclusive") else fcntl.LOCK_SH
     with ExitStack() as stack:
-        with locked(folder / "queue.lock", fcntl.LOCK_EX):  # or shared locks would overtake an exclusive one
+        with locked(folder / "queue.lock", fcntl.LOCK_EX):  # stops shared locks starving an exclusive one
             stack.enter_context(locked(folder / "running.lock", mode))
         return (yield)

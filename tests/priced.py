@@ -1,4 +1,4 @@
-"""Small hourly traces with a price, for tests of tuned rules, savings and their report."""
+"""Small hourly traces with prices, for testing tuned baselines, savings and the savings report."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ def eventually(condition: Callable[[], Result], seconds: float = 60.0) -> Result
     """Poll ``condition`` and return its first truthy result. Fail after ``seconds``."""
     deadline = time.monotonic() + seconds
     while not (result := condition()):
-        assert time.monotonic() < deadline, f"still {result!r} after {seconds:g} s"
+        assert time.monotonic() < deadline, f"the condition still returned {result!r} after {seconds:g} s"
         time.sleep(0.05)
     return result
 
@@ -92,9 +92,11 @@ class ControlPlane:
             yield events
             self.request("GET", "/version")  # an event is logged just after its response is sent
             lines = [line for line in log if line.startswith(b'{"kind":"Event"') and line.endswith(b"\n")]
-        own = [event for event in map(json.loads, lines) if event["user"].get("username") == user]
+        user_events = [event for event in map(json.loads, lines) if event["user"].get("username") == user]
         events += [
-            event for event in own if datetime.fromisoformat(event["requestReceivedTimestamp"]) >= started_at
+            event
+            for event in user_events
+            if datetime.fromisoformat(event["requestReceivedTimestamp"]) >= started_at
         ]
 
 

@@ -1,8 +1,8 @@
 """A CUDA device simulated on the CPU, to find code that would mix up devices on a real one.
 
 All arithmetic runs on the CPU. The simulator remembers which storages count as device memory, and applies the
-rules of https://pytorch.org/docs/stable/notes/cuda.html to every torch call. It covers the threads that start
-meanwhile, but does not look inside the backward pass or simulate kernels, streams or memory limits.
+rules of https://pytorch.org/docs/stable/notes/cuda.html to every torch call. It also covers newly started
+threads, but does not look inside the backward pass or simulate kernels, streams or memory limits.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def _tensors(value: Any) -> Iterator[torch.Tensor]:
 
 
 class SimulatedCuda(TorchFunctionMode):
-    """Raises where CUDA would.
+    """A torch function mode that raises the same device errors as CUDA.
 
     Attributes:
         optimizer_steps: for each step of any optimiser, whether all its parameters were on the device.
@@ -151,7 +151,7 @@ class SimulatedCuda(TorchFunctionMode):
 
 @contextmanager
 def simulate_cuda(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCuda]:
-    """Have torch see one GPU within the block."""
+    """Make torch see one simulated GPU within the block."""
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
     monkeypatch.setattr(torch.cuda, "get_device_name", lambda index: "simulated")
     monkeypatch.setattr(torch.cuda, "Stream", lambda device: None)  # RLlib then loads batches without one
@@ -160,7 +160,7 @@ def simulate_cuda(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCuda]:
     start = threading.Thread.start
 
     def start_simulated(thread: threading.Thread) -> None:
-        """Enter the simulator in a new thread, such as APPO's learner: torch keeps its modes by thread."""
+        """Enter the simulator in a new thread, such as APPO's learner: torch's modes are thread-local."""
         run = thread.run
 
         def simulated() -> None:

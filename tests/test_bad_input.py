@@ -1,4 +1,4 @@
-"""Bad command lines, configurations and traces: exit code 2, one sentence, and nothing is written."""
+"""Bad command lines, configurations and traces exit with code 2, print one error and write no files."""
 
 from __future__ import annotations
 
@@ -273,10 +273,10 @@ COMMANDS = [
     (["--training.output_dir", "x.yaml/runs"], "cannot be created: Not a directory; choose another location"),
     (["--training.output_dir", "/proc/runs"], "cannot be created: No such file or directory; choose another"),
     (["--training.name", "../up"], "training.name: must be the name of a folder"),
-    (["--config", "x.yaml", "--address", "nowhere:1"], "--address: must be where a Ray cluster answers"),
+    (["--config", "x.yaml", "--address", "nowhere:1"], "--address: cannot connect to a Ray cluster at"),
     (
         ["--config", "x.yaml", "--address", "127.0.0.1:99999"],
-        "--address: must be where a Ray cluster answers",
+        "--address: cannot connect to a Ray cluster at",
     ),
     (["resume"], "the following arguments are required: RUN_OR_CHECKPOINT"),
     (["resume", "nowhere"], "nowhere: no such run or checkpoint"),
@@ -426,7 +426,7 @@ def test_truncated_or_oversized_gzip_traces_are_rejected(
 
 @pytest.mark.slow
 def test_subprocess_exits_with_2_and_one_error_line(folder: Path) -> None:
-    """No traceback, and the exit code that scripts see."""
+    """Run a real subprocess, to check that there is no traceback and that scripts see the exit code."""
     command = [sys.executable, "-m", "camac_dra.run", "--config", "nowhere.yaml"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert (done.returncode, done.stdout) == (2, "")

@@ -1,4 +1,4 @@
-"""``pytest --benchmark``: every benchmark runs in its quick form and writes its figures."""
+"""``pytest --benchmark``: every benchmark runs with ``--quick`` and writes its results."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ import pytest
 
 FOLDER = Path(__file__).resolve().parent.parent / "experiments" / "benchmarks"
 BENCHMARKS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.rglob("[a-z]*.py"))
-QUICK_SECONDS = 240  # the quick form is promised under a minute on two idle cores
+QUICK_SECONDS = 240  # quick mode should take under a minute on two idle cores
 
 
 @pytest.mark.performance
 @pytest.mark.parametrize("name", BENCHMARKS)
-def test_benchmark_runs_in_its_quick_form(root: Path, tmp_path: Path, name: str) -> None:
+def test_benchmark_runs_in_quick_mode(root: Path, tmp_path: Path, name: str) -> None:
     path = tmp_path / "figures.json"
     command = [sys.executable, str(FOLDER / name), "--quick", "--json", str(path)]
     result = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=QUICK_SECONDS)

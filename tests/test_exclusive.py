@@ -1,4 +1,4 @@
-"""The marker ``exclusive``, in a run of pytest with three processes."""
+"""The ``exclusive`` marker, tested in a pytest run with three workers."""
 
 import os
 import subprocess
@@ -24,7 +24,7 @@ def test(name):
 
 
 @pytest.mark.slow
-def test_no_test_runs_beside_an_exclusive_one(root, tmp_path):
+def test_exclusive_test_overlaps_with_no_other_test(root, tmp_path):
     (tmp_path / "test_spans.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "xdist", "-p", "tests.exclusive", "-n", "3"]
     done = subprocess.run(

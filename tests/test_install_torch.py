@@ -46,7 +46,7 @@ class IndexHandler(SimpleHTTPRequestHandler):
 
 @pytest.fixture
 def index(tmp_path):
-    """Serve a CPU build, and a tempting version of its dependency."""
+    """Serve a CPU build, and a newer version of its dependency that must not be installed."""
     folder = tmp_path / "index"
     write_wheel(folder / "torch", "torch", CPU, ["dependency"])
     write_wheel(folder / "dependency", "dependency", "99")
@@ -117,7 +117,9 @@ def machine(tmp_path, index, monkeypatch):
         (False, "gpu", CPU, DEFAULT),
     ],
 )
-def test_configured_sources_come_first(machine, index, has_driver, build, before, expected):
+def test_configured_pip_sources_are_preferred_to_the_cpu_index(
+    machine, index, has_driver, build, before, expected
+):
     write_wheel(machine.sources / "torch", "torch", CPU)
     if before:
         machine.preinstall(before)
@@ -128,7 +130,7 @@ def test_configured_sources_come_first(machine, index, has_driver, build, before
 
 
 @pytest.mark.slow
-def test_only_torch_comes_from_the_cpu_index_and_pip_keeps_it(machine, index):
+def test_cpu_index_supplies_only_torch_and_not_its_dependencies(machine, index):
     machine.install_torch()
     machine.install_requirements()
     assert machine.installed() == {"torch": CPU, "dependency": "1"}
@@ -136,7 +138,7 @@ def test_only_torch_comes_from_the_cpu_index_and_pip_keeps_it(machine, index):
 
 
 @pytest.mark.slow
-def test_a_failing_index_is_tried_once_and_the_size_of_the_default_build_is_noted(machine, index, capsys):
+def test_unavailable_cpu_index_is_not_retried_and_triggers_a_size_warning(machine, index, capsys):
     index.down = True
     machine.install_torch()
     assert index.requests == ["/torch/"]
@@ -167,13 +169,13 @@ def test_an_installed_gpu_build_is_never_replaced(machine, version, build, capsy
     machine.preinstall(version)
     machine.install_torch("--build", build)
     assert machine.installed() == {"torch": version}
-    said = capsys.readouterr().out
-    assert ("make distclean" in said) == (build == "cpu")
-    assert ("would replace it" in said) == (not version.startswith(DEFAULT))
+    output = capsys.readouterr().out
+    assert ("make distclean" in output) == (build == "cpu")
+    assert ("would replace it" in output) == (not version.startswith(DEFAULT))
 
 
 @pytest.mark.slow
-def test_a_chosen_cpu_build_stays_on_a_machine_with_a_driver(machine):
+def test_installed_cpu_build_is_kept_even_with_an_nvidia_driver(machine):
     machine.preinstall(CPU)
     machine.has_driver = True
     machine.install_torch()
@@ -182,7 +184,7 @@ def test_a_chosen_cpu_build_stays_on_a_machine_with_a_driver(machine):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("platform", ["darwin", "win32"])
-def test_other_systems_take_the_default_build(machine, index, platform, monkeypatch):
+def test_nothing_is_installed_on_macos_and_windows(machine, index, platform, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(sys, "platform", platform)
         machine.install_torch()
@@ -193,7 +195,7 @@ def test_other_systems_take_the_default_build(machine, index, platform, monkeypa
 
 
 @pytest.mark.parametrize("present", ["nvidia-smi", "libcuda.so.1", None])
-def test_the_driver_is_found_by_its_tool_or_its_library(present, tmp_path, monkeypatch):
+def test_nvidia_driver_is_detected_by_nvidia_smi_or_libcuda(present, tmp_path, monkeypatch):
     def load(name):
         if name != present:
             raise OSError(name)
@@ -210,7 +212,7 @@ def test_the_script_needs_only_the_standard_library():
 
 
 @pytest.mark.slow
-def test_make_chooses_the_build_before_the_requirements_and_again_when_it_changes(tmp_path):
+def test_make_installs_torch_first_and_reinstalls_when_the_build_changes(tmp_path):
     python = tmp_path / "bin" / "python"
     python.parent.mkdir()
     python.write_text('#!/bin/sh\necho "$@"\n')
@@ -227,7 +229,7 @@ def test_make_chooses_the_build_before_the_requirements_and_again_when_it_change
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("platform", "build"), [("cpu", "cpu"), ("gpu", "gpu"), ("cu128", "gpu")])
-def test_the_platform_of_the_image_chooses_the_build(platform, build, tmp_path):
+def test_docker_platform_argument_selects_the_torch_build(platform, build, tmp_path):
     for name in ("python", "pip"):
         (tmp_path / name).write_text('#!/bin/sh\necho "$@"\n')
         (tmp_path / name).chmod(0o755)

@@ -53,7 +53,7 @@ def test_package_imports_follow_the_layer_order(root: Path) -> None:
 
 
 @pytest.mark.slow
-def test_imports_of_higher_layers_are_found(root: Path, tmp_path: Path) -> None:
+def test_linter_detects_imports_from_higher_layers(root: Path, tmp_path: Path) -> None:
     higher = {lower: LAYERS[:i] for i, lower in enumerate(LAYERS)}
     imports = {
         lower: "def later():\n" + "".join(f"    from camac_dra import {upper}\n" for upper in uppers)
@@ -69,7 +69,7 @@ def test_imports_of_higher_layers_are_found(root: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_modules_outside_the_layers_are_found(root: Path, tmp_path: Path) -> None:
+def test_linter_detects_modules_outside_the_layers(root: Path, tmp_path: Path) -> None:
     make_package(tmp_path, {})
     (tmp_path / "camac_dra" / "helpers.py").touch()
     result = lint_imports(root / "pyproject.toml", tmp_path)
@@ -82,7 +82,7 @@ def test_modules_outside_the_layers_are_found(root: Path, tmp_path: Path) -> Non
     "folder",
     ["deployment", "training", "coordination", "models", "planning", "environment", "tables", "utils"],
 )
-def test_cycles_inside_a_folder_are_found_even_in_type_hints(root: Path, tmp_path: Path, folder: str) -> None:
+def test_linter_detects_import_cycles_even_in_type_hints(root: Path, tmp_path: Path, folder: str) -> None:
     make_package(tmp_path, {})
     package = tmp_path / "camac_dra" / folder
     package.with_suffix(".py").unlink()

@@ -219,7 +219,7 @@ def test_default_environment_returns_dicts_by_agent(root: Path) -> None:
     assert list(rewards) == names
 
 
-def test_pool_refuses_a_request_above_the_remainder() -> None:
+def test_pool_rejects_a_request_above_the_available_amount() -> None:
     pool = ResourcePool({"gpus": 8, "disks": 3})
     assert pool.allocate("gpus", 5)
     assert pool.get_available("gpus") == 3

@@ -19,7 +19,7 @@ from camac_dra.utils.cluster.ray_settings import start_ray
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(300)]
 
 # Ray normally rewrites 127.0.0.1 to the machine's network address. This client disables that.
-STRANGER = """
+UNAUTHENTICATED_CLIENT = """
 import sys, ray
 from ray._private import ray_constants
 ray_constants.ENABLE_RAY_CLUSTER = False
@@ -28,7 +28,7 @@ print("the stranger ran", ray.get(ray.remote(lambda: "code").remote(), timeout=3
 """
 
 
-def address_in_the_network() -> str | None:
+def external_address() -> str | None:
     """Return this machine's non-loopback address, or None if it has none. No packets are sent."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
@@ -39,10 +39,12 @@ def address_in_the_network() -> str | None:
     return None if found.startswith("127.") else found
 
 
-def connect_as_stranger(address: str, home: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+def connect_without_credentials(
+    address: str, home: Path, **variables: str
+) -> subprocess.CompletedProcess[str]:
     """Try to run code at ``address`` from a process that does not inherit the test's credentials."""
     return subprocess.run(
-        [sys.executable, "-c", STRANGER, address],
+        [sys.executable, "-c", UNAUTHENTICATED_CLIENT, address],
         env={"PATH": os.environ["PATH"], "HOME": str(home), "RAY_NUM_REDIS_GET_RETRIES": "2", **variables},
         cwd=home,
         capture_output=True,
@@ -55,15 +57,18 @@ def test_unauthenticated_client_cannot_run_code(ray_cluster: Any, tmp_path: Path
     address = ray_cluster.get_runtime_context().gcs_address
     assert address.startswith("127.0.0.1:")
     wrong = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "0" * 64}
-    with ThreadPoolExecutor() as side_by_side:
-        tries = [side_by_side.submit(connect_as_stranger, address, tmp_path, **own) for own in ({}, wrong)]
-    for done in (one.result() for one in tries):
+    with ThreadPoolExecutor() as pool:
+        tries = [
+            pool.submit(connect_without_credentials, address, tmp_path, **credentials)
+            for credentials in ({}, wrong)
+        ]
+    for done in (attempt.result() for attempt in tries):
         assert done.returncode != 0, done.stdout
         assert "the stranger ran" not in done.stdout
         assert "uthenticat" in done.stderr, done.stderr
 
 
-def test_other_processes_of_the_user_join_with_the_token(ray_cluster: Any, root: Path) -> None:
+def test_another_process_can_join_with_the_token(ray_cluster: Any, root: Path) -> None:
     script = """
 from camac_dra.coordination import MessageBus
 with MessageBus() as bus:
@@ -83,15 +88,15 @@ with MessageBus() as bus:
     assert "said" in done.stdout
 
 
-def test_no_port_is_open_to_the_network_and_doctor_finds_nothing(ray_cluster: Any) -> None:
+def test_ray_ports_are_not_exposed_to_the_network(ray_cluster: Any) -> None:
     psutil = importlib.import_module("psutil")  # bundled with Ray
     session = Path(ray_cluster._private.worker._global_node.get_session_dir_path()).name
     processes = psutil.process_iter(["cmdline"])  # cmdline is None if the process has exited
-    servers = [one for one in processes if session in " ".join(one.info["cmdline"] or ())]
-    connections = [found for one in servers for found in one.net_connections("tcp")]
+    servers = [process for process in processes if session in " ".join(process.info["cmdline"] or ())]
+    connections = [found for process in servers for found in process.net_connections("tcp")]
     ports = {found.laddr.port for found in connections if found.status == psutil.CONN_LISTEN}
     assert int(ray_cluster.get_runtime_context().gcs_address.rpartition(":")[2]) in ports
-    here = address_in_the_network()
+    here = external_address()
     for port in ports if here is not None else ():
         with socket.socket() as probe:
             assert probe.connect_ex((here, port)) != 0, port
@@ -99,17 +104,17 @@ def test_no_port_is_open_to_the_network_and_doctor_finds_nothing(ray_cluster: An
     assert not any(f" {server.pid}" in found for server in servers), found
 
 
-@pytest.mark.parametrize("own", [None, "f" * 64])
+@pytest.mark.parametrize("user_token", [None, "f" * 64])
 def test_token_is_generated_if_the_user_has_none(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, own: str | None
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user_token: str | None
 ) -> None:
-    if own is not None:
+    if user_token is not None:
         (tmp_path / ".ray").mkdir()
-        (tmp_path / ".ray" / "auth_token").write_text(own)
+        (tmp_path / ".ray" / "auth_token").write_text(user_token)
     for name in ("RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"):
         monkeypatch.setenv(name, "")
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("ray.init", lambda **options: None)
     start_ray()
-    assert len(os.environ.get("RAY_AUTH_TOKEN", "")) == (64 if own is None else 0)
+    assert len(os.environ.get("RAY_AUTH_TOKEN", "")) == (64 if user_token is None else 0)

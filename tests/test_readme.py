@@ -1,4 +1,4 @@
-"""The code and the commands of the documentation run as they stand."""
+"""The code and commands in the documentation run as written."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ NAMES = ("README.md", *(f"docs/{page}.md" for page in MANUAL))
 TEXTS = {name: (ROOT / name).read_text() for name in NAMES}
 BLOCKS = re.findall(r"\*\*([^*\n]+)\*\*\n\n```python\n((?:.*\n)*?)```", "\n".join(TEXTS.values()))
 
-OWN_CODE = re.findall(
+CUSTOM_EXAMPLES = re.findall(
     r"^`(\w+)\.py`:\n\n```python\n((?:.*\n)*?)```\n\n```bash\npython -m camac_dra\.run ((?:.*\n)*?)```",
     TEXTS["docs/custom.md"],
     re.MULTILINE,
 )
-FEW = ["--training.num_episodes", "8", "--training.evaluation_episodes", "2", "--quiet"]
+SHORT_RUN = ["--training.num_episodes", "8", "--training.evaluation_episodes", "2", "--quiet"]
 
 
 def commands(text: str) -> list[list[str]]:
-    """Return the arguments of each call of the program, in blocks and within sentences."""
+    """Return the arguments of each ``camac_dra.run`` command in code blocks and inline code."""
     blocks = re.findall(r"```bash\n(.*?)```", text, re.DOTALL)
     sentences = re.findall(
         r"`(python -m camac_dra\.run[^`]*)`", re.sub(r"```.*?```", "", text, flags=re.DOTALL)
@@ -46,9 +46,9 @@ def commands(text: str) -> list[list[str]]:
     return [words[words.index("camac_dra.run") + 1 :] for words in called]
 
 
-def test_there_are_quick_starts() -> None:
+def test_examples_are_extracted_from_the_docs() -> None:
     assert len(BLOCKS) >= 5
-    assert len(OWN_CODE) == 4
+    assert len(CUSTOM_EXAMPLES) == 4
 
 
 @pytest.mark.slow
@@ -59,7 +59,7 @@ def test_quick_start_runs(
     monkeypatch.chdir(root)
     exec(code, {"__name__": "__main__"})
     printed = capsys.readouterr().out
-    # A comment behind a print says what it prints.
+    # A trailing comment on a print call gives its expected output.
     for expected in re.findall(r"^print\(.*\)  # ([\[(].*)$", code, re.MULTILINE):
         assert expected in printed
 
@@ -69,10 +69,10 @@ PAGES = ["README.md", "CHANGELOG.md", "cluster/README.md", *DOCS]
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_links_and_pictures_lead_somewhere(page: str, root: Path) -> None:
+def test_links_and_images_are_not_broken(page: str, root: Path) -> None:
     links = re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", (root / page).read_text())
-    places = [(root / page).parent / link for link in links if not link.startswith("http")]
-    assert [place for place in places if not place.exists()] == []
+    targets = [(root / page).parent / link for link in links if not link.startswith("http")]
+    assert [place for place in targets if not place.exists()] == []
     for file, anchor in re.findall(r"\]\(([\w./]*)#([\w-]+)\)", (root / page).read_text()):
         text = ((root / page).parent / file if file else root / page).read_text()
         headings = re.findall(r"^#+ (.+)", text, re.MULTILINE)
@@ -80,14 +80,14 @@ def test_links_and_pictures_lead_somewhere(page: str, root: Path) -> None:
 
 
 @pytest.mark.parametrize("name", TEXTS)
-def test_files_that_are_named_exist(name: str, root: Path) -> None:
+def test_files_mentioned_in_the_docs_exist(name: str, root: Path) -> None:
     named = set(re.findall(r"\b(?:rllib_configs|cluster|experiments|docs|camac_dra)/[\w./]+\w", TEXTS[name]))
     assert named
     missing = [name for name in named if not (root / name).exists()]
     assert missing == []
 
 
-def test_the_map_of_the_code_names_files_that_exist(root: Path) -> None:
+def test_source_files_mentioned_in_the_development_guide_exist(root: Path) -> None:
     named = re.findall(r"`([\w/]+\.py)`", (root / "docs" / "development.md").read_text())
     files = [path.as_posix() for top in ("camac_dra", "tests") for path in (root / top).rglob("*.py")]
     files += [path.as_posix() for path in root.glob("*.py")]
@@ -95,38 +95,40 @@ def test_the_map_of_the_code_names_files_that_exist(root: Path) -> None:
     assert [name for name in named if not any(file.endswith(f"/{name}") for file in files)] == []
 
 
-def test_the_guide_says_what_each_rule_in_the_results_does() -> None:
+def test_guide_describes_every_heuristic() -> None:
     for name, rule in HEURISTICS.items():
         assert f"| `{name}` | {rule.description} |" in TEXTS["docs/guide.md"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
-def test_commands_are_understood(page: str, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every option and every setting in them exists, and goes with the configuration that is named."""
-    understood = []
+def test_documented_commands_have_valid_arguments(
+    page: str, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Every option and setting in a command exists, and is valid for the configuration that it names."""
+    validated = []
 
-    def understand(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-        config = getattr(known, "config", None)
+    def validate(options: argparse.Namespace, overrides: dict[str, Any]) -> int:
+        config = getattr(options, "config", None)
         if config is None or config in SHIPPED or (root / config).exists():
-            build_config(config, overrides, getattr(known, "size", None))
-        understood.append(known.command)
+            build_config(config, overrides, getattr(options, "size", None))
+        validated.append(options.command)
         return 0
 
     monkeypatch.chdir(root)
     monkeypatch.setattr(
-        run, "COMMANDS", {name: replace(one, run=understand) for name, one in run.COMMANDS.items()}
+        run, "COMMANDS", {name: replace(entry, run=validate) for name, entry in run.COMMANDS.items()}
     )
-    given = commands((root / page).read_text())
-    assert [words for words in given if main(words) != 0] == []
-    assert len(understood) == len(given)
+    documented = commands((root / page).read_text())
+    assert [words for words in documented if main(words) != 0] == []
+    assert len(validated) == len(documented)
 
 
 @pytest.mark.slow
-def test_the_way_from_data_to_agents_at_work(
+def test_readme_commands_run_from_data_to_deployment(
     tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """All commands of the README, one after the other; studies have tests of their own."""
+    """Run the README's commands in sequence, except for ``benchmark`` and ``scenarios``, tested elsewhere."""
     times = [f"2026-01-{1 + hour // 24:02}T{hour % 24:02}:00" for hour in range(240)]
     rows = [
         f"{time},{team},{jobs},{1 + (hour + shift) % 24}"
@@ -148,15 +150,17 @@ def test_the_way_from_data_to_agents_at_work(
         if words[0] in ("benchmark", "scenarios"):
             continue
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
-        assert main([*words, *(FEW if words[0].startswith("--") else [])]) == 0
+        assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
     assert done == ["init", "--config", "deploy", "plan", "deploy"]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("module", "code", "arguments"), OWN_CODE, ids=[module for module, _, _ in OWN_CODE])
-def test_code_of_ones_own_trains(
+@pytest.mark.parametrize(
+    ("module", "code", "arguments"), CUSTOM_EXAMPLES, ids=[module for module, _, _ in CUSTOM_EXAMPLES]
+)
+def test_custom_code_examples_train_successfully(
     module: str,
     code: str,
     arguments: str,
@@ -164,9 +168,9 @@ def test_code_of_ones_own_trains(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """From a folder that has the file and nothing else."""
+    """Each example runs from a folder that contains only its file."""
     (tmp_path / f"{module}.py").write_text(code)
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    assert main([*shlex.split(arguments.replace("\\\n", "")), *FEW]) == 0
+    assert main([*shlex.split(arguments.replace("\\\n", "")), *SHORT_RUN]) == 0
     assert "trained" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""The repository keeps its own promises: locked versions, commands, package data, readable files."""
+"""Repository hygiene: locked versions, make targets, package metadata and file formats."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ from packaging.version import Version
 
 import camac_dra
 
-# Without what an outer make (`make test ARGS=-x`) tells an inner one.
+# Drop the variables that an outer make (`make test ARGS=-x`) would pass to an inner one.
 OUTER = ("MAKE", "MFLAGS", "ARGS", "TESTS", "VENV")
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(OUTER)}
 
 
-def locked(path: Path) -> dict[str, Requirement]:
-    """Return the requirements of a lock file by canonical name, those of files it includes too."""
-    found: dict[str, Requirement] = {}
+def read_lock_file(path: Path) -> dict[str, Requirement]:
+    """Return a lock file's requirements by canonical name, including those of the files it includes."""
+    requirements: dict[str, Requirement] = {}
     for line in path.read_text().splitlines():
         line = line.strip()
         if line.startswith("-r "):
-            found |= locked(path.parent / line[3:])
+            requirements |= read_lock_file(path.parent / line[3:])
         elif line and not line.startswith("#"):
             requirement = Requirement(line)
-            found[canonicalize_name(requirement.name)] = requirement
-    return found
+            requirements[canonicalize_name(requirement.name)] = requirement
+    return requirements
 
 
 def tracked_files(root: Path) -> list[Path]:
-    """Return what git tracks, or, without git, what the packages and tests have."""
+    """Return the files tracked by git or, without git, the Python files of the package and the tests."""
     try:
         listing = subprocess.run(
             ["git", "ls-files"], cwd=root, capture_output=True, text=True, check=True
@@ -51,7 +51,7 @@ def tracked_files(root: Path) -> list[Path]:
 
 @pytest.fixture(scope="module")
 def metadata(root: Path, tmp_path_factory: pytest.TempPathFactory) -> importlib.metadata.Distribution:
-    """Return what setup.py says of the package."""
+    """Return the package metadata that setup.py generates."""
     folder = tmp_path_factory.mktemp("metadata")
     command = [sys.executable, "setup.py", "-q", "egg_info", "--egg-base", str(folder)]
     result = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=120)
@@ -60,26 +60,26 @@ def metadata(root: Path, tmp_path_factory: pytest.TempPathFactory) -> importlib.
 
 
 def test_every_requirement_is_locked_to_one_version(root: Path) -> None:
-    for name, requirement in locked(root / "requirements-dev.txt").items():
+    for name, requirement in read_lock_file(root / "requirements-dev.txt").items():
         (specifier,) = requirement.specifier
         assert specifier.operator == "==", f"{name}: {requirement}"
         assert "*" not in specifier.version
-        assert requirement.url is None, "no addresses"
+        assert requirement.url is None, "requirements must not use URLs"
 
 
 @pytest.mark.parametrize("name", ["requirements.txt", "requirements-dev.txt"])
-def test_lock_names_no_places(root: Path, name: str) -> None:
+def test_lock_file_contains_no_urls_or_local_paths(root: Path, name: str) -> None:
     text = (root / name).read_text()
     assert not re.search(r"https?:|file:|--index|--find|-e |\+", text)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["requirements.txt", "requirements-dev.txt"])
-def test_lock_has_everything_that_locked_packages_need(root: Path, name: str) -> None:
-    """Follow the installed packages' own requirements: each must be locked, and in a version that fits."""
-    lock = locked(root / name)
+def test_lock_file_includes_all_transitive_dependencies(root: Path, name: str) -> None:
+    """Each requirement of an installed package must be locked at a compatible version."""
+    lock = read_lock_file(root / name)
     missing = []
-    misfit = []
+    incompatible = []
     for requirement in lock.values():
         if requirement.marker is not None and not requirement.marker.evaluate():
             continue
@@ -88,20 +88,22 @@ def test_lock_has_everything_that_locked_packages_need(root: Path, name: str) ->
             extras = requirement.extras or {""}
             if needed.marker and not any(needed.marker.evaluate({"extra": extra}) for extra in extras):
                 continue
-            found = lock.get(canonicalize_name(needed.name))
-            if found is None:
+            locked_requirement = lock.get(canonicalize_name(needed.name))
+            if locked_requirement is None:
                 missing.append(f"{requirement.name} needs {needed}")
-            elif not needed.specifier.contains(next(iter(found.specifier)).version, prereleases=True):
-                misfit.append(f"{requirement.name} needs {needed}, locked is {found}")
-    # torch's build for CUDA brings libraries of its own, which a build for the CPU must not bring.
+            elif not needed.specifier.contains(
+                next(iter(locked_requirement.specifier)).version, prereleases=True
+            ):
+                incompatible.append(f"{requirement.name} needs {needed}, locked is {locked_requirement}")
+    # torch's CUDA build depends on extra libraries, which must not be installed with the CPU build.
     missing = [line for line in missing if not re.match(r"torch needs (nvidia|cuda|triton)", line)]
     assert missing == []
-    assert misfit == []
+    assert incompatible == []
 
 
-def test_installed_versions_are_the_locked_ones(root: Path) -> None:
+def test_installed_versions_match_the_lock_file(root: Path) -> None:
     differing = {}
-    for name, requirement in locked(root / "requirements-dev.txt").items():
+    for name, requirement in read_lock_file(root / "requirements-dev.txt").items():
         if requirement.marker is None or requirement.marker.evaluate():
             installed = importlib.metadata.version(name)
             if not requirement.specifier.contains(Version(installed).public):
@@ -110,14 +112,14 @@ def test_installed_versions_are_the_locked_ones(root: Path) -> None:
 
 
 @pytest.mark.slow
-def test_ranges_of_the_package_hold_the_locked_versions(
+def test_dependency_ranges_include_the_locked_versions(
     root: Path, metadata: importlib.metadata.Distribution
 ) -> None:
-    lock = locked(root / "requirements-dev.txt")
+    lock = read_lock_file(root / "requirements-dev.txt")
     for text in metadata.requires or ():
         requirement = Requirement(text)
         version = next(iter(lock[canonicalize_name(requirement.name)].specifier)).version
-        assert requirement.specifier.contains(version), f"{requirement} does not hold {version}"
+        assert requirement.specifier.contains(version), f"{requirement} does not allow {version}"
 
 
 @pytest.mark.slow
@@ -130,7 +132,7 @@ def test_ranges_of_the_package_hold_the_locked_versions(
         ("matplotlib", "3.10.6"),  # warns at import with current pyparsing
     ],
 )
-def test_ranges_exclude_versions_that_are_known_to_fail(
+def test_dependency_ranges_exclude_known_broken_versions(
     metadata: importlib.metadata.Distribution, name: str, version: str
 ) -> None:
     ranges = {needed.name: needed.specifier for needed in map(Requirement, metadata.requires or ())}
@@ -138,7 +140,9 @@ def test_ranges_exclude_versions_that_are_known_to_fail(
 
 
 @pytest.mark.slow
-def test_metadata_say_what_is_promised(metadata: importlib.metadata.Distribution) -> None:
+def test_metadata_declares_the_version_extras_license_and_python_range(
+    metadata: importlib.metadata.Distribution,
+) -> None:
     assert metadata.version == camac_dra.__version__
     assert {"test", "dev", "pettingzoo"} == set(metadata.metadata.get_all("Provides-Extra") or ())
     assert metadata.metadata["License"] == "MIT"
@@ -149,7 +153,7 @@ def test_metadata_say_what_is_promised(metadata: importlib.metadata.Distribution
     assert not pythons.contains("3.15.0")
 
 
-def test_torch_is_pinned_without_a_build(root: Path) -> None:
+def test_torch_is_pinned_without_a_build_suffix(root: Path) -> None:
     assert "torch==2.13.0" in (root / "requirements.txt").read_text().splitlines()
 
 
@@ -158,7 +162,7 @@ def test_package_is_typed(root: Path) -> None:
 
 
 @pytest.mark.slow
-def test_make_alone_lists_every_command(root: Path) -> None:
+def test_make_without_a_target_lists_every_command(root: Path) -> None:
     result = subprocess.run(["make"], cwd=root, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
     assert result.returncode == 0, result.stderr
     for command in (
@@ -177,7 +181,7 @@ def test_make_alone_lists_every_command(root: Path) -> None:
 
 
 @pytest.mark.slow
-def test_make_refuses_an_old_python(root: Path, tmp_path: Path) -> None:
+def test_make_rejects_an_unsupported_python_version(root: Path, tmp_path: Path) -> None:
     old = tmp_path / "python3"
     old.write_text("#!/bin/sh\nexit 1\n")
     old.chmod(0o755)
@@ -188,7 +192,7 @@ def test_make_refuses_an_old_python(root: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "venv").exists()
 
 
-def test_readme_has_the_two_commands(root: Path) -> None:
+def test_readme_mentions_make_run_and_make_test(root: Path) -> None:
     text = (root / "README.md").read_text()
     assert re.search(r"^make run\b", text, re.MULTILINE)
     assert re.search(r"^make test\b", text, re.MULTILINE)
@@ -196,7 +200,7 @@ def test_readme_has_the_two_commands(root: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failing", ["install-dev", "test", "check", "nothing"])
-def test_continuous_integration_checks_everything_and_fails_when_a_part_fails(
+def test_ci_script_runs_every_step_and_fails_if_any_step_fails(
     root: Path, tmp_path: Path, failing: str
 ) -> None:
     (tmp_path / ".ci").mkdir()
@@ -211,7 +215,7 @@ def test_continuous_integration_checks_everything_and_fails_when_a_part_fails(
     assert done == ({"install-dev"} if failing == "install-dev" else parts)
 
 
-def test_make_check_runs_both_tiers_the_node_tests_and_the_linters(root: Path, tmp_path: Path) -> None:
+def test_make_check_runs_all_tests_and_linters(root: Path, tmp_path: Path) -> None:
     def dry_run(*options: str) -> str:
         command = ["make", "--dry-run", *options, "check", f"VENV={tmp_path}"]
         return subprocess.check_output(command, cwd=root, env=ENVIRONMENT, text=True, timeout=60)
@@ -224,33 +228,35 @@ def test_make_check_runs_both_tiers_the_node_tests_and_the_linters(root: Path, t
     assert [part for part in (fast, *others) if part not in after_fast_tier] == [fast]
 
 
-def test_all_tools_are_told_the_same_line_length(root: Path) -> None:
+def test_all_tools_use_the_same_line_length(root: Path) -> None:
     tools = tomllib.loads((root / "pyproject.toml").read_text())["tool"]
     lengths = tools["ruff"], tools["black"], tools["isort"], tools["pylint"]["format"]
-    assert [next(value for key, value in one.items() if "length" in key) for one in lengths] == [110] * 4
+    assert [next(value for key, value in section.items() if "length" in key) for section in lengths] == [
+        110
+    ] * 4
     assert tools["pytest"]["ini_options"]["filterwarnings"][0] == "error"
 
 
-def test_text_files_end_lines_as_unix_does_and_do_not_name_this_folder(root: Path) -> None:
+def test_text_files_have_unix_line_endings_and_no_checkout_path(root: Path) -> None:
     suffixes = (".py", ".toml", ".txt", ".md", ".yaml", ".yml", ".json", "")
     carriage_returns = []
-    names_this_folder = []
-    unended = []
+    absolute_paths = []
+    missing_final_newline = []
     for path in tracked_files(root):
-        if path.suffix in suffixes and "data" not in path.relative_to(root).parts:  # data stay as they came
+        if path.suffix in suffixes and "data" not in path.relative_to(root).parts:  # keep data unmodified
             content = path.read_bytes()
             carriage_returns += [path] if b"\r" in content else []
-            names_this_folder += [path] if str(root).encode() in content else []
-            unended += [path] if content and not content.endswith(b"\n") else []
-    assert (carriage_returns, names_this_folder, unended) == ([], [], [])
+            absolute_paths += [path] if str(root).encode() in content else []
+            missing_final_newline += [path] if content and not content.endswith(b"\n") else []
+    assert (carriage_returns, absolute_paths, missing_final_newline) == ([], [], [])
 
 
-def test_configurations_are_yaml_that_other_tools_read(root: Path) -> None:
+def test_configurations_are_standard_yaml(root: Path) -> None:
     for path in (root / "rllib_configs").glob("*.yaml"):
         assert isinstance(yaml.safe_load(path.read_text()), dict), path
 
 
-def test_changelog_and_license(root: Path) -> None:
+def test_changelog_and_license_are_up_to_date(root: Path) -> None:
     assert f"## {camac_dra.__version__}" in (root / "CHANGELOG.md").read_text()
     license_text = (root / "LICENSE").read_text()
     assert license_text.startswith("MIT License\n\nCopyright (c) 2024 Mudd Sair Sharif and contributors")

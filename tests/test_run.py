@@ -122,7 +122,7 @@ def test_tables_print_on_an_ascii_terminal(finished: Path, monkeypatch: pytest.M
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "none"]) == 0
     written = sys.stdout.buffer.getvalue().decode("ascii")  # type: ignore[attr-defined]
     assert re.search(r"\n -+\n trained ", written)
-    assert "\u2500" in (finished / "comparison.txt").read_text(encoding="utf-8"), "files keep all signs"
+    assert "\u2500" in (finished / "comparison.txt").read_text(encoding="utf-8"), "files keep Unicode"
 
 
 @pytest.mark.slow
@@ -171,7 +171,7 @@ def test_record_saves_observations_and_actions(finished: Path, tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_episodes_seed_heuristics_and_problem_can_be_chosen(
+def test_evaluate_accepts_episode_seed_heuristic_and_config_options(
     finished: Path, tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     target = tmp_path / "figures.json"
@@ -191,8 +191,8 @@ def test_episodes_seed_heuristics_and_problem_can_be_chosen(
     assert [row["name"] for row in plain["rows"]] == ["trained", "greedy", "fair_share"]
     assert (plain["num_episodes"], plain["seed"]) == (3, 7)
     assert main([*arguments, "--config", small, "--environment.contention", "0"]) == 0
-    calm = json.loads(target.read_text())
-    assert calm["rows"][1]["measures"]["served"] > plain["rows"][1]["measures"]["served"]
+    uncontended = json.loads(target.read_text())
+    assert uncontended["rows"][1]["measures"]["served"] > plain["rows"][1]["measures"]["served"]
     assert "3 held-out episodes, seed 7" in capsys.readouterr().out
 
 
@@ -231,7 +231,7 @@ def stations(tmp_path: Path) -> str:
 
 
 @pytest.mark.slow
-def test_charging_heuristics_can_be_named(
+def test_charging_heuristics_can_be_selected_by_name(
     stations: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["--config", stations]) == 0
@@ -376,16 +376,16 @@ def test_doctor_prints_its_checks_and_sets_the_exit_code(
     status: doctor.Severity,
     code: int,
 ) -> None:
-    judged = []
+    checked = []
 
     def examine(config: Any) -> list[Check]:
-        judged.append(config)
+        checked.append(config)
         return [Check("memory", status, "4 GiB", "buy some")]
 
     monkeypatch.setattr(doctor, "run_doctor", examine)
     assert main(["doctor", "--config", small, "--num_workers", "3"]) == code
     assert "buy some" in capsys.readouterr().out
-    assert (judged[0].environment.num_agents, judged[0].training.num_workers) == (3, 3)
+    assert (checked[0].environment.num_agents, checked[0].training.num_workers) == (3, 3)
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["train", "--help"], ["--version"]])

@@ -64,21 +64,23 @@ def run_in_a_process(folder: Path, process_env: dict[str, str], *arguments: str)
 
 @pytest.mark.slow
 def test_train_compares_and_prints_result_paths_without_starting_ray(root: Path, tmp_path: Path) -> None:
-    """From a folder without configurations, as an installed package is used."""
+    """Runs in a folder without configuration files, like an installed package."""
     result = run_in_a_process(tmp_path, process_env(root), "--training.name", "mine", *settings(TINY))
     out = result.stdout
     for name in ("trained", "random", "greedy", "fair_share", "myopic", "receding_horizon"):
         assert re.search(rf"^ +{name} ", out, re.MULTILINE), out
     assert "The optimum is" in out
-    mine = Path("runs") / "mine"
-    assert f"Run:         {mine} (all metrics: comparison.json)\n" in out
-    assert f"--logdir {mine}\n" in out
-    assert re.search(rf"Best policy: {mine}/checkpoints/iteration_00000\d\n", out)
-    assert f"evaluate --checkpoint {mine}\n" in out
+    run_path = Path("runs") / "mine"
+    assert f"Run:         {run_path} (all metrics: comparison.json)\n" in out
+    assert f"--logdir {run_path}\n" in out
+    assert re.search(rf"Best policy: {run_path}/checkpoints/iteration_00000\d\n", out)
+    assert f"evaluate --checkpoint {run_path}\n" in out
     assert "100.0%" in result.stderr
     assert "WARNING" not in result.stderr
-    written = {path.name for path in (tmp_path / mine).iterdir() if not path.name.startswith(("events", "."))}
-    (reference,) = (tmp_path / mine).glob("best_rule_*")
+    written = {
+        path.name for path in (tmp_path / run_path).iterdir() if not path.name.startswith(("events", "."))
+    }
+    (reference,) = (tmp_path / run_path).glob("best_rule_*")
     assert written == {
         reference.name,
         "checkpoints",
@@ -92,11 +94,11 @@ def test_train_compares_and_prints_result_paths_without_starting_ray(root: Path,
         "report.html",
     }
     assert {path.name for path in tmp_path.iterdir()} == {"runs"}
-    metrics = json.loads((tmp_path / mine / "metrics.json").read_text())
+    metrics = json.loads((tmp_path / run_path / "metrics.json").read_text())
     assert metrics["status"] == "complete"
     evaluation = metrics["evaluation"]
     assert {"avg_reward", "std_reward", "success_rate", "share_of_oracle", "checkpoint"} <= evaluation.keys()
-    assert (tmp_path / mine / "comparison.txt").read_text() in out
+    assert (tmp_path / run_path / "comparison.txt").read_text() in out
 
 
 KILLED = """
@@ -109,9 +111,7 @@ train(build_config(sys.argv[1]), SignalAfter(5, signal.SIGKILL))
 
 @pytest.mark.slow
 def test_killed_run_resumes_bit_exactly(root: Path, tmp_path: Path) -> None:
-    """Killed with ``kill -9``; metrics, weights, optimisers, environments and
-    generators are compared exactly.
-    """
+    """After ``kill -9``, the metrics, weights, optimisers, environments and generators match exactly."""
     iterations = 8
     options = {
         "training.num_episodes": 4 * iterations,
@@ -135,8 +135,8 @@ def test_killed_run_resumes_bit_exactly(root: Path, tmp_path: Path) -> None:
     whole = tmp_path / "whole"
     assert len(metrics_of(killed)["curves"]["iteration"]) < iterations
     assert main(["resume", str(killed), "--quiet"]) == 0
-    given = settings({name: str(value) for name, value in options.items()})
-    assert main(["--config", str(small), "--quiet", "--training.name", "whole", *given]) == 0
+    overrides = settings({name: str(value) for name, value in options.items()})
+    assert main(["--config", str(small), "--quiet", "--training.name", "whole", *overrides]) == 0
     assert_same_training(killed, whole)
     assert metrics_of(killed)["curves"]["iteration"] == list(range(1, iterations + 1))
     rows = [json.loads((path / "comparison.json").read_text())["rows"] for path in (killed, whole)]
@@ -170,7 +170,7 @@ def test_signals_save_a_checkpoint_and_end_cleanly(
 
 @pytest.mark.slow
 @pytest.mark.exclusive
-def test_no_arguments_runs_the_main_job_and_settings_alone_run_train(root: Path, tmp_path: Path) -> None:
+def test_default_command_is_the_main_job_unless_settings_are_passed(root: Path, tmp_path: Path) -> None:
     def out(*arguments: str) -> str:
         done = subprocess.run(
             [sys.executable, "-m", "camac_dra.run", *arguments],
@@ -247,8 +247,8 @@ def test_full_disk_reports_an_error_and_keeps_the_last_checkpoint(
     monkeypatch.setattr("camac_dra.utils.reporting.progress.make_display", lambda quiet: FullDisk())
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     try:
-        own = ["--training.name", "r", "--training.output_dir", str(tmp_path), "--quiet"]
-        code = main(["--config", small, "--training.num_episodes", "100000", *own])
+        output_options = ["--training.name", "r", "--training.output_dir", str(tmp_path), "--quiet"]
+        code = main(["--config", small, "--training.num_episodes", "100000", *output_options])
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
     assert code == 2
@@ -269,12 +269,12 @@ def test_num_workers_starts_a_private_ray_instance(root: Path, tmp_path: Path, s
     metrics = json.loads((tmp_path / "runs" / "r" / "metrics.json").read_text())
     assert metrics["curves"]["env_steps"] == [80, 160]
     token = tmp_path / ".ray"
-    assert not token.exists(), "others may read it, and it changes how clusters start"
+    assert not token.exists(), "a token file could be read by other users, and changes how clusters start"
 
 
 @pytest.mark.slow
 def test_training_in_one_process_loads_neither_ray_nor_pandas(root: Path, tmp_path: Path) -> None:
-    """Each would add a quarter of a second to every start."""
+    """Importing either library would add a quarter of a second to every start."""
     program = """
 import sys
 from camac_dra import run

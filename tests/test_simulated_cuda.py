@@ -15,7 +15,7 @@ from tests.simulated_cuda import SimulatedCuda
 
 Operation = Callable[[torch.Tensor, torch.Tensor], Any]  # takes a GPU vector and a CPU vector
 
-REFUSED: dict[str, tuple[Operation, str]] = {
+REJECTED: dict[str, tuple[Operation, str]] = {
     "sum": (lambda gpu, cpu: gpu + cpu, "same device"),
     "result": (lambda gpu, cpu: gpu.exp()[:2] * cpu[:2], "same device"),
     "list": (lambda gpu, cpu: torch.cat([cpu, gpu]), "same device"),
@@ -43,9 +43,9 @@ ALLOWED: dict[str, tuple[Operation, str]] = {
 pytestmark = pytest.mark.usefixtures("cuda")
 
 
-@pytest.mark.parametrize("name", REFUSED)
-def test_mixing_devices_is_refused(name: str) -> None:
-    operation, message = REFUSED[name]
+@pytest.mark.parametrize("name", REJECTED)
+def test_mixing_devices_is_rejected(name: str) -> None:
+    operation, message = REJECTED[name]
     with pytest.raises((RuntimeError, TypeError), match=message):
         operation(torch.ones(3, device="cuda"), torch.ones(3))
 

@@ -16,7 +16,7 @@ NUMBER = re.compile(r"\d[\d,]*(?:\.\d+)?")
 
 
 def matches(expected: str, actual: str) -> bool:
-    """Return whether two lines have the same words, and numbers that differ no more than between machines."""
+    """Return whether two lines have the same words, and numbers within 15 %, since machines differ."""
     if NUMBER.sub("#", expected).split() != NUMBER.sub("#", actual).split():
         return False
     wanted, printed = (

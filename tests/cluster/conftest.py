@@ -8,7 +8,7 @@ import pytest
 from tests.cluster.nodes import nodes, why_unavailable
 
 
-def unavailable(reason):
+def skip_or_fail(reason):
     """Skip a test that cannot run on this machine, or fail it in CI."""
     if os.environ.get("CI"):
         pytest.fail(reason, pytrace=False)
@@ -18,26 +18,28 @@ def unavailable(reason):
 @pytest.fixture(scope="session")
 def needs():
     """Return a function that locates a required program, and skips or fails the test if it is missing."""
-    places = os.pathsep.join([*os.get_exec_path(), "/usr/sbin"])
-    return lambda name: shutil.which(name, path=places) or unavailable(f"needs {name}: make install-servers")
+    search_path = os.pathsep.join([*os.get_exec_path(), "/usr/sbin"])
+    return lambda name: (
+        shutil.which(name, path=search_path) or skip_or_fail(f"needs {name}: make install-servers")
+    )
 
 
 @pytest.fixture
 def machines():
     """Return three nodes without Ray; only the first has the project."""
     if reason := why_unavailable():
-        unavailable(reason)
-    with nodes() as made:
-        yield made
+        skip_or_fail(reason)
+    with nodes() as created:
+        yield created
 
 
 @pytest.fixture(scope="module")
 def cluster():
     """Return three Ray nodes with 1, 1 and 2 cores, the last with a fake GPU. Tests must leave them up."""
     if reason := why_unavailable():
-        unavailable(reason)
-    with nodes() as made:
-        made.start_ray(
+        skip_or_fail(reason)
+    with nodes() as created:
+        created.start_ray(
             {1: "--num-cpus=1 --metrics-export-port=8080", 2: "--num-cpus=1", 3: "--num-cpus=2 --num-gpus=1"}
         )
-        yield made
+        yield created

@@ -45,7 +45,7 @@ class Job:
     def check(self) -> bool:
         """Return True if the job is running, otherwise raise `RuntimeError` with its output."""
         if self._process.poll() is not None:
-            raise RuntimeError(f"it ended with {self._process.returncode}: {self.output()}")
+            raise RuntimeError(f"the job exited with code {self._process.returncode}: {self.output()}")
         return True
 
     def signal(self, name: str) -> None:
@@ -72,11 +72,11 @@ class Job:
 class Training(Job):
     """A training job that runs until it is stopped."""
 
-    def __init__(self, nodes: Nodes, options: str, copies: int = 8) -> None:
+    def __init__(self, nodes: Nodes, options: str, num_envs: int = 8) -> None:
         super().__init__(
-            nodes, f"{RUN} {ENDLESS} --training.num_envs {copies} --training.name {{name}} {options}"
+            nodes, f"{RUN} {ENDLESS} --training.num_envs {num_envs} --training.name {{name}} {options}"
         )
-        self._fragment = copies * STEPS  # env steps
+        self._fragment = num_envs * STEPS  # env steps
         self._loader: LegacyEventFileLoader | None = None
         self._iterations: list[tuple[float, int]] = []
         self._steps = 0
@@ -95,7 +95,7 @@ class Training(Job):
     def sampled_by(self, processes: int) -> float:
         """Wait for an iteration with the given number of sampling processes, and return its end time."""
         now = time.time()
-        return eventually(lambda: [at for at, found in self.iterations(now) if found == processes])[0]
+        return eventually(lambda: [at for at, count in self.iterations(now) if count == processes])[0]
 
     def speed(self, seconds: float) -> float:
         """Measure environment steps per second for the given duration."""
@@ -116,16 +116,16 @@ class Deploy(Job):
     def __init__(
         self, nodes: Nodes, options: str, node: int = 1, *, run: str = "trained", **variables: str
     ) -> None:
-        places = f"--checkpoint runs/{run} --log runs/{{name}} --json runs/{{name}}/summary.json"
-        super().__init__(nodes, f"{RUN} deploy {ON_CLUSTER} {places} {options}", node, **variables)
+        paths = f"--checkpoint runs/{run} --log runs/{{name}} --json runs/{{name}}/summary.json"
+        super().__init__(nodes, f"{RUN} deploy {ON_CLUSTER} {paths} {options}", node, **variables)
 
     def decisions(self) -> list[set[str]]:
         """Return the set of ``decided_by`` values for each step so far."""
-        found: dict[str, set[str]] = {}
+        by_step: dict[str, set[str]] = {}
         path = self.folder / "decisions.csv"
         for row in csv.DictReader(path.read_text().rpartition("\n")[0].splitlines() if path.exists() else ()):
-            found.setdefault(row["step"], set()).add(row["decided_by"])
-        return [who - {"absent"} for who in found.values()]
+            by_step.setdefault(row["step"], set()).add(row["decided_by"])
+        return [deciders - {"absent"} for deciders in by_step.values()]
 
     def undisturbed(self, count: int = 3) -> None:
         """Wait for ``count`` consecutive steps in which every agent made its own decision."""
@@ -141,7 +141,7 @@ class Deploy(Job):
 def train_to_deploy(nodes: Nodes, node: int = 1) -> None:
     """Create ``runs/trained`` on a node by training twelve agents under distributed consensus."""
     problem = "--environment.num_agents 12 --coordination.protocol distributed_consensus"
-    brief = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
-    code, output = nodes.run(node, f"{RUN} {problem} {brief} --training.name trained")
+    short_run = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
+    code, output = nodes.run(node, f"{RUN} {problem} {short_run} --training.name trained")
     if code:
         raise RuntimeError(output)

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
-Found = TypeVar("Found")
+Result = TypeVar("Result")
 
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "tests" / "tools" / "nodes.sh"
@@ -31,19 +31,19 @@ PROJECT = "camac-dra"  # in the home folder
 def why_unavailable() -> str | None:
     """Return the reason why nodes cannot be created on this machine, or None if they can."""
     if sys.platform != "linux" or os.geteuid() != 0:
-        return "needs root on Linux, to make network namespaces"
+        return "needs root on Linux, to create network namespaces"
     missing = [name for name in ("ip", "unshare", "nsenter", "pgrep") if shutil.which(name) is None]
     return f"needs {', '.join(missing)}: install iproute2, util-linux and procps" if missing else None
 
 
-def eventually(look: Callable[[], Found], seconds: float = 120.0) -> Found:
-    """Poll ``look()`` and return its first truthy result, or raise `TimeoutError`."""
+def eventually(condition: Callable[[], Result], seconds: float = 120.0) -> Result:
+    """Poll ``condition()`` and return its first truthy result, or raise `TimeoutError`."""
     deadline = time.monotonic() + seconds
-    while not (found := look()):
+    while not (result := condition()):
         if time.monotonic() > deadline:
-            raise TimeoutError(f"still {found!r} after {seconds:g} s")
+            raise TimeoutError(f"the condition still returned {result!r} after {seconds:g} s")
         time.sleep(0.2)
-    return found
+    return result
 
 
 class Nodes:
@@ -51,18 +51,25 @@ class Nodes:
 
     def __init__(self, base: Path) -> None:
         self._base = base
-        own = {"BASE": base, "VENV": sys.prefix, "HIDE": ROOT, "PREFIX": f"camac{secrets.token_hex(3)}n"}
+        script_variables = {
+            "BASE": base,
+            "VENV": sys.prefix,
+            "HIDE": ROOT,
+            "PREFIX": f"camac{secrets.token_hex(3)}n",
+        }
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith(("RAY_", "AWS_"))
         }
         # Commands get the cluster's settings except its token mode, which they must detect themselves.
         shared = {name: value for name, value in SETTINGS.items() if name != "RAY_AUTH_MODE"}
-        self._variables = inherited | shared | {"OMP_NUM_THREADS": "1"} | {k: str(v) for k, v in own.items()}
+        self._variables = (
+            inherited | shared | {"OMP_NUM_THREADS": "1"} | {k: str(v) for k, v in script_variables.items()}
+        )
         self._started: dict[int, tuple[str, Mapping[str, str]]] = {}  # how Ray was started on each
 
-    def do(self, *words: object) -> None:
-        """Call the script, as in ``do("cut", 2)``."""
-        subprocess.run([SCRIPT, *map(str, words)], env=self._variables, check=True, timeout=120)
+    def do(self, *arguments: object) -> None:
+        """Run ``tests/tools/nodes.sh`` with these arguments, such as ``do("cut", 2)``."""
+        subprocess.run([SCRIPT, *map(str, arguments)], env=self._variables, check=True, timeout=120)
 
     def home(self, node: int = 1) -> Path:
         """Return the host path of a node's home folder."""
@@ -75,10 +82,10 @@ class Nodes:
 
     def start(self, node: int, command: str, log: Path, **variables: str) -> subprocess.Popen[bytes]:
         """Start a shell command on a node, in its copy of the project if any; output goes to ``log``."""
-        words = [str(SCRIPT), "sh", str(node), "bash", "-c", f"cd {PROJECT} 2>/dev/null; {command}"]
+        arguments = [str(SCRIPT), "sh", str(node), "bash", "-c", f"cd {PROJECT} 2>/dev/null; {command}"]
         with log.open("wb") as file:
             return subprocess.Popen(
-                words, env=self._variables | variables, stdin=subprocess.DEVNULL, stdout=file, stderr=file
+                arguments, env=self._variables | variables, stdin=subprocess.DEVNULL, stdout=file, stderr=file
             )
 
     def run(self, node: int, command: str, seconds: float = 280.0, **variables: str) -> tuple[int, str]:
@@ -93,7 +100,7 @@ class Nodes:
 
     def start_ray(self, options: Mapping[int, str], **variables: str) -> None:
         """Start Ray on the given nodes, with extra ``ray start`` options per node. Node 1 is the head."""
-        self._started |= {node: (own, variables) for node, own in options.items()}
+        self._started |= {node: (extra_options, variables) for node, extra_options in options.items()}
         if 1 in options:
             self._start_ray(1)
         with ThreadPoolExecutor() as pool:
@@ -105,10 +112,10 @@ class Nodes:
         self._start_ray(node)
 
     def _start_ray(self, node: int) -> None:
-        own, variables = self._started[node]
+        extra_options, variables = self._started[node]
         role = "--head --port=6379 --include-dashboard=false" if node == 1 else f"--address={HEAD}"
         size = "--num-cpus=2 --memory=4000000000 --object-store-memory=300000000"
-        command = f"cd; ray start {role} --node-ip-address=10.77.0.{node} {size} {own}"
+        command = f"cd; ray start {role} --node-ip-address=10.77.0.{node} {size} {extra_options}"
         code, output = self.run(node, command, 120.0, **SETTINGS, **variables)
         if code:
             raise RuntimeError(f"Ray did not start on node {node}: {output}")
@@ -117,10 +124,10 @@ class Nodes:
 @contextmanager
 def nodes(count: int = 3) -> Iterator[Nodes]:
     """Boot ``count`` nodes without Ray, and remove them on exit."""
-    made = Nodes(Path(tempfile.mkdtemp(prefix="nodes")))
+    created = Nodes(Path(tempfile.mkdtemp(prefix="nodes")))
     try:
-        made.do("up", count)
-        made.install(1)
-        yield made
+        created.do("up", count)
+        created.install(1)
+        yield created
     finally:
-        made.do("down")
+        created.do("down")

@@ -32,7 +32,7 @@ def test_rsync_excludes_no_folder_of_the_package(name):
     assert [folder for folder in packages if any(folder.match(pattern) for pattern in patterns)] == []
 
 
-def test_aws_gpu_head_has_its_own_image_and_only_samplers_autoscale():
+def test_aws_config_with_a_gpu_head_uses_a_gpu_image_and_autoscales_only_samplers():
     from ray.autoscaler._private.util import prepare_config, validate_config
 
     text = (FOLDER / "aws.yaml").read_text()
@@ -79,8 +79,8 @@ def test_image_uses_the_locked_ray_version_and_cluster_settings():
 
 def test_rayjob_entry_point_is_a_valid_command(monkeypatch):
     *_, job = yaml.safe_load_all((FOLDER / "rayjob.yaml").read_text())
-    given = []
-    checked = run.Command(lambda known, _: given.append(known) or 0, "", run.COMMANDS["train"].arguments)
+    parsed = []
+    checked = run.Command(lambda options, _: parsed.append(options) or 0, "", run.COMMANDS["train"].arguments)
     monkeypatch.setitem(run.COMMANDS, "train", checked)
     assert run.main(shlex.split(job["spec"]["entrypoint"])[3:]) == 0
-    assert given[0].storage
+    assert parsed[0].storage

@@ -19,19 +19,19 @@ OPTIONS = (
 )
 
 
-def result(run):
+def episode_rewards(run):
     return json.loads((run / "metrics.json").read_text())["training"]["episode_rewards"]
 
 
 @pytest.fixture(scope="module")
-def on_a_laptop(tmp_path_factory):
+def local_rewards(tmp_path_factory):
     folder = tmp_path_factory.mktemp("laptop")
     command = f"{sys.executable}{RUN.removeprefix('python')} {OPTIONS} --training.output_dir {folder}"
     subprocess.run(command.split(), cwd=ROOT, check=True, capture_output=True, timeout=280)
-    return result(folder / "same")
+    return episode_rewards(folder / "same")
 
 
-def test_ray_submit_and_job_submit_match_a_local_run(machines, needs, on_a_laptop):
+def test_ray_submit_and_job_submit_match_a_local_run(machines, needs, local_rewards):
     needs("rsync")
     config = yaml.safe_load((ROOT / "cluster" / "local.yaml").read_text())
     config["provider"] |= {"head_ip": "10.77.0.2", "worker_ips": ["10.77.0.3"]}
@@ -57,15 +57,15 @@ def test_ray_submit_and_job_submit_match_a_local_run(machines, needs, on_a_lapto
     eventually(lambda: "/4.0 CPU" in machines.run(2, "ray status", RAY_AUTH_MODE="token")[1])
     output = run(1, f"ray submit mine.yaml experiments/train.py -- {OPTIONS}")
     assert "Results:     n2:/root/runs/same" in output
-    assert result(machines.home(2) / "runs" / "same") == on_a_laptop
+    assert episode_rewards(machines.home(2) / "runs" / "same") == local_rewards
 
     shutil.rmtree(machines.home(2) / "runs")
     job = "ray job submit --address http://127.0.0.1:8265 --working-dir . --"
     assert "Results:     n2:/root/runs/same" in run(2, f"{job} {RUN} {OPTIONS}")
-    assert result(machines.home(2) / "runs" / "same") == on_a_laptop
+    assert episode_rewards(machines.home(2) / "runs" / "same") == local_rewards
 
 
-def test_sbatch_matches_a_local_run(machines, needs, on_a_laptop):
+def test_sbatch_matches_a_local_run(machines, needs, local_rewards):
     for program in ("slurmctld", "munged"):
         needs(program)
     for node in (1, 2):
@@ -77,7 +77,7 @@ def test_sbatch_matches_a_local_run(machines, needs, on_a_laptop):
 
     code, output = machines.run(1, f"{sbatch} cluster/slurm.sh {OPTIONS}")
     assert code == 0, output + (project / "job.log").read_text()
-    assert result(project / "runs" / "same") == on_a_laptop
+    assert episode_rewards(project / "runs" / "same") == local_rewards
     for node in (1, 2):
         eventually(lambda node=node: machines.run(node, "pgrep -x 'raylet|gcs_server'")[0] == 1)
 

@@ -38,7 +38,7 @@ def two_nodes() -> Iterator[str]:
     """Start two token-protected raylets on separate loopback addresses. Only the second has CPUs."""
     process = subprocess.Popen(
         [sys.executable, "-c", NODES],
-        env={**_surroundings(), "RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": TOKEN},
+        env={**_node_environment(), "RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": TOKEN},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -49,7 +49,7 @@ def two_nodes() -> Iterator[str]:
         process.communicate()
 
 
-def _surroundings() -> dict[str, str]:
+def _node_environment() -> dict[str, str]:
     """Return the environment variables of a node with the project installed and no Ray address or token."""
     others = {name: value for name, value in os.environ.items() if not name.startswith("RAY_A")}
     return {**others, "PYTHONPATH": str(ROOT)}
@@ -67,7 +67,7 @@ def _train(folder: Path, *arguments: str, **variables: str) -> subprocess.Comple
             str(folder),
         ],
         cwd=folder,
-        env={**_surroundings(), **variables},
+        env={**_node_environment(), **variables},
         capture_output=True,
         text=True,
         timeout=240,
@@ -78,18 +78,33 @@ def _train(folder: Path, *arguments: str, **variables: str) -> subprocess.Comple
 @pytest.mark.timeout(400)
 def test_trains_on_a_cluster_of_two_nodes(two_nodes: str, tmp_path: Path) -> None:
     """Covers a token in the home folder, a local user module, and more workers than cores."""
-    where = {"HOME": str(tmp_path), "PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
-    few = ["--num_workers", "3", "--training.num_episodes", "8", "--training.evaluation_time_limit", "0"]
-    run = ["--address", two_nodes, *few, "--config", str(CONFIG), "--environment.reward_fn", "mine.reward"]
+    locations = {"HOME": str(tmp_path), "PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
+    short_run = [
+        "--num_workers",
+        "3",
+        "--training.num_episodes",
+        "8",
+        "--training.evaluation_time_limit",
+        "0",
+    ]
+    run = [
+        "--address",
+        two_nodes,
+        *short_run,
+        "--config",
+        str(CONFIG),
+        "--environment.reward_fn",
+        "mine.reward",
+    ]
     (tmp_path / "mine.py").write_text("def reward(agent_id, allocation, resources):\n    return 1.0\n")
 
-    refused = _train(tmp_path, *run, **where)
+    refused = _train(tmp_path, *run, **locations)
     assert refused.returncode == 2
-    assert "RAY_AUTH_TOKEN or ~/.ray/auth_token has no token" in refused.stderr
+    assert "No token was found in RAY_AUTH_TOKEN or ~/.ray/auth_token" in refused.stderr
 
     (tmp_path / ".ray").mkdir()
     (tmp_path / ".ray" / "auth_token").write_text(TOKEN)
-    done = _train(tmp_path, *run, **where)
+    done = _train(tmp_path, *run, **locations)
     assert done.returncode == 0, done.stderr
     assert "3 cores are needed for sampling, and 2 are free: starting with 2" in done.stderr
     assert "is down" not in done.stderr
@@ -104,10 +119,10 @@ def test_config_path_falls_back_to_the_project_root(monkeypatch: pytest.MonkeyPa
     import train
 
     monkeypatch.chdir(tmp_path)
-    there = str(CONFIG)
-    assert train.with_found_config(["--config", "rllib_configs/test.yaml"]) == ["--config", there]
-    assert train.with_found_config(["--config=rllib_configs/test.yaml"]) == [f"--config={there}"]
-    assert train.with_found_config(["--config", "nowhere.yaml"]) == ["--config", "nowhere.yaml"]
+    absolute_path = str(CONFIG)
+    assert train.with_resolved_config(["--config", "rllib_configs/test.yaml"]) == ["--config", absolute_path]
+    assert train.with_resolved_config(["--config=rllib_configs/test.yaml"]) == [f"--config={absolute_path}"]
+    assert train.with_resolved_config(["--config", "nowhere.yaml"]) == ["--config", "nowhere.yaml"]
     (tmp_path / "rllib_configs").mkdir()
     (tmp_path / "rllib_configs" / "test.yaml").write_text("{}")
-    assert train.with_found_config(["--config", "rllib_configs/test.yaml"])[1] == "rllib_configs/test.yaml"
+    assert train.with_resolved_config(["--config", "rllib_configs/test.yaml"])[1] == "rllib_configs/test.yaml"

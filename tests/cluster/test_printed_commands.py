@@ -55,7 +55,7 @@ def sent_by_ray(words):
     return head.call_args.kwargs["cmd"]
 
 
-def delivered(command):
+def deliver_to_cluster(command):
     """Return the program on the cluster and its arguments; fail if a shell changes any on the way."""
     words = through_shell(command)
     assert words == shlex.split(command, comments=True), "the local shell changes the arguments"
@@ -67,8 +67,8 @@ def delivered(command):
     elif words[1] == "job":
         assert arrived == words[words.index("--") + 1 :], "the head's shell changes the arguments"
     else:
-        meant = [" ".join(shlex.split(word)) for word in words[words.index("--") + 1 :]]
-        assert arrived[2:] == meant, "the head's shell changes the arguments"
+        expected = [" ".join(shlex.split(word)) for word in words[words.index("--") + 1 :]]
+        assert arrived[2:] == expected, "the head's shell changes the arguments"
     return arrived
 
 
@@ -79,12 +79,12 @@ def training_options(words):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", printed_commands())
-def test_a_printed_command_delivers_valid_arguments(command, monkeypatch):
-    def check(known, overrides):
-        build_config(known.config, overrides, known.size)
+def test_documented_launcher_command_passes_valid_arguments_to_the_cluster(command, monkeypatch):
+    def check(options, overrides):
+        build_config(options.config, overrides, options.size)
         return 0
 
-    words = delivered(command)
+    words = deliver_to_cluster(command)
     if words[0] != "tensorboard":
         monkeypatch.chdir(ROOT)
         monkeypatch.setitem(run.COMMANDS, "train", run.Command(check, "", run.COMMANDS["train"].arguments))
@@ -92,15 +92,17 @@ def test_a_printed_command_delivers_valid_arguments(command, monkeypatch):
 
 
 @pytest.mark.slow
-def test_every_launcher_is_documented_and_urls_and_json_arrive_intact():
+def test_docs_cover_every_launcher_and_quote_urls_and_json_correctly():
     commands = printed_commands()
     assert len({re.match(LAUNCHER, command)[0] for command in commands}) == 4
     (quoted,) = (command for command in commands if command.startswith("ray submit") and URL in command)
-    assert {URL, "[64, 64]", '["search", "ads"]'} <= set(delivered(quoted))
+    assert {URL, "[64, 64]", '["search", "ads"]'} <= set(deliver_to_cluster(quoted))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [URL, f"'{URL}'", "'[64, 64]'", "'[64,64]'"])
 def test_insufficient_quoting_is_detected(value):
     with pytest.raises(AssertionError, match="shell"):
-        delivered(f"ray submit cluster/local.yaml experiments/train.py -- --storage {value} --num_workers 2")
+        deliver_to_cluster(
+            f"ray submit cluster/local.yaml experiments/train.py -- --storage {value} --num_workers 2"
+        )

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 TINY = "--config test --training.evaluation_time_limit 0"
 SCRAPE = """python -c 'from urllib.request import urlopen; print(urlopen("http://10.77.0.1:8080").read())'"""
 # Creates a marker file on every node that imports it.
-MINE = """
+REWARD_MODULE = """
 import pathlib
 (pathlib.Path.home() / "imported").touch()
 
@@ -35,12 +35,12 @@ def reward(agent_id, allocation, resources):
 """
 
 
-def own_problem(cluster):
+def write_custom_problem(cluster):
     """Write a demand table and a reward module on node 1, and return a config file that uses both."""
     folder = cluster.home() / PROJECT
     rows = [f"{step},agent_{agent},cpu,{1 + (step + agent) % 5}" for step in range(300) for agent in range(3)]
     (folder / "demand.csv").write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
-    (folder / "mine.py").write_text(MINE)
+    (folder / "mine.py").write_text(REWARD_MODULE)
     problem = {
         "num_agents": 3,
         "num_resources": 1,
@@ -55,7 +55,9 @@ def own_problem(cluster):
 
 def test_training_uses_all_nodes_and_survives_a_partition_and_node_loss(cluster):
     assert "No module named 'camac_dra'" in cluster.run(2, "python -c 'import camac_dra'")[1]
-    with Training(cluster, f"--config {own_problem(cluster)} --num_workers 4 {ON_CLUSTER}") as training:
+    with Training(
+        cluster, f"--config {write_custom_problem(cluster)} --num_workers 4 {ON_CLUSTER}"
+    ) as training:
         begun = training.sampled_by(4)
         assert all((cluster.home(node) / "imported").exists() for node in (1, 2, 3))
         cluster.do("cut", 2)
@@ -77,7 +79,7 @@ def test_training_uses_all_nodes_and_survives_a_partition_and_node_loss(cluster)
 @pytest.mark.parametrize(
     ("options", "token", "message"),
     [
-        ("--num_workers 1", "0" * 64, "is the token in RAY_AUTH_TOKEN or ~/.ray/auth_token the cluster's?"),
+        ("--num_workers 1", "0" * 64, "that RAY_AUTH_TOKEN or ~/.ray/auth_token holds the cluster's token"),
         ("--num_workers 30 --min_workers 30", None, "30 cores needed, "),
         ("--num_gpus 1", None, "on n3: training.num_gpus: a GPU is needed, but torch sees none"),
     ],
@@ -98,8 +100,9 @@ def test_package_version_mismatches_are_reported_before_training(machines):
     machines.start_ray({1: ""})
     assert machines.run(2, f"PYTHONPATH=~/other RAY_AUTH_MODE=token ray start {ON_CLUSTER}")[0] == 0
     code, output = machines.run(1, f"{RUN} {TINY} {ON_CLUSTER} --num_gpus 1")
-    assert "On n2 (10.77.0.2): numpy 1.0 (here " in output
-    assert (code, "1 GPU needed, 0 of the cluster's 0 free: use --num_gpus 0" in output) == (2, True), output
+    assert "On n2 (10.77.0.2): numpy 1.0 (the driver has " in output
+    assert code == 2, output
+    assert "1 GPU needed, but the cluster has 0 of 0 free. Use --num_gpus 0" in output
 
 
 def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
@@ -110,17 +113,24 @@ def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
         assert "Learning on a GPU of n3" in training.output()
         code, output = cluster.run(1, f"{RUN} {TINY} {options} --wait 4")
         assert code == 2, output
-        assert "1 GPU needed, 0 of the cluster's 1 free: waiting up to 4 s; Ctrl-C, or --num_gpus 0" in output
+        assert (
+            "1 GPU needed, but the cluster has 0 of 1 free. Waiting up to 4 s; to avoid the wait, press "
+            "Ctrl-C and use --num_gpus 0"
+        ) in output
         training.signal("TERM")
         assert training.wait() == 143
     assert json.loads((training.folder / "metrics.json").read_text())["training"]["episode_rewards"]
 
 
-def test_a_benchmark_needs_no_shared_folder(cluster):
-    brief = "--training.num_episodes 8 --training.evaluation_episodes 2 --training.evaluation_time_limit 5"
+def test_benchmark_runs_without_a_shared_folder(cluster):
+    short_run = (
+        "--training.num_episodes 8 --training.evaluation_episodes 2 --training.evaluation_time_limit 5"
+    )
     for node in (2, 3):
         (cluster.home(node) / "imported").unlink(missing_ok=True)
-    command = f"{RUN} benchmark --scenarios {own_problem(cluster)} --seeds 2 {brief} {ON_CLUSTER}"
+    command = (
+        f"{RUN} benchmark --scenarios {write_custom_problem(cluster)} --seeds 2 {short_run} {ON_CLUSTER}"
+    )
     code, output = cluster.run(1, command)
     assert code == 0, output
     assert any((cluster.home(node) / "imported").exists() for node in (2, 3))
@@ -156,8 +166,8 @@ def test_deployed_agents_move_away_from_a_lost_node(cluster):
 
 
 def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
-    brief = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
-    code, output = cluster.run(1, f"{RUN} --config gpu_carbon {brief} --training.name carbon")
+    short_run = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
+    code, output = cluster.run(1, f"{RUN} --config gpu_carbon {short_run} --training.name carbon")
     assert code == 0, output
     with Deploy(cluster, "--learn --steps 100000 --protocol centralized", run="carbon") as deploy:
         deploy.undisturbed(100)
@@ -171,7 +181,7 @@ def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
     assert summary["over_capacity"] == 0
     assert summary["deaths"] == summary["restarts"] >= 1
     state = read_checkpoint(find_checkpoint(deploy.folder / "learned", prefer_best=False)).state["online"]
-    assert state["steps"].max() - state["steps"].min() < 100, "the replacements went on from the last update"
+    assert state["steps"].max() - state["steps"].min() < 100, "replacements resume from the last update"
     assert state["accepted"].any()
 
 

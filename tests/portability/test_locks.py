@@ -1,4 +1,4 @@
-"""A run's lock is the ``flock`` that released versions take, and ends with its process."""
+"""A run's lock is compatible with the ``flock`` of released versions, and is freed when its process exits."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ sys.stdin.read()
 
 
 @pytest.mark.slow
-def test_a_released_version_excludes_this_one_until_it_is_killed(tmp_path: Path) -> None:
+def test_lock_held_by_an_older_release_blocks_until_its_process_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-c", RELEASED, tmp_path / LOCK]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as released:
         assert released.stdout.readline()
@@ -34,7 +34,7 @@ def test_a_released_version_excludes_this_one_until_it_is_killed(tmp_path: Path)
     lock_directory(tmp_path).close()
 
 
-def test_this_version_excludes_a_released_one_until_any_thread_closes_it(tmp_path: Path) -> None:
+def test_lock_blocks_older_releases_and_can_be_closed_from_another_thread(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as pool:
         lock = pool.submit(lock_directory, tmp_path).result()
     with (tmp_path / LOCK).open("w") as file:
@@ -45,7 +45,7 @@ def test_this_version_excludes_a_released_one_until_any_thread_closes_it(tmp_pat
 
 
 @pytest.mark.parametrize("code", [errno.ENOSYS, errno.ENOLCK, errno.EOPNOTSUPP])
-def test_a_file_system_without_locks_excludes_no_run(
+def test_locking_is_skipped_on_file_systems_without_lock_support(
     code: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unsupported(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""The package works under Windows' rules, as far as they can be imitated here."""
+"""The package works under simulated Windows restrictions."""
 
 from __future__ import annotations
 
@@ -49,22 +49,22 @@ def windows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "win32")
 
 
-def refuse(monkeypatch: pytest.MonkeyPatch, function: str, times: float) -> None:
-    """Make a function of `os` fail so many times, as it does while another program has the file open."""
+def make_os_call_fail(monkeypatch: pytest.MonkeyPatch, function: str, times: float) -> None:
+    """Make an `os` function fail ``times`` times, as on Windows while another program has the file open."""
     real = getattr(os, function)
     calls = []
 
-    def refusing(*arguments: Any) -> Any:
+    def failing(*arguments: Any) -> Any:
         calls.append(arguments)
         if len(calls) <= times:
             raise PermissionError(errno.EACCES, "used by another process")
         return real(*arguments)
 
-    monkeypatch.setattr(os, function, refusing)
+    monkeypatch.setattr(os, function, failing)
 
 
 @pytest.mark.slow
-def test_the_package_runs_without_unix_and_with_output_in_cp1252(root: Path, tmp_path: Path) -> None:
+def test_package_runs_without_unix_modules_and_with_cp1252_output(root: Path, tmp_path: Path) -> None:
     command = [sys.executable, str(Path(__file__).with_name("without_unix.py"))]
     variables = {**os.environ, "PYTHONPATH": str(root), "PYTHONIOENCODING": "cp1252"}
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, encoding="cp1252")
@@ -84,18 +84,20 @@ def test_only_files_open_for_writing_are_synced(tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.usefixtures("windows")
 def test_writes_wait_for_a_reader_to_close(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    refuse(monkeypatch, "replace", 2)
-    refuse(monkeypatch, "rename", 2)
+    make_os_call_fail(monkeypatch, "replace", 2)
+    make_os_call_fail(monkeypatch, "rename", 2)
     with atomic_directory(tmp_path / "folder") as folder:
         atomic_write_text(folder / "file", "text")
     assert (tmp_path / "folder" / "file").read_text() == "text"
 
 
 @pytest.mark.usefixtures("windows")
-def test_a_file_that_stays_open_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overwriting_a_file_open_in_another_program_fails_and_keeps_it_intact(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     atomic_write_text(tmp_path / "file", "old")
     monkeypatch.setattr(file_handler, "OPEN_SECONDS", 0.1)
-    refuse(monkeypatch, "replace", float("inf"))
+    make_os_call_fail(monkeypatch, "replace", float("inf"))
     with pytest.raises(OutputError, match="file: cannot be written, another program has it open"):
         atomic_write_text(tmp_path / "file", "new")
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
@@ -105,7 +107,7 @@ def test_a_journal_closes_while_another_process_has_it_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with MessageBus(backend="local", journal=tmp_path):
-        refuse(monkeypatch, "unlink", 1)
+        make_os_call_fail(monkeypatch, "unlink", 1)
     assert list(tmp_path.iterdir())
     with MessageBus(backend="local", journal=tmp_path):
         pass
@@ -113,7 +115,7 @@ def test_a_journal_closes_while_another_process_has_it_open(
 
 
 @pytest.mark.usefixtures("windows")
-def test_a_reader_that_left_the_pipe_is_no_loss() -> None:
+def test_closed_pipe_is_not_reported_as_lost_output() -> None:
     class ClosedPipe(io.StringIO):
         def write(self, text: str) -> int:
             raise OSError(errno.EINVAL, "Invalid argument")
@@ -140,7 +142,9 @@ def test_printed_commands_are_quoted_for_cmd(word: str, printed: str) -> None:
 
 
 @pytest.mark.parametrize("platform", ["win32", "darwin"])
-def test_control_groups_are_refused(platform: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_groups_are_rejected_outside_linux(
+    platform: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     config = problem(cpu=2.0)
     monkeypatch.setattr(sys, "platform", platform)
     with pytest.raises(ConfigurationError, match=f"control groups need Linux, got {platform}"):
@@ -150,7 +154,7 @@ def test_control_groups_are_refused(platform: str, tmp_path: Path, monkeypatch: 
 
 
 @pytest.mark.slow
-def test_the_guard_needs_no_shell_and_is_not_named_python(root: Path, tmp_path: Path) -> None:
+def test_guard_process_starts_without_a_shell_under_a_distinct_name(root: Path, tmp_path: Path) -> None:
     limits = writable_directory(tmp_path / "limits")
     done = subprocess.run([sys.executable, "-c", GUARDED, limits], cwd=root, capture_output=True, text=True)
     assert done.stdout.strip() == "limits-guard", done.stderr
@@ -158,7 +162,7 @@ def test_the_guard_needs_no_shell_and_is_not_named_python(root: Path, tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_guard_that_ends_at_once_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_guard_process_that_exits_immediately_raises_plant_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "false")
     with pytest.raises(PlantError, match=r"could not start the guard process .*: false exited"):
         Guard(print)
@@ -170,7 +174,7 @@ def test_printed_commands_stay_on_one_line() -> None:
 
 
 @pytest.mark.parametrize("zone", [None, "UTC", "Europe/Berlin", "America/St_Johns", "+05:30"])
-def test_parquet_times_need_no_zone_database_in_arrow(
+def test_parquet_timestamps_are_read_without_arrows_time_zone_database(
     zone: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     times = pa.array([1_735_689_600_000_001_000, 1_751_328_000_000_000_000, None], pa.timestamp("ns", zone))

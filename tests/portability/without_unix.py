@@ -1,6 +1,6 @@
 """A program that uses the package with the Unix-only parts of the standard library hidden from it.
 
-Other libraries still see them, since they ask for the platform first. It works in the current folder.
+Other libraries still see those parts, since they check the platform first. It writes to the current folder.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ REPLACED = {
 real_import = builtins.__import__
 
 
-class Reduced(ModuleType):
-    """A module as Windows has it."""
+class WindowsModule(ModuleType):
+    """A copy of a module with only the names that exist on Windows."""
 
     def __init__(self, module: ModuleType) -> None:
         super().__init__(module.__name__)
@@ -51,7 +51,7 @@ def import_without_unix(name: str, scope: Any = None, *rest: Any, **more: Any) -
     if name in MODULES:
         raise ModuleNotFoundError(f"{scope['__name__']} imports {name}")
     module = real_import(name, scope, *rest, **more)
-    return Reduced(module) if name in NAMES or name in REPLACED else module
+    return WindowsModule(module) if name in NAMES or name in REPLACED else module
 
 
 def import_every_module() -> None:
