@@ -516,7 +516,7 @@ def test_factory_import_error_names_the_setting(
     (tmp_path / "broken_factories.py").write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
     message = (
-        r"^environment\.factory: must be .* got 'broken_factories\.make' \((SyntaxError|RuntimeError: no)"
+        r"^environment\.factory: cannot import 'broken_factories\.make' \((SyntaxError|RuntimeError: no)"
     )
     with pytest.raises(ConfigurationError, match=message):
         check_training_setup(foreign(tmp_path, "broken_factories.make"))
