@@ -55,7 +55,7 @@ def test_non_string_names_are_rejected(bus: MessageBus, call: Callable[..., Any]
 @pytest.mark.parametrize("method", ["send_many", "latest_many"])
 def test_malformed_item_lists_are_rejected(bus: MessageBus, method: str, items: Any) -> None:
     call = getattr(bus, method)
-    with pytest.raises((BusArgumentError, UnknownAgentError), match=r": must be .*got "):
+    with pytest.raises((BusArgumentError, UnknownAgentError), match=r": must be .*(got|but contains) "):
         call("a", items) if method == "send_many" else call(items)
     assert bus.receive("b", timeout=0.0) is None
 

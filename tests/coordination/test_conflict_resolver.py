@@ -82,7 +82,7 @@ def test_grants_never_exceed_requests_or_capacity(amounts, capacity, strategy):
 @pytest.mark.parametrize(
     ("claims", "message"),
     [
-        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "all be for one resource .*, got .*disk"),
+        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "all be for one resource, .*, got .*disk"),
         ([("a", "cpu", 1.0, 1.0), ("a", "cpu", 2.0, 1.0)], "at most one claim per agent, got"),
         ([("a", "cpu", np.nan, 1.0)], "non-negative request and a finite, positive weight, got .*nan"),
         ([("a", "cpu", -1.0, 1.0)], "non-negative request and a finite, positive weight, got .*-1.0"),
