@@ -31,7 +31,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
-from camac_dra.planning.optimum import best_worth
+from _optimum import best_worth
 
 from camac_dra.planning.capacity import need_of
 from camac_dra.planning.inputs import EXAMPLES, Source, example_or_file, read_case
