@@ -21,11 +21,11 @@ from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.errors import ConfigurationError
 
 _HOURS_A_YEAR = 8_760
-_MORE = 10.0  # default demand growth, in per cent
-_HARDLY = 0.99  # fraction of the required capacity
-_TRIED = 100  # capacities evaluated in the search for the cheapest
+_DEFAULT_GROWTH = 10.0  # default demand growth, in per cent
+_REDUCED_FRACTION = 0.99  # fraction of the required capacity
+_COST_GRID_POINTS = 100  # capacities evaluated in the search for the cheapest
 # Deadlines, in seconds, to simulate if the user did not pass --patience.
-_WAITS = {"if it cannot wait": 0.0, "if it can wait an hour": HOUR, "if it can wait a day": DAY}
+_TYPICAL_DEADLINES = {"if it cannot wait": 0.0, "if it can wait an hour": HOUR, "if it can wait a day": DAY}
 
 
 @dataclass(frozen=True)
@@ -39,7 +39,7 @@ class Question:
 
     def __post_init__(self) -> None:
         """Validate the ranges of the fields."""
-        for fits, rule in (
+        for is_valid, message in (
             (
                 1.0 < self.in_time <= 100.0,
                 f"--in_time: must be a percentage above 1 and at most 100, got {self.in_time:g}",
@@ -55,8 +55,8 @@ class Question:
                 f"--growth: must be above -100, got {self.growth}",
             ),
         ):
-            if not fits:
-                raise ConfigurationError(rule)
+            if not is_valid:
+                raise ConfigurationError(message)
 
 
 @dataclass(frozen=True)
@@ -77,14 +77,14 @@ class ResourcePlan:
     simulator: Simulator  # produces the headline and the outcomes below
     needs: Mapping[str, Need]  # by rule
     enough: float  # recommended pool capacity, rounded up
-    more: float  # demand growth, in per cent
+    growth_percent: float  # demand growth, in per cent
     enough_after_growth: float  # recommended capacity after that growth
-    enough_by_deadline: Mapping[str, float]  # recommended capacity by patience; empty if the user set a patience
-    short: float  # mean demand in the last third of the table
-    value_share_if_scarce: Mapping[str, float]  # on-time share of that demand's value at capacity `short`, by rule
-    now: QueueOutcome  # with the current quotas
-    then: QueueOutcome  # with one pool of the recommended capacity
-    fewer: QueueOutcome  # with one pool of `reduced_capacity` units; shows the binding constraint
+    enough_by_deadline: Mapping[str, float]  # recommended capacity; empty if the user passed --patience
+    scarce_capacity: float  # mean demand in the last third of the table
+    value_share_if_scarce: Mapping[str, float]  # on-time share of that demand's value at `scarce_capacity`
+    current_outcome: QueueOutcome  # with the current quotas
+    pooled_outcome: QueueOutcome  # with one pool of the recommended capacity
+    reduced_outcome: QueueOutcome  # with one pool of `reduced_capacity` units; shows the binding constraint
     saved: float | None  # annual savings
     cheapest: CheapestCapacity | None  # None unless both unit cost and late cost are given
 
@@ -106,7 +106,7 @@ class ResourcePlan:
     @property
     def reduced_capacity(self) -> float:
         """A pool capacity slightly below the required one, used to show which target is missed first."""
-        return _hardly(self.simulator, self.needs[self.simulator.pool])
+        return _reduce_capacity(self.simulator, self.needs[self.simulator.pool])
 
     @property
     def compared_weeks(self) -> int:
@@ -132,52 +132,57 @@ class ResourcePlan:
         return np.trim_zeros(self.work.amounts.sum(axis=1), "f")
 
 
-def stages(case: Case, has_deadlines: bool) -> int:
+def count_stages(case: Case, has_deadlines: bool) -> int:
     """Return the total number of progress stages for all resources."""
-    return len(case.work) * (len(WAYS) + 2 * bool(case.jobs) + len(_WAITS) * (not has_deadlines) + 1)
+    return len(case.work) * (
+        len(WAYS) + 2 * bool(case.jobs) + len(_TYPICAL_DEADLINES) * (not has_deadlines) + 1
+    )
 
 
-def plan_resource(case: Case, resource: str, question: Question, has_deadlines: bool, progress: StageProgress) -> ResourcePlan:
+def plan_resource(
+    case: Case, resource: str, question: Question, has_deadlines: bool, progress: StageProgress
+) -> ResourcePlan:
     """Compute the required capacity, waiting times and savings for one resource.
 
-    ``patient`` is true if the user passed ``--patience``; otherwise a few typical deadlines are compared.
+    ``has_deadlines`` is true if the user passed ``--patience``; otherwise typical deadlines are compared.
 
     Raises:
         ConfigurationError: a cost is given that does not apply to the resource.
     """
-    periods_per_year = _priced_periods(case, resource, question)
+    periods_per_year = _billing_periods_per_year(case, resource, question)
     pausable = PausableWork(case.work[resource], case.step_seconds)
     simulator = WholeJobs(case.jobs[resource], case.guessed) if case.jobs else pausable
-    needs, value_share_if_scarce = _pausable_needs(pausable, question, progress)
+    needs, value_share_if_scarce = _compare_sharing_rules(pausable, question, progress)
     standard = simulator.standard(question.in_time)
     for rule in (JOBS_POOL, JOBS_FIXED) if case.jobs else ():
         progress.begin("replaying whole jobs")
         needs[rule] = simulator.need(rule, standard)
     need = needs[simulator.pool]
     enough = simulator.recommended(need, standard)
-    enough_by_deadline = {} if has_deadlines else _by_patience(simulator, enough, question, progress)
+    enough_by_deadline = {} if has_deadlines else _capacity_by_deadline(simulator, enough, question, progress)
     progress.begin("simulating the recommended pool")
-    more = _MORE if question.growth is None else question.growth
+    growth_percent = _DEFAULT_GROWTH if question.growth is None else question.growth
+    saved = None if question.cost is None else (simulator.today - enough) * question.cost * periods_per_year
     return ResourcePlan(
         resource,
         pausable.work,
         simulator,
         needs,
         enough,
-        more,
-        _with_growth(simulator, need, enough, more),
+        growth_percent,
+        _capacity_after_growth(simulator, need, enough, growth_percent),
         enough_by_deadline,
-        short=_recent(pausable.work).wanted,
+        scarce_capacity=_held_out_work(pausable.work).wanted,
         value_share_if_scarce=value_share_if_scarce,
-        now=simulator.now,
-        then=simulator.outcome(simulator.pool, np.array([enough])),
-        fewer=simulator.outcome(simulator.pool, np.array([_hardly(simulator, need)])),
-        saved=None if question.cost is None else (simulator.today - enough) * question.cost * periods_per_year,
-        cheapest=_cheapest(simulator, pausable.work.wanted, question, periods_per_year),
+        current_outcome=simulator.current_outcome,
+        pooled_outcome=simulator.outcome(simulator.pool, np.array([enough])),
+        reduced_outcome=simulator.outcome(simulator.pool, np.array([_reduce_capacity(simulator, need)])),
+        saved=saved,
+        cheapest=_find_cheapest_capacity(simulator, pausable.work.wanted, question, periods_per_year),
     )
 
 
-def _priced_periods(case: Case, resource: str, question: Question) -> float:
+def _billing_periods_per_year(case: Case, resource: str, question: Question) -> float:
     """Return the billing periods per year: hours for a reusable resource, steps for a consumable one."""
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
@@ -197,20 +202,20 @@ def _priced_periods(case: Case, resource: str, question: Question) -> float:
     return case.steps_a_year
 
 
-def _pausable_needs(
+def _compare_sharing_rules(
     pausable: PausableWork, question: Question, progress: StageProgress
 ) -> tuple[dict[str, Need], dict[str, float]]:
     """Return two mappings by sharing rule: the required capacity, and a score under a capacity shortage.
 
     The score is the share of the held-out work's value that is done on time if capacity equals mean demand.
     """
-    recent = _recent(pausable.work)
+    recent = _held_out_work(pausable.work)
     worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
     by_identity = dict[Hashable, tuple[Need, float]]()
     needs = dict[str, Need]()
     value_share_if_scarce = dict[str, float]()
-    for name, way in WAYS.items():
-        progress.begin(f"simulating {way.title}")
+    for name, factory in WAYS.items():
+        progress.begin(f"simulating {factory.title}")
         rule = pausable.rule(name)
         if rule.identity not in by_identity:
             need = pausable.need(name, pausable.standard(question.in_time))
@@ -220,28 +225,28 @@ def _pausable_needs(
     return needs, value_share_if_scarce
 
 
-def _recent(work: Work) -> Work:
+def _held_out_work(work: Work) -> Work:
     """Return the last third of the workload, which is held out from bid learning."""
     return replace(work, amounts=work.amounts[round(PAST * len(work.amounts)) :])
 
 
-def _by_patience(
+def _capacity_by_deadline(
     simulator: Simulator, enough: float, question: Question, progress: StageProgress
 ) -> dict[str, float]:
     """Return the recommended capacity for a few typical deadlines: no wait, one hour and one day."""
-    found = {}
-    for name, seconds in _WAITS.items():
-        progress.begin(f"computing the capacity that the work needs {name}")
+    capacities = {}
+    for name, seconds in _TYPICAL_DEADLINES.items():
+        progress.begin(f"simulating the work {name}")
         other = simulator.with_patience(seconds)
         if other is simulator:
-            found[name] = enough
+            capacities[name] = enough
         elif other is not None:
             standard = other.standard(question.in_time)
-            found[name] = other.recommended(other.need(other.pool, standard), standard)
-    return found
+            capacities[name] = other.recommended(other.need(other.pool, standard), standard)
+    return capacities
 
 
-def _with_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
+def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
     """Return the recommended capacity scaled by demand growth, but no smaller than any job that fits now."""
     units = (need.enough or math.inf) * (1.0 + percent / 100.0)
     if isinstance(simulator, WholeJobs):
@@ -250,22 +255,26 @@ def _with_growth(simulator: Simulator, need: Need, enough: float, percent: float
     return simulator.rounded(units)
 
 
-def _hardly(simulator: Simulator, need: Need) -> float:
+def _reduce_capacity(simulator: Simulator, need: Need) -> float:
     """Return a capacity slightly below the required one, rounded down if job sizes are integers."""
-    units = _HARDLY * (need.enough or math.inf)
+    units = _REDUCED_FRACTION * (need.enough or math.inf)
     return float(math.floor(units)) if isinstance(simulator, WholeJobs) and simulator.whole else units
 
 
-def _cheapest(simulator: Simulator, wanted: float, question: Question, periods_per_year: float) -> CheapestCapacity | None:
+def _find_cheapest_capacity(
+    simulator: Simulator, mean_demand: float, question: Question, periods_per_year: float
+) -> CheapestCapacity | None:
     """Return the cost-minimizing capacity, or None unless both unit cost and late cost are given."""
     if question.cost is None or question.late_cost is None:
         return None
-    units = np.linspace(0.5 * wanted, max(simulator.peak, simulator.today), _TRIED)
+    units = np.linspace(0.5 * mean_demand, max(simulator.peak, simulator.today), _COST_GRID_POINTS)
     if isinstance(simulator, WholeJobs) and simulator.whole:
         units = np.unique(np.ceil(units))
     late = 1.0 - simulator.in_time(simulator.pool, units)  # (B,)
-    costs = question.cost * units + question.late_cost * wanted * late
-    late_today = float(1.0 - simulator.now.total_in_time[0])
-    today = question.cost * simulator.today + question.late_cost * wanted * late_today
-    least = int(costs.argmin())
-    return CheapestCapacity(float(units[least]), float(late[least]), (today - float(costs[least])) * periods_per_year)
+    costs = question.cost * units + question.late_cost * mean_demand * late
+    late_today = float(1.0 - simulator.current_outcome.total_in_time[0])
+    today = question.cost * simulator.today + question.late_cost * mean_demand * late_today
+    best = int(costs.argmin())
+    return CheapestCapacity(
+        float(units[best]), float(late[best]), (today - float(costs[best])) * periods_per_year
+    )

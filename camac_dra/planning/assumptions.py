@@ -13,26 +13,30 @@ from camac_dra.tables.inference.units import Measure
 def assumptions(case: Case, source: Source, question: Question) -> list[str]:
     """Return the assumptions behind the plan, as sentences."""
     if all(is_money(case, resource) for resource in case.work):
-        return list(_of_budgets(case, source))
-    found = [_of_patience(case, source)]
+        return list(_budget_assumptions(case, source))
+    sentences = [_deadline_assumption(case, source)]
     if case.guessed:
-        found.append("Each team's current quota is assumed to be its peak demand, unless you pass --quotas.")
+        sentences.append(
+            "Each team's current quota is assumed to be its peak demand, unless you pass --quotas."
+        )
     else:
-        found.append("Today's waits are simulated, with each team confined to its quota.")
+        sentences.append("Today's waits are simulated, with each team confined to its quota.")
     if case.sessions and source.patience is not None:
-        found.append("Energy delivery can be delayed by up to --patience, even past the end of the session.")
-    found += _of_costs(case, question)
+        sentences.append(
+            "Energy delivery can be delayed by up to --patience, even past the end of the session."
+        )
+    sentences += _cost_assumptions(case, question)
     if case.jobs:
-        return [*found, *_of_jobs(case, source)]
+        return [*sentences, *_job_assumptions(case, source)]
     if source.worth is None and len(case.teams) > 1:
-        found.append(
+        sentences.append(
             "All work has the same value (see --worth), so trained agents would also serve urgent work "
             "first. Training can pay off if the price varies over time: see init --price."
         )
-    return [*found, "Units are interchangeable, and work can be paused for more urgent work."]
+    return [*sentences, "Units are interchangeable, and work can be paused for more urgent work."]
 
 
-def _of_budgets(case: Case, source: Source) -> Iterator[str]:
+def _budget_assumptions(case: Case, source: Source) -> Iterator[str]:
     if source.patience is None:
         yield "Spending cannot be deferred: it occurs in the time step that the table shows."
     else:
@@ -41,7 +45,7 @@ def _of_budgets(case: Case, source: Source) -> Iterator[str]:
         yield "Each team's current budget is assumed to be its peak spending, unless you pass --quotas."
 
 
-def _of_patience(case: Case, source: Source) -> str:
+def _deadline_assumption(case: Case, source: Source) -> str:
     if source.patience is not None:
         return f"How long {'a job can wait to start' if case.jobs else 'work can wait'}: {source.patience}."
     if case.jobs:
@@ -52,20 +56,20 @@ def _of_patience(case: Case, source: Source) -> str:
     return "Work must be done in the step in which it arrives, unless you pass --patience."
 
 
-def _of_costs(case: Case, question: Question) -> Iterator[str]:
+def _cost_assumptions(case: Case, question: Question) -> Iterator[str]:
     if question.cost is None:
         return
     units = [case.units[resource] for resource in case.work]
-    if used_up := [unit.name for unit in units if unit.measure is Measure.USED_UP]:
-        yield f"Each unit of {', '.join(used_up)} costs {question.cost:g}, whether or not it is consumed."
-    if len(used_up) < len(units):
+    if consumables := [unit.name for unit in units if unit.measure is Measure.USED_UP]:
+        yield f"Each unit of {', '.join(consumables)} costs {question.cost:g}, whether or not it is consumed."
+    if len(consumables) < len(units):
         yield f"A unit costs {question.cost:g} an hour, even while it is idle."
     if question.late_cost is not None:
-        unit_of_work = "unit" if len(used_up) == len(units) else "unit-hour"
+        unit_of_work = "unit" if len(consumables) == len(units) else "unit-hour"
         yield f"A {unit_of_work} of late work costs {question.late_cost:g}."
 
 
-def _of_jobs(case: Case, source: Source) -> Iterator[str]:
+def _job_assumptions(case: Case, source: Source) -> Iterator[str]:
     yield (
         "Units are interchangeable, and a job keeps its units until it ends. Jobs start in order of arrival, "
         "but a job may start early if it does not delay the first job in the queue (EASY backfilling)."

@@ -78,10 +78,10 @@ class EasyScheduler:
         """Peak concurrent usage if no job waits."""
         ends = self._submit + self._runtime
         order = np.argsort(np.concatenate([ends, self._submit]), kind="stable")  # at equal times, ends first
-        held = np.cumsum(np.concatenate([-self._size, self._size])[order])
-        if not len(held):
+        usage = np.cumsum(np.concatenate([-self._size, self._size])[order])
+        if not len(usage):
             return 0.0
-        busiest = self._submit[order[held.argmax()] - len(ends)]
+        busiest = self._submit[order[usage.argmax()] - len(ends)]
         total = math.fsum(self._size[(self._submit <= busiest) & (busiest < ends)])
         return float(f"{total:.15g}")  # 0.1 + 0.2 is 0.3
 
@@ -115,12 +115,12 @@ class EasyScheduler:
         jobs["runtime"] = self._runtime
         jobs["limit"] = self._limit
         jobs["start"] = np.inf
-        jobs["leaf"][order] = _leaves(size[is_first], limit[is_first])[np.cumsum(is_first) - 1]
+        jobs["leaf"][order] = _leaf_indices(size[is_first], limit[is_first])[np.cumsum(is_first) - 1]
         jobs["successor"][order] = np.append(np.where(is_first[1:], _NONE, order[1:]), _NONE)
         return jobs
 
 
-def _leaves(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
+def _leaf_indices(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
     """Build the k-d tree of (size, limit) pairs, and return the leaf index of each pair, (S,).
 
     The tree splits by size and by limit in turn. The root is node 1, and node n has children 2 n and 2 n + 1.
@@ -159,7 +159,7 @@ def _schedule(
         if next_end <= now:
             job = jobs[running[1]["value"]]
             _pop(running)
-            _hold(state, before, after, job["start"] + job["limit"], -job["size"])
+            _allocate(state, before, after, job["start"] + job["limit"], -job["size"])
         elif head != _NONE and jobs[head]["size"] <= state["free"]:
             index = head
         elif next_submit <= now:
@@ -179,7 +179,7 @@ def _schedule(
             job["start"] = now
             _set_oldest(queue, job, job["successor"] if job["successor"] < arrived else _NONE)
             _push(running, now + job["runtime"], index)
-            _hold(state, before, after, now + job["limit"], job["size"])
+            _allocate(state, before, after, now + job["limit"], job["size"])
 
 
 @compiled
@@ -208,19 +208,19 @@ def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window
 
     The job must fit into ``free`` grains, and either end within ``window`` or need at most ``spare`` grains.
     """
-    found = _NONE
+    best = _NONE
     node = 1
     pending = 0  # a bit for each level down to the node: whether the sibling there is still to be searched
     while True:
         entry = queue[node]
         oldest = entry["oldest"]
-        if oldest < found and entry["size"] <= free and (entry["size"] <= spare or entry["limit"] <= window):
+        if oldest < best and entry["size"] <= free and (entry["size"] <= spare or entry["limit"] <= window):
             job = jobs[oldest]
             if job["size"] > free or (job["size"] > spare and job["limit"] > window):
                 node = 2 * node + (queue[2 * node]["oldest"] != oldest)
                 pending = 2 * pending + 1
                 continue
-            found = oldest
+            best = oldest
         if not pending:
             break
         while pending % 2 == 0:
@@ -228,11 +228,11 @@ def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window
             pending //= 2
         node ^= 1
         pending -= 1
-    return found
+    return best
 
 
 @compiled
-def _hold(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
+def _allocate(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
     """Allocate ``grains`` of capacity until time ``until`` at the latest; a negative amount frees capacity.
 
     An entry cannot be removed from a heap, so a finished job pushes a negative entry that cancels its own.

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from camac_dra.planning.answer import ResourcePlan, Question
+from camac_dra.planning.answer import Question, ResourcePlan
 from camac_dra.planning.inputs import Case
-from camac_dra.planning.phrases import amount, number
+from camac_dra.planning.phrases import format_amount, format_number
 from camac_dra.tables.inference.units import Measure
 
 
@@ -13,23 +13,24 @@ def is_money(case: Case, resource: str) -> bool:
     return case.units[resource].measure is Measure.MONEY
 
 
-def budget_headline(case: Case, found: ResourcePlan) -> tuple[list[str], str]:
+def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
     """Return the budget headline (one or two lines) and the clause that completes its sentence."""
     single_team = len(case.teams) == 1
     clause = "to cover this spending" if single_team else "if all teams share it"
     if not case.guessed:
-        have = f"Your budgets add up to {amount(case, found.resource, found.today)}."
-        need = "You need {}" if found.enough > found.today else "{} is enough"
-        return [have, need.format(number(found.enough))], clause
+        have = f"Your budgets add up to {format_amount(case, result.resource, result.today)}."
+        need = "You need {}" if result.enough > result.today else "{} is enough"
+        return [have, need.format(format_number(result.enough))], clause
     if not single_team:
-        clause += f". Separate budgets that cover each team's peak would total {number(found.today)}"
-    return [f"A budget of {amount(case, found.resource, found.enough)} is enough"], clause
+        clause += f". Separate budgets that cover each team's peak would total {format_number(result.today)}"
+    return [f"A budget of {format_amount(case, result.resource, result.enough)} is enough"], clause
 
 
-def budget_cautions(case: Case, found: ResourcePlan, question: Question) -> list[str]:
+def budget_cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
     """Return the sentence that defines a sufficient budget."""
     spending = "each week's spending" if case.step_seconds else "the spending"
+    mean = format_number(result.work.wanted)
     return [
         f"A budget is enough if it covers at least {question.in_time:g} % of {spending}. Unspent money does "
-        f"not carry over. Spending averages {number(found.work.wanted)} and peaks at {number(found.peak)}."
+        f"not carry over. Spending averages {mean} and peaks at {format_number(result.peak)}."
     ]

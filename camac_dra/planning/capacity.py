@@ -11,10 +11,10 @@ import numpy as np
 
 from camac_dra.planning.queues import TINY, QueueOutcome, Rule, Work, play, share_in_time
 
-_TRIED = 70  # points in the coarse grid
-_FINER = 16  # points in the refinement between two coarse points
-_FURTHER = 4.0  # factor by which the grid is extended if no capacity in it is enough
-_MOST = 1e4  # multiple of peak demand at which the search gives up
+_COARSE_POINTS = 70  # points in the coarse grid
+_FINE_POINTS = 16  # points in the refinement between two coarse points
+_EXTENSION_FACTOR = 4.0  # factor by which the grid is extended if no capacity in it is enough
+_MAX_PEAK_MULTIPLE = 1e4  # multiple of peak demand at which the search gives up
 
 
 @dataclass(frozen=True)
@@ -42,8 +42,8 @@ class ServiceLevel:
 
     def meets_weekly_targets(self, outcome: QueueOutcome) -> np.ndarray:
         """Return whether every week meets both the on-time target and the wait limits, (B,)."""
-        bearable = (outcome.mean_waits <= self.waits).all(axis=(1, 2))
-        return np.asarray(self.is_share_sufficient(outcome.in_time).all(axis=1) & bearable)
+        waits_acceptable = (outcome.mean_waits <= self.waits).all(axis=(1, 2))
+        return np.asarray(self.is_share_sufficient(outcome.in_time).all(axis=1) & waits_acceptable)
 
 
 def need_of(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
@@ -54,46 +54,48 @@ def need_of(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
     """
 
     @cache
-    def goals(units: float) -> tuple[bool, bool]:
+    def targets_met(units: float) -> tuple[bool, bool]:
         outcome = play(work, rule, np.array([units]))
-        return bool(standard.meets_overall_target(outcome)[0]), bool(standard.meets_weekly_targets(outcome)[0])
+        return bool(standard.meets_overall_target(outcome)[0]), bool(
+            standard.meets_weekly_targets(outcome)[0]
+        )
 
     @cache
     def meets_overall_target(units: float) -> bool:
         if rule.ignores_teams:
             return bool(standard.is_share_sufficient(share_in_time(work, rule, np.array([units])))[0])
-        return goals(units)[0]
+        return targets_met(units)[0]
 
     def meets_weekly_targets(units: float) -> bool:
         # Missing the target overall implies missing it in some week, and can be cheaper to check.
-        return meets_overall_target(units) and goals(units)[1]
+        return meets_overall_target(units) and targets_met(units)[1]
 
     steps = len(work.amounts) + int(work.patience.max()) - 1  # in which work can be done on time
     low = standard.in_time * work.amounts.sum() / steps  # lower bound for any rule
     grid = np.union1d(
-        np.geomspace(low, max(work.peak, 2.0 * low), _TRIED - 2), [work.busiest_week, work.peak]
+        np.geomspace(low, max(work.peak, 2.0 * low), _COARSE_POINTS - 2), [work.busiest_week, work.peak]
     )
-    while grid[-1] < _MOST * work.peak and not meets_weekly_targets(grid[-1]):
-        grid = np.append(grid[:-1], np.geomspace(grid[-1], _FURTHER * grid[-1], _FINER))
-    needed = _least(grid, meets_overall_target, rule.static)
-    enough = _least(grid, meets_weekly_targets, rule.static)
+    while grid[-1] < _MAX_PEAK_MULTIPLE * work.peak and not meets_weekly_targets(grid[-1]):
+        grid = np.append(grid[:-1], np.geomspace(grid[-1], _EXTENSION_FACTOR * grid[-1], _FINE_POINTS))
+    needed = _smallest_passing(grid, meets_overall_target, rule.static)
+    enough = _smallest_passing(grid, meets_weekly_targets, rule.static)
     return Need(needed, None if enough is None else max(enough, standard.in_time * work.busiest_week))
 
 
-def _least(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> float | None:
+def _smallest_passing(grid: np.ndarray, passes: Callable[[float], bool], monotone: bool) -> float | None:
     """Return the smallest capacity from which all larger ones pass, or None if the largest one fails.
 
     The result is refined on a finer grid between two neighbouring points of ``grid``.
     """
-    index = _first(grid, good, monotone)
+    index = _index_after_last_failure(grid, passes, monotone)
     if index == len(grid):
         return None
-    finer = np.geomspace(grid[max(index - 1, 0)], grid[index], _FINER)
-    return float(finer[min(_first(finer, good, monotone), _FINER - 1)])
+    finer = np.geomspace(grid[max(index - 1, 0)], grid[index], _FINE_POINTS)
+    return float(finer[min(_index_after_last_failure(finer, passes, monotone), _FINE_POINTS - 1)])
 
 
-def _first(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> int:
+def _index_after_last_failure(grid: np.ndarray, passes: Callable[[float], bool], monotone: bool) -> int:
     """Return the index after the last failing capacity, or 0 if all of them pass."""
     if monotone:
-        return bisect_left(grid, True, key=good)
-    return next((index + 1 for index in reversed(range(len(grid))) if not good(grid[index])), 0)
+        return bisect_left(grid, True, key=passes)
+    return next((index + 1 for index in reversed(range(len(grid))) if not passes(grid[index])), 0)

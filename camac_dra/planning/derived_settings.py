@@ -16,11 +16,11 @@ from camac_dra.tables.prices.tariffs import WEEK
 from camac_dra.utils.errors import TraceError
 
 _MAX_EPISODE = 700  # steps, unless the deadlines need longer episodes
-_PATIENCES = 4  # minimum episode length over the longest deadline, so truncation affects little work
+_MIN_DEADLINES = 4  # minimum episode length over the longest deadline, so truncation affects little work
 _TRAINING_STEPS = 13_000
 _MIN_EPISODES = 40
 _LOSS_COST = 9  # including the forgone value, late work costs ten times the mean price
-_LATE_PRICES = 2.0  # minimum cost of late work, as a multiple of the highest price
+_MIN_LATE_COST_RATIO = 2.0  # minimum cost of late work, as a multiple of the highest price
 
 
 def schedule_for(demand: Demand, patience: int) -> Schedule:
@@ -29,7 +29,7 @@ def schedule_for(demand: Demand, patience: int) -> Schedule:
     length = demand.episode_length
     if demand.step_seconds is not None and training * demand.step_seconds >= 2 * WEEK:
         length = round(WEEK / demand.step_seconds)
-    length = min(max(min(length, _MAX_EPISODE), _PATIENCES * patience), training)
+    length = min(max(min(length, _MAX_EPISODE), _MIN_DEADLINES * patience), training)
     return Schedule(length, max(_MIN_EPISODES, round(_TRAINING_STEPS / length)), [32], 0.003)
 
 
@@ -47,4 +47,6 @@ def costs_for(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
             "zero or negative prices. Training needs prices above 0"
         )
     weights = [float(f"{weight:.6g}") for weight in mean * worth / worth.min()]
-    return Costs(weights, max(_LOSS_COST, math.ceil(_LATE_PRICES * training.max() / mean - 1.0)), mean)
+    return Costs(
+        weights, max(_LOSS_COST, math.ceil(_MIN_LATE_COST_RATIO * training.max() / mean - 1.0)), mean
+    )

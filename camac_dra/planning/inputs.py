@@ -27,7 +27,7 @@ from camac_dra.utils.schema.base import SECONDS, in_seconds, in_steps
 _GPU_TEAMS = Path(__file__).parents[1] / "environment" / "data" / "gpu_teams"
 YEAR = 365 * SECONDS["d"]
 _DIGITS = 6  # decimals of a kW
-_OTHER_UNITS = 30.0  # ratio between quota and peak demand beyond which a unit mismatch is assumed
+_UNIT_MISMATCH_RATIO = 30.0  # ratio between quota and peak demand beyond which a unit mismatch is assumed
 
 
 @dataclass(frozen=True)
@@ -42,8 +42,8 @@ class Source:
 
     def said(self) -> list[str]:
         """Return the ``--quotas``, ``--patience`` and ``--worth`` options as command-line arguments."""
-        given = {"--quotas": self.quotas, "--patience": self.patience, "--worth": self.worth}
-        return [word for option, text in given.items() if text is not None for word in (option, text)]
+        options = {"--quotas": self.quotas, "--patience": self.patience, "--worth": self.worth}
+        return [word for option, text in options.items() if text is not None for word in (option, text)]
 
 
 EXAMPLES = {
@@ -92,8 +92,10 @@ def example_or_file(source: Source) -> Source:
         return source
     example = EXAMPLES[source.file]
     columns = {role: name for role, name in vars(source.columns).items() if name is not None}
-    said = {name: getattr(source, name) or getattr(example, name) for name in ("quotas", "patience", "worth")}
-    return replace(example, columns=replace(example.columns, **columns), **said)
+    options = {
+        name: getattr(source, name) or getattr(example, name) for name in ("quotas", "patience", "worth")
+    }
+    return replace(example, columns=replace(example.columns, **columns), **options)
 
 
 @dataclass(frozen=True)
@@ -130,44 +132,48 @@ def known_of(demand: Demand, source: Source) -> Known:
     """
     parts = [demand.parts.get(name, (name, "")) for name in demand.agents]  # (N,) team and kind
     teams = list(dict.fromkeys(team for team, _ in parts))
-    index = {name: place for place, name in enumerate(teams)}
-    team = np.array([index[one] for one, _ in parts])  # (N,)
+    index = {name: position for position, name in enumerate(teams)}
+    team = np.array([index[team_name] for team_name, _ in parts])  # (N,)
     quotas = Quotas() if source.quotas is None else read_quotas(source.quotas, demand, teams)
     names = [{name, *part} - {""} for name, part in zip(demand.agents, parts, strict=True)]
     exact = demand.jobs is not None and source.columns.step is not None
-    patience = _said("--patience", source.patience, names, partial(_steps, demand, exact=exact))
-    worth = _said("--worth", source.worth, names, _positive)
+    patience = _parse_per_agent(
+        "--patience", source.patience, names, partial(_parse_steps, demand, exact=exact)
+    )
+    worth = _parse_per_agent("--worth", source.worth, names, _parse_positive)
     steps = np.clip(patience + 1e-9, 1.0, len(demand.times)).astype(int)
     deadline = patience * (source.patience is not None)
-    notes = [*quotas.notes, *_about_patience(demand, source.patience, patience, steps)]
+    notes = [*quotas.notes, *_patience_notes(demand, source.patience, patience, steps)]
     return Known(teams, team, steps, deadline, worth, quotas.units, notes)
 
 
-def settings_of(demand: Demand, source: Source, known: Known) -> dict[str, Any]:
+def settings_of(demand: Demand, source: Source, workload: Known) -> dict[str, Any]:
     """Convert the parsed deadlines, values and quotas to settings for the ``environment`` section."""
-    found = dict[str, Any]()
+    settings = dict[str, Any]()
     if source.patience is not None:
-        alike = len(set(known.patience)) == 1
-        by_agent = dict(zip(demand.agents, map(int, known.patience), strict=True))
-        found["patience"] = int(known.patience[0]) if alike else by_agent
+        all_equal = len(set(workload.patience)) == 1
+        by_agent = dict(zip(demand.agents, map(int, workload.patience), strict=True))
+        settings["patience"] = int(workload.patience[0]) if all_equal else by_agent
     if source.worth is not None:
-        found["weights"] = known.worth.tolist()
-    if known.quotas:
-        has = {
+        settings["weights"] = workload.worth.tolist()
+    if workload.quotas:
+        team_limits = {
             team: dict(zip(demand.resources, units.tolist(), strict=True))
-            for team, units in known.quotas.items()
+            for team, units in workload.quotas.items()
         }
-        found["resource_limits"] = {name: sum(one[name] for one in has.values()) for name in demand.resources}
+        settings["resource_limits"] = {
+            name: sum(limits[name] for limits in team_limits.values()) for name in demand.resources
+        }
         members = dict[str, list[str]]()
-        for agent, team in zip(demand.agents, known.team, strict=True):
-            members.setdefault(known.teams[team], []).append(agent)
-        found["constraints"] = {
+        for agent, team in zip(demand.agents, workload.team, strict=True):
+            members.setdefault(workload.teams[team], []).append(agent)
+        settings["constraints"] = {
             "groups": [
                 {"name": team, "agents": members.get(team, []), "limits": units, "lent": True}
-                for team, units in has.items()
+                for team, units in team_limits.items()
             ]
         }
-    return found
+    return settings
 
 
 def read_case(source: Source) -> Case:
@@ -181,7 +187,7 @@ def load_demand(source: Source) -> Demand:
     Raises:
         TraceError: the table cannot be read.
     """
-    demand = read_demand(source.file, columns_of(_with_step(source)), deadlines=deadlines_of(source))
+    demand = read_demand(source.file, columns_of(_with_default_step(source)), deadlines=deadlines_of(source))
     demand.notes += _reading_notes(demand)
     return demand
 
@@ -193,24 +199,24 @@ def build_case(demand: Demand, source: Source) -> Case:
         TraceError: the quotas cannot be read, or do not fit the demand.
         ConfigurationError: ``--patience`` or ``--worth`` is invalid.
     """
-    known = known_of(demand, _with_step(source))
-    teams = list(dict.fromkeys([*known.teams, *known.quotas]))
+    workload = known_of(demand, _with_default_step(source))
+    teams = list(dict.fromkeys([*workload.teams, *workload.quotas]))
     amounts = demand.amounts[~demand.gaps] if demand.has_gaps else demand.amounts
-    scales = _scales(demand)
+    scales = _power_scales(demand)
     work = dict[str, Work]()
     jobs = dict[str, Jobs]()
     for index, resource in enumerate(demand.resources):
-        wanted = amounts[:, :, index]
-        if not wanted.any():
+        resource_demand = amounts[:, :, index]
+        if not resource_demand.any():
             continue
-        quotas = np.array([known.quotas[name][index] for name in teams]) if known.quotas else None
+        quotas = np.array([workload.quotas[name][index] for name in teams]) if workload.quotas else None
         if demand.sessions:
-            wanted = (scales[index] * wanted).round(_DIGITS)
+            resource_demand = (scales[index] * resource_demand).round(_DIGITS)
             quotas = None if quotas is None else (scales[index] * quotas).round(_DIGITS)
-        work[resource] = _work_of(wanted, known, quotas, _week(demand))
+        work[resource] = _build_work(resource_demand, workload, quotas, _steps_per_week(demand))
         if demand.jobs is not None:
-            jobs[resource] = _jobs_of(
-                demand.jobs, index, known, quotas, timed=demand.step_seconds is not None
+            jobs[resource] = _build_jobs(
+                demand.jobs, index, workload, quotas, timed=demand.step_seconds is not None
             )
         if quotas is not None:
             _check_units(resource, quotas.sum(), (jobs.get(resource) or work[resource]).peak)
@@ -220,8 +226,8 @@ def build_case(demand: Demand, source: Source) -> Case:
         teams,
         demand.step_seconds,
         period=" to ".join(time.partition("T")[0] for time in demand.period),
-        guessed=not known.quotas,
-        notes=[*demand.notes, *known.notes],
+        guessed=not workload.quotas,
+        notes=[*demand.notes, *workload.notes],
         units=dict(zip(demand.resources, units, strict=True)),
         jobs=jobs,
         has_limits=demand.jobs is not None and demand.jobs.limit_column is not None,
@@ -232,12 +238,12 @@ def build_case(demand: Demand, source: Source) -> Case:
     )
 
 
-def _with_step(source: Source) -> Source:
+def _with_default_step(source: Source) -> Source:
     """Return the source with its step length set to ``auto``, unless the user set a step length."""
     return replace(source, columns=replace(source.columns, step=source.columns.step or AUTO))
 
 
-def _about_patience(
+def _patience_notes(
     demand: Demand, text: str | None, deadline: np.ndarray, steps: np.ndarray
 ) -> Iterator[str]:
     """Yield notes on how the step length affects ``--patience``; ``steps`` (N,) is ``deadline`` rounded."""
@@ -267,72 +273,84 @@ def _reading_notes(demand: Demand) -> Iterator[str]:
         yield "Nearly every step has rows, so the few steps without rows are skipped as missing data."
 
 
-def _scales(demand: Demand) -> np.ndarray:
+def _power_scales(demand: Demand) -> np.ndarray:
     """Return the factors (R,) that convert energy per step to kW for sessions; otherwise ones."""
     if not demand.sessions or demand.step_seconds is None:
         return np.ones(len(demand.resources))
     return np.array([unit.level_seconds / demand.step_seconds for unit in demand.units])
 
 
-def _work_of(wanted: np.ndarray, known: Known, quotas: np.ndarray | None, week: int) -> Work:
+def _build_work(resource_demand: np.ndarray, workload: Known, quotas: np.ndarray | None, week: int) -> Work:
     """Return the workload of the agents with nonzero demand in ``wanted`` (T, N).
 
     If ``quotas`` is None, each team's quota is its peak demand.
     """
     if quotas is None:
         quotas = np.array(
-            [wanted[:, known.team == team].sum(axis=1).max() for team in range(len(known.teams))]
+            [
+                resource_demand[:, workload.team == team].sum(axis=1).max()
+                for team in range(len(workload.teams))
+            ]
         )
-    asks = wanted.any(axis=0)  # (N,)
-    amounts = wanted if asks.all() else wanted[:, asks]
-    return Work(amounts, known.patience[asks], known.worth[asks], known.team[asks], quotas, week)
+    has_demand = resource_demand.any(axis=0)  # (N,)
+    amounts = resource_demand if has_demand.all() else resource_demand[:, has_demand]
+    return Work(
+        amounts,
+        workload.patience[has_demand],
+        workload.worth[has_demand],
+        workload.team[has_demand],
+        quotas,
+        week,
+    )
 
 
-def _jobs_of(log: JobLog, resource: int, known: Known, quotas: np.ndarray | None, *, timed: bool) -> Jobs:
+def _build_jobs(
+    log: JobLog, resource: int, workload: Known, quotas: np.ndarray | None, *, timed: bool
+) -> Jobs:
     """Return the jobs that use one resource.
 
     If ``quotas`` is None, each team's quota is its peak usage. ``timed`` is true if times are in seconds.
     """
-    own = np.flatnonzero(log.resource == resource)
-    own = own[np.argsort(log.submit[own], kind="stable")]
+    rows = np.flatnonzero(log.resource == resource)
+    rows = rows[np.argsort(log.submit[rows], kind="stable")]
     jobs = Jobs(
-        submit=log.submit[own] - log.submit[own[0]],
-        runtime=log.runtime[own],
-        limit=log.limit[own],
-        size=log.size[own],
-        team=known.team[log.agent[own]],
-        deadline=log.step * known.deadline[log.agent[own]],
-        quotas=np.zeros(len(known.teams)) if quotas is None else quotas,
+        submit=log.submit[rows] - log.submit[rows[0]],
+        runtime=log.runtime[rows],
+        limit=log.limit[rows],
+        size=log.size[rows],
+        team=workload.team[log.agent[rows]],
+        deadline=log.step * workload.deadline[log.agent[rows]],
+        quotas=np.zeros(len(workload.teams)) if quotas is None else quotas,
         step=log.step,
         week=SECONDS["w"] if timed else np.inf,
     )
     return replace(jobs, quotas=jobs.team_peaks) if quotas is None else jobs
 
 
-def _week(demand: Demand) -> int:
+def _steps_per_week(demand: Demand) -> int:
     """Return the number of steps per week, or the table's length if the step length is unknown."""
     seconds = demand.step_seconds
     return len(demand.times) if seconds is None else max(1, round(SECONDS["w"] / seconds))
 
 
-def _said(
-    option: str, text: str | None, names: Sequence[set[str]], read: Callable[[str], float]
+def _parse_per_agent(
+    option: str, text: str | None, names: Sequence[set[str]], parse: Callable[[str], float]
 ) -> np.ndarray:
     """Parse an option into one value per agent (N,); every value is 1 if the option is not given.
 
     ``text`` holds a default, values by name, or both: ``4h``, ``large=12h,small=1h`` or ``large=12h,1h``.
     """
-    found = np.ones(len(names))
-    known = sorted(set.union(*names))
+    parsed = np.ones(len(names))
+    valid_names = sorted(set.union(*names))
     missing = np.full(len(names), text is not None)
     pairs = [part.rpartition("=") for part in (text or "").split(",") if text is not None]
     for name, _, value in sorted(pairs, key=lambda pair: pair[0] != ""):  # apply the default first
         if name:
-            check_one_of(f"{option}: {name!r}", name.strip(), known, ConfigurationError)
-        own = np.array([not name or name.strip() in one for one in names])
+            check_one_of(f"{option}: {name!r}", name.strip(), valid_names, ConfigurationError)
+        selected = np.array([not name or name.strip() in aliases for aliases in names])
         try:
-            found[own] = read(value.strip())
-            missing[own] = False
+            parsed[selected] = parse(value.strip())
+            missing[selected] = False
         except ConfigurationError as error:
             raise ConfigurationError(f"{option}: {error}") from None
     if missing.any():
@@ -341,10 +359,10 @@ def _said(
             f"{option}: has no value for {unset!r}. Add one, or append a default for all other names, "
             f"such as {text},1"
         )
-    return found
+    return parsed
 
 
-def _positive(text: str) -> float:
+def _parse_positive(text: str) -> float:
     try:
         value = float(text)
     except ValueError:
@@ -354,7 +372,7 @@ def _positive(text: str) -> float:
     return value
 
 
-def _steps(demand: Demand, text: str, *, exact: bool) -> float:
+def _parse_steps(demand: Demand, text: str, *, exact: bool) -> float:
     """Convert a duration to a whole number of steps, which must not exceed the table's length.
 
     With ``exact``, a duration with a time unit is neither rounded nor limited.
@@ -379,7 +397,7 @@ def _steps(demand: Demand, text: str, *, exact: bool) -> float:
 
 def _check_units(resource: str, quota: float, peak: float) -> None:
     """Raise if the total quota is so far from peak demand that it is probably in another unit."""
-    if not peak / _OTHER_UNITS <= quota <= peak * _OTHER_UNITS:
+    if not peak / _UNIT_MISMATCH_RATIO <= quota <= peak * _UNIT_MISMATCH_RATIO:
         raise TraceError(
             f"--quotas: the quotas add up to {quota:g} {resource}, but peak demand is {peak:g}. Check that "
             "the quotas are in the same unit as the demand"

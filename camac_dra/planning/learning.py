@@ -21,7 +21,7 @@ from camac_dra.planning.queues import Rule, Work, play
 
 _LOADS = np.array([0.09, 0.125, 0.21, 0.33, 0.5, 0.67, 0.83])  # backlog / capacity / longest deadline
 _CAPACITIES = np.geomspace(0.6, 1.7, 12)  # multiples of mean demand, simulated together
-_TURNS = 8
+_ITERATIONS = 8
 _MAX_GAINS = 1e8  # largest T x V x P learned at full resolution; run time grows with this product
 _COARSE_PATIENCE = 48  # longest deadline after coarsening, in steps
 PAST = 2.0 / 3.0  # fraction of the table used for learning; the rest is held out
@@ -35,51 +35,53 @@ def learn_bidding_rule(work: Work) -> Rule:
     longest = int(work.patience.max())
     size = len(work.amounts) * len(np.unique(work.worth)) * longest
     hold = 1 if size <= _MAX_GAINS else math.ceil(longest / _COARSE_PATIENCE)
-    past = replace(work, amounts=work.amounts[: max(1, round(PAST * len(work.amounts)))])
-    gains = _learned_gains(past if hold == 1 else _coarser(past, hold))
-    return Rule(_order(work, np.repeat(gains, hold, axis=2)), hold=hold)
+    training = replace(work, amounts=work.amounts[: max(1, round(PAST * len(work.amounts)))])
+    gains = _learn_gains(training if hold == 1 else _coarsen(training, hold))
+    return Rule(_order_by_bid(work, np.repeat(gains, hold, axis=2)), hold=hold)
 
 
-def _coarser(work: Work, steps: int) -> Work:
+def _coarsen(work: Work, steps: int) -> Work:
     """Return the workload resampled to a step that is ``steps`` times as long."""
     amounts = np.add.reduceat(work.amounts, np.arange(0, len(work.amounts), steps), axis=0) / steps
     patience = np.ceil(work.patience / steps).astype(int)
     return replace(work, amounts=amounts, patience=patience, steps_in_week=len(amounts))
 
 
-def _learned_gains(past: Work) -> np.ndarray:
+def _learn_gains(training: Work) -> np.ndarray:
     """Learn the expected gain from delaying work by one step, for each load, value and slack (X, V, P)."""
-    worths = np.unique(past.worth)  # (V,)
-    longest = int(past.patience.max())
-    capacities = past.wanted * _CAPACITIES
+    values = np.unique(training.worth)  # (V,)
+    longest = int(training.patience.max())
+    capacities = training.wanted * _CAPACITIES
     # Start from the optimistic estimate that nearly all waiting work is served later.
-    gains = np.tile(worths[:, None] * 0.9 ** (1.0 / np.arange(1, longest + 1)), (len(_LOADS) + 1, 1, 1))
+    gains = np.tile(values[:, None] * 0.9 ** (1.0 / np.arange(1, longest + 1)), (len(_LOADS) + 1, 1, 1))
     gains[..., 0] = 0.0
-    for turn in range(_TURNS):
-        order = _order(past, gains)
-        seen: list[tuple[np.ndarray, np.ndarray]] = []
-        play(past, Rule(order), capacities, seen)
-        load, place = (np.array(one) for one in zip(*seen[: len(past.amounts)], strict=True))  # (T, B) each
-        prices = np.maximum(-order.keys[load, place], 0.0)
-        known, found = _looked_back(worths, gains, load, prices)
-        gains[known] += (found[known] - gains[known]) / (1.0 + 0.3 * turn)
+    for iteration in range(_ITERATIONS):
+        order = _order_by_bid(training, gains)
+        history: list[tuple[np.ndarray, np.ndarray]] = []
+        play(training, Rule(order), capacities, history)
+        load, rank = (
+            np.array(column) for column in zip(*history[: len(training.amounts)], strict=True)
+        )  # (T, B) each
+        prices = np.maximum(-order.keys[load, rank], 0.0)
+        observed, realized = _hindsight_gains(values, gains, load, prices)
+        gains[observed] += (realized[observed] - gains[observed]) / (1.0 + 0.3 * iteration)
     return gains
 
 
-def _order(work: Work, gains: np.ndarray) -> Order:
+def _order_by_bid(work: Work, gains: np.ndarray) -> Order:
     """Return the service order that puts the highest bid first."""
-    worths, which = np.unique(work.classes.worth, return_inverse=True)  # (V,), (C,)
-    bids = np.minimum.accumulate(worths[:, None] - gains, axis=2)
-    return Order.of(work.classes.patience, list(-bids[:, which]), _LOADS * work.patience.max())
+    values, value_index = np.unique(work.classes.worth, return_inverse=True)  # (V,), (C,)
+    bids = np.minimum.accumulate(values[:, None] - gains, axis=2)
+    return Order.of(work.classes.patience, list(-bids[:, value_index]), _LOADS * work.patience.max())
 
 
-def _looked_back(
-    worths: np.ndarray, gains: np.ndarray, load: np.ndarray, prices: np.ndarray
+def _hindsight_gains(
+    values: np.ndarray, gains: np.ndarray, load: np.ndarray, prices: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Compute the mean gain from waiting that a simulation realized.
 
     Args:
-        worths: (V,) the distinct values of a unit of work.
+        values: (V,) the distinct values of a unit of work.
         gains: (X, V, P) the estimates that the bids were based on.
         load: (T, B) the load level in each step.
         prices: (T, B) the clearing price in each step.
@@ -89,14 +91,14 @@ def _looked_back(
     """
     steps, capacities = load.shape
     total = np.zeros_like(gains)
-    for index, worth in enumerate(worths):
+    for index, worth in enumerate(values):
         by_deadline = np.hstack([np.zeros((capacities, steps)), gains[load[-1], index]])
         sums = np.zeros((len(gains), gains.shape[2]))
         _add_gains(float(worth), worth - gains[:, index], load, prices, by_deadline, sums)
         total[:, index] = sums
-    times = np.bincount(load.ravel(), minlength=len(gains))
-    mean = total / np.maximum(times, 1.0)[:, None, None]
-    return times > 0, np.maximum.accumulate(mean, axis=2)
+    counts = np.bincount(load.ravel(), minlength=len(gains))
+    mean = total / np.maximum(counts, 1.0)[:, None, None]
+    return counts > 0, np.maximum.accumulate(mean, axis=2)
 
 
 @compiled

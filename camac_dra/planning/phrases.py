@@ -14,7 +14,7 @@ _LARGE = ((1e12, "trillion"), (1e9, "billion"), (1e6, "million"))
 _PERIODS = {7 * DAY: "a week", DAY: "a day", HOUR: "an hour", 60.0: "a minute", 1.0: "a second"}
 
 
-def number(value: float | None) -> str:
+def format_number(value: float | None) -> str:
     """Format a number of units; None becomes "never"."""
     if value is None:
         return "never"
@@ -27,15 +27,15 @@ def number(value: float | None) -> str:
 def format_money(value: float) -> str:
     """Format a sum of money; millions have at most one decimal."""
     size = next((size for size, _ in _LARGE if abs(value) >= size), None)
-    return number(value if size is None else size * round(value / size, 1))
+    return format_number(value if size is None else size * round(value / size, 1))
 
 
 def format_capacity(units: float | None) -> str:
     """Format a required capacity, rounding values of 100 or more up."""
-    return number(units if units is None or units < 100.0 else math.ceil(units - 1e-6))
+    return format_number(units if units is None or units < 100.0 else math.ceil(units - 1e-6))
 
 
-def period(case: Case) -> str:
+def format_period(case: Case) -> str:
     """Format the step length as the suffix of a rate: "a day", "per 15 minutes"."""
     if case.monthly:
         return "a month"
@@ -45,26 +45,26 @@ def period(case: Case) -> str:
 def unit_name(case: Case, resource: str) -> str:
     """Return a resource's unit name, with the period appended for a consumable: "gpus", "kWh a day"."""
     unit = case.units[resource]
-    return unit.name if unit.measure is Measure.HELD or unit.period else f"{unit.name} {period(case)}"
+    return unit.name if unit.measure is Measure.HELD or unit.period else f"{unit.name} {format_period(case)}"
 
 
-def amount(case: Case, resource: str, units: float) -> str:
+def format_amount(case: Case, resource: str, units: float) -> str:
     """Format an amount with its unit, period and equivalent rate: "48 kWh a day (2 kW on average)"."""
     unit = case.units[resource]
     name = unit_name(case, resource)
     if units == 1.0 and unit.name in (UNITS, ROWS):  # other names come from the user's table
         name = name.replace("s", "", 1)
-    return f"{number(units)} {name}{level(case, resource, units)}"
+    return f"{format_number(units)} {name}{format_rate(case, resource, units)}"
 
 
-def level(case: Case, resource: str, units: float) -> str:
+def format_rate(case: Case, resource: str, units: float) -> str:
     """Format the kW or GPUs that an amount per step equals, such as " (2 kW)"; empty for other units."""
     unit = case.units[resource]
     seconds = unit.period or case.step_seconds
     if not unit.level or seconds is None:
         return ""
-    held = number(units * unit.level_seconds / seconds)
-    return f" ({held} {unit.level}{' on average' * ((case.step_seconds or math.inf) > HOUR)})"
+    rate = format_number(units * unit.level_seconds / seconds)
+    return f" ({rate} {unit.level}{' on average' * ((case.step_seconds or math.inf) > HOUR)})"
 
 
 def format_wait(steps: float, case: Case) -> str:

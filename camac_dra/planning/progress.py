@@ -22,17 +22,17 @@ class StageProgress:
 
     def __init__(self, stages: int = 1) -> None:
         self.stages = stages
-        self._begun = 0
+        self._stages_started = 0
         self._title = ""
 
     def begin(self, title: str) -> None:
         """Enter the next stage."""
-        self._begun += 1
+        self._stages_started += 1
         self._title = title
 
     def line(self, seconds: float) -> str:
         """Return the bar, the stage and the elapsed time."""
-        share = min(max(self._begun - 1, 0) / self.stages, 1.0)
+        share = min(max(self._stages_started - 1, 0) / self.stages, 1.0)
         bar = ("#" * round(_BAR * share)).ljust(_BAR, "-")
         return f"[{bar}] {100.0 * share:3.0f} %  {seconds:.0f} s  {self._title}"
 

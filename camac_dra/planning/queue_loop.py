@@ -27,7 +27,7 @@ QUEUE = np.dtype(
         ("team", np.uint32),
         ("column", np.uint32),  # of the agent's class in the order
         ("slack", np.uint32),  # steps that new work can wait
-        ("place", np.int64),  # the previous marginal position within the agent's team
+        ("position", np.int64),  # the previous marginal position within the agent's team
         ("quota", np.float64),  # units of the agent's team
         ("arrived", np.float64),  # all work so far
         ("missed", np.float64),  # all work that became overdue so far
@@ -69,7 +69,7 @@ class Cursor(NamedTuple):
     step: int  # the next step to simulate
     row: int  # of the next arrivals
     busy: int  # queues with a backlog
-    place: int  # the previous marginal position
+    position: int  # the previous marginal position
 
 
 @compiled
@@ -99,7 +99,7 @@ def simulate_steps(
     """
     rows = len(arrivals.totals)
     horizon = arrivals.steps[rows]
-    step, row, count, place = cursor
+    step, row, count, position = cursor
     for _ in range(1 + _VISITS // len(queues)):
         if count == 0:
             while row < rows and not policy.fixed and _fits(arrivals.totals[row], units):
@@ -113,27 +113,27 @@ def simulate_steps(
         busy = active[:count]
         ago = arrivals.rows_until[horizon - 1 - step :]
         spare = units
-        load = _load(queues, busy, policy.loads, units)
+        load = _load_level(queues, busy, policy.loads, units)
         newest = policy.newest[load]
         if policy.fixed or policy.lent:
-            spare -= _serve_teams(queues, busy, newest, ago, arrivals.cumulative)
+            spare -= _serve_from_quotas(queues, busy, newest, ago, arrivals.cumulative)
         borrowers = 0
         if not policy.fixed:
             spare = spare if spare > _ROUNDING * units else 0.0
-            place, borrowers = _serve(queues, busy, newest, ago, arrivals.cumulative, spare, place)
+            position, borrowers = _serve(queues, busy, newest, ago, arrivals.cumulative, spare, position)
         if step < len(margins):
             margins[step, 0] = load
-            margins[step, 1] = place
+            margins[step, 1] = position
         week = step // arrivals.steps_in_week
         span = min(arrivals.steps[row] - step, (week + 1) * arrivals.steps_in_week - step, policy.max_span)
         if span > 1:
             drifts = policy.lent and borrowers > 1  # unequal quotas shift the borrowers' shares each step
-            span = 1 if drifts else _steady_span(queues, busy, ago, arrivals.cumulative, span)
+            span = 1 if drifts else _constant_allocation_span(queues, busy, ago, arrivals.cumulative, span)
         step += span
         ago = arrivals.rows_until[horizon - step :]
         this_week = waits[min(week, len(waits) - 1)]
         count = _advance(queues, busy, span, ago, arrivals.cumulative, arrivals.weeks, overdue, this_week)
-    return Cursor(step, row, count, place)
+    return Cursor(step, row, count, position)
 
 
 @inlined
@@ -155,7 +155,7 @@ def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived:
 
 
 @inlined
-def _load(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float) -> int:
+def _load_level(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float) -> int:
     """Return the index of the current load level."""
     load = 0
     if len(loads):
@@ -168,7 +168,7 @@ def _load(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float)
 
 
 @inlined
-def _serve_teams(
+def _serve_from_quotas(
     queues: np.ndarray,
     busy: np.ndarray,
     newest: np.ndarray,
@@ -189,7 +189,7 @@ def _serve_teams(
             used += queue.served
         else:
             team = busy[start:stop]
-            queue.place, _ = _serve(queues, team, newest, ago, cumulative, queue.quota, queue.place)
+            queue.position, _ = _serve(queues, team, newest, ago, cumulative, queue.quota, queue.position)
             for at in range(len(team)):
                 used += queues[team[at]].served
         start = stop
@@ -265,7 +265,7 @@ def _serve(
 
 
 @inlined
-def _steady_span(
+def _constant_allocation_span(
     queues: np.ndarray, busy: np.ndarray, ago: np.ndarray, cumulative: np.ndarray, limit: int
 ) -> int:
     """Return the number of steps without arrivals, up to ``limit``, for which the allocation is constant.

@@ -21,11 +21,11 @@ from typing import TypeVar
 import numpy as np
 
 from camac_dra.environment.allocation.deadlines import Order
-from camac_dra.planning.queue_loop import QUEUE, Arrivals, Cursor, CompiledRule, simulate_steps
+from camac_dra.planning.queue_loop import QUEUE, Arrivals, CompiledRule, Cursor, simulate_steps
 
 TINY = 1e-12
 _THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
-_THREADED = 100_000  # steps times agents above which threading pays off
+_MIN_THREADED_SIZE = 100_000  # steps times agents above which threading pays off
 
 Result = TypeVar("Result")
 
@@ -229,20 +229,22 @@ class QueueOutcome:
 
 
 def play(
-    work: Work, rule: Rule, capacities: np.ndarray, seen: list[tuple[np.ndarray, np.ndarray]] | None = None
+    work: Work, rule: Rule, capacities: np.ndarray, history: list[tuple[np.ndarray, np.ndarray]] | None = None
 ) -> QueueOutcome:
     """Simulate the workload at each capacity (B,), until all work is done or overdue.
 
-    If ``seen`` is given, one pair per step is appended to it: the load index (B,), and the first position in
-    the service order that was not fully served (B,).
+    If ``history`` is given, one pair per step is appended to it: the load index (B,), and the first position
+    in the service order that was not fully served (B,).
     """
-    played = _map(partial(_simulate_capacity, work, rule, record=seen is not None), work, capacities)
-    if seen is not None:
-        loads, places = np.array([margins for _, margins in played]).T  # (steps, B) each
-        seen.extend(zip(loads, places, strict=True))
+    results = _map_capacities(
+        partial(_simulate_capacity, work, rule, record=history is not None), work, capacities
+    )
+    if history is not None:
+        loads, positions = np.array([margins for _, margins in results]).T  # (steps, B) each
+        history.extend(zip(loads, positions, strict=True))
     by_capacity = {
-        name: np.concatenate([getattr(outcome, name) for outcome, _ in played])
-        for name in ("overdue", "waits", "undone", "hopeless", "worth")
+        name: np.concatenate([getattr(outcome, name) for outcome, _ in results])
+        for name in ("overdue", "waits", "undone", "starved", "worth")
     }
     return QueueOutcome(work._demanded, **by_capacity)
 
@@ -259,16 +261,18 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
         outcome, _ = _simulate_capacity(work, rule, capacity, stop)
         return float(outcome.total_in_time[0])
 
-    return np.array(_map(share, work, capacities))
+    return np.array(_map_capacities(share, work, capacities))
 
 
-def _map(function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray) -> list[Result]:
+def _map_capacities(
+    function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray
+) -> list[Result]:
     """Call ``function`` for each capacity, using a thread pool if the workload is large.
 
     The event passed to the function is set after an error or Ctrl-C, so that the threads end soon.
     """
     stop = Event()
-    if len(capacities) <= 2 or work.amounts.size < _THREADED:
+    if len(capacities) <= 2 or work.amounts.size < _MIN_THREADED_SIZE:
         return [function(units, stop) for units in capacities]
     first = function(capacities[0], stop)  # compiles and fills the caches, once
     with ThreadPoolExecutor(_THREADS) as threads:

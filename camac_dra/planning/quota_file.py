@@ -17,7 +17,7 @@ from camac_dra.tables.cells.headings import has_topic, is_calendar
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.utils.errors import TraceError, did_you_mean
 
-_OTHER_RESOURCES = (
+_SEVERAL_RESOURCES_HINT = (
     " If {resource!r} is a kind of work rather than a resource, select its column with --kind. To plan a "
     "single column, use --amount COLUMN."
 )
@@ -43,51 +43,51 @@ def read_rows(
     Raises:
         TraceError: a team or a resource has no quota or several, or a cell is not a valid amount.
     """
-    selections = _select(sheet, demand, remarks)
+    selections = _select_quota_cells(sheet, demand, remarks)
     labels = _labels(sheet, [selection.heading for selection in selections])
     active = set(teams)
     rows = dict[tuple[str, int], QuotaRow]()  # by name and repetition, since subtotals may share a name
-    for number, selection in enumerate(selections):
-        values = _values(sheet, selection, demand, number, remarks)
+    for resource_index, selection in enumerate(selections):
+        values = _parse_quotas(sheet, selection, demand, resource_index, remarks)
         seen = Counter[str]()
-        for row, value in _without_repeats(sheet, selection, values, labels, active, remarks):
+        for row, value in _deduplicate(sheet, selection, values, labels, active, remarks):
             name = sheet.names[row]
             key = name, seen[name]
             seen[name] += 1
             if key not in rows:
                 place = "" if name in active or not is_named_total(name) else sheet.place_of(row)
                 rows[key] = QuotaRow(name, np.full(len(selections), np.nan), place, labels[row])
-            rows[key].units[number] = value
+            rows[key].units[resource_index] = value
     _check_teams(sheet, teams, [name for name, _ in rows])
     return list(rows.values()), [selection.heading for selection in selections]
 
 
 def _check_teams(sheet: QuotaSheet, teams: Sequence[str], names: Sequence[str]) -> None:
-    known = set(names)
-    if missing := [team for team in teams if team not in known]:
+    listed_teams = set(names)
+    if missing := [team for team in teams if team not in listed_teams]:
+        hint = did_you_mean(missing[0], sorted(listed_teams - {*teams}))
         raise TraceError(
-            f"{sheet.path}: has no row for team {missing[0]!r}."
-            f"{did_you_mean(missing[0], sorted(known - {*teams}))} Every team in the demand table needs a "
+            f"{sheet.path}: has no row for team {missing[0]!r}.{hint} Every team in the demand table needs a "
             "quota, even if it is 0."
         )
 
 
-def _select(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Selection]:
+def _select_quota_cells(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Selection]:
     """Find each resource's cells: by column heading, by row label, or as the only numeric column."""
     every_row = range(len(sheet.names))
     numeric = [field for field in sheet.fields if has_numbers(field[1]) and not is_calendar(field[0])]
     numeric = numeric or [field for field in sheet.fields if has_numbers(field[1])]
-    named = [_named(sheet, resource, demand) for resource in demand.resources]
+    named = [_columns_named_after(sheet, resource, demand) for resource in demand.resources]
     if all(named):
-        _check_no_rival(sheet, named[0][0][0], numeric, demand)
+        _check_unambiguous(sheet, named[0][0][0], numeric, demand)
         return [_Selection(*fields[0], every_row) for fields in named]
     if (kinds := _resource_cells(sheet, demand)) is not None:
-        amounts = _amounts(sheet, [field for field in numeric if field[1] is not kinds], demand)
+        amounts = _quota_column(sheet, [field for field in numeric if field[1] is not kinds], demand)
         return _select_rows(sheet, kinds, amounts, demand, remarks)
     resource = demand.resources[named.index([])]
     match = match_resource(numeric[0][0], resource, demand.step_seconds) if numeric else Match.OTHER
     if len(numeric) > 1 or len(demand.resources) > 1 or match is Match.OTHER:
-        hint = _OTHER_RESOURCES.format(resource=resource) * (len(named) > 1)
+        hint = _SEVERAL_RESOURCES_HINT.format(resource=resource) * (len(named) > 1)
         raise TraceError(
             f"{sheet.path}: needs a {sheet.axis} {resource!r} with each team's quota. "
             f"{_describe_numeric(sheet, numeric)}{hint}"
@@ -104,20 +104,22 @@ def _describe_numeric(sheet: QuotaSheet, numeric: Fields) -> str:
     return f"Found these numeric {sheet.axis}s: {', '.join(heading for heading, _ in numeric)}."
 
 
-def _check_no_rival(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
+def _check_unambiguous(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
     """Reject a file that has both a "quota" column and a column named after the only resource.
 
     Either one could be the quota, since the column named after the resource may hold current usage.
     """
-    rivals = [name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading]
-    if rivals and len(demand.resources) == 1:
+    alternatives = [
+        name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading
+    ]
+    if alternatives and len(demand.resources) == 1:
         raise TraceError(
-            f"{sheet.path}: both {heading!r} and {rivals[0]!r} could be the quota. Remove the {sheet.axis} "
-            "that is not the quota"
+            f"{sheet.path}: both {heading!r} and {alternatives[0]!r} could be the quota. Remove the "
+            f"{sheet.axis} that is not the quota"
         )
 
 
-def _best_names(names: Sequence[str], resource: str, demand: Demand) -> set[str]:
+def _best_matches(names: Sequence[str], resource: str, demand: Demand) -> set[str]:
     """Return the names that best match a resource; the set is empty if none is similar enough."""
     matches = {name: match_resource(name, resource, demand.step_seconds) for name in set(names) if name}
     best = max([Match.SIMILAR, *matches.values()])
@@ -125,9 +127,9 @@ def _best_names(names: Sequence[str], resource: str, demand: Demand) -> set[str]
     return {name for name, match in matches.items() if match is best} - others
 
 
-def _named(sheet: QuotaSheet, resource: str, demand: Demand) -> Fields:
+def _columns_named_after(sheet: QuotaSheet, resource: str, demand: Demand) -> Fields:
     """Return a list with the column named after a resource, or an empty list."""
-    best = _best_names([heading for heading, _ in sheet.fields], resource, demand)
+    best = _best_matches([heading for heading, _ in sheet.fields], resource, demand)
     fields = [field for field in sheet.fields if field[0] in best]
     if len(fields) > 1:  # of "GPU" with models and "GPUs" with counts, only one has numbers
         fields = [field for field in fields if has_numbers(field[1])]
@@ -142,7 +144,7 @@ def _named(sheet: QuotaSheet, resource: str, demand: Demand) -> Fields:
 def _resource_cells(sheet: QuotaSheet, demand: Demand) -> list[str] | None:
     """Return the column (J,) that names a resource in each row, if there is one."""
     for _, cells in sheet.fields:
-        if any(_best_names(cells, resource, demand) for resource in demand.resources):
+        if any(_best_matches(cells, resource, demand) for resource in demand.resources):
             return cells
     for heading, cells in sheet.fields:
         kinds = set(cells) - {""}
@@ -157,7 +159,7 @@ def _resource_cells(sheet: QuotaSheet, demand: Demand) -> list[str] | None:
     return None
 
 
-def _amounts(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[str, list[str]]:
+def _quota_column(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[str, list[str]]:
     """Return the quota column of a long-format file."""
     matches = [match_resource(heading, demand.resources[0], demand.step_seconds) for heading, _ in numeric]
     best = max([Match.UNKNOWN, *matches])
@@ -177,7 +179,7 @@ def _select_rows(
     selections = []
     unused = dict.fromkeys(filter(None, kinds))
     for resource in demand.resources:
-        names = _best_names(kinds, resource, demand)
+        names = _best_matches(kinds, resource, demand)
         if not names:
             listed = abridge(dict.fromkeys(filter(None, kinds)))
             raise TraceError(f"{sheet.path}: has no rows for {resource!r}, only for {listed}")
@@ -190,11 +192,11 @@ def _select_rows(
     return selections
 
 
-def _values(
-    sheet: QuotaSheet, selection: _Selection, demand: Demand, number: int, remarks: list[str]
+def _parse_quotas(
+    sheet: QuotaSheet, selection: _Selection, demand: Demand, resource_index: int, remarks: list[str]
 ) -> np.ndarray:
     """Parse a resource's quotas from the selected rows. A unit suffix in a cell must match the demand."""
-    resource = demand.resources[number]
+    resource = demand.resources[resource_index]
     texts = [selection.cells[row] for row in selection.rows]
     scaled = ""
     for n, text in enumerate(texts):
@@ -210,7 +212,7 @@ def _values(
             scaled = text
     values = sheet.numbers(selection.heading, texts, selection.rows)
     if scaled:
-        peak = demand.amounts[:, :, number].sum(axis=1).max()
+        peak = demand.amounts[:, :, resource_index].sum(axis=1).max()
         if peak and not peak / _NEXT_PREFIX <= np.nansum(values) <= peak * _NEXT_PREFIX:
             raise TraceError(
                 f"{sheet.path}: the quota {scaled!r} is out of scale with the demand for {resource}, which "
@@ -237,7 +239,7 @@ def _labels(sheet: QuotaSheet, used: Sequence[str]) -> list[tuple[str, ...]]:
     ]
 
 
-def _without_repeats(
+def _deduplicate(
     sheet: QuotaSheet,
     selection: _Selection,
     values: np.ndarray,
@@ -246,7 +248,7 @@ def _without_repeats(
     remarks: list[str],
 ) -> list[tuple[int, float]]:
     """Return (row, quota) pairs, skipping empty quotas and exact duplicates."""
-    found = list[tuple[int, float]]()
+    quotas = list[tuple[int, float]]()
     first = dict[str, tuple[int, float]]()
     for row, value in zip(selection.rows, values, strict=True):
         name = sheet.names[row]
@@ -257,7 +259,7 @@ def _without_repeats(
                 remarks.append(f"{name!r} is ignored, because it has no number in {selection.heading!r}.")
         elif name not in first or (name not in teams and is_named_total(name)):
             first[name] = row, value
-            found.append((row, value))
+            quotas.append((row, value))
         elif (value, labels[row]) == (first[name][1], labels[first[name][0]]):
             remarks.append(f"{name!r} has the same quota in several rows. The quota is counted once.")
         else:
@@ -267,4 +269,4 @@ def _without_repeats(
                 f"is listed twice, with {first_value:g} in {sheet.place_of(first_row)} and {value:g} here. "
                 "List each team once, with its total current quota",
             )
-    return found
+    return quotas

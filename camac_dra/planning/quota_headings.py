@@ -35,34 +35,36 @@ class Match(IntEnum):
 
 def match_resource(heading: str, resource: str, step_seconds: float | None) -> Match:
     """Return how well a heading (or a cell in a resource column) matches a resource's name."""
-    if _spelling(heading) == _spelling(resource):
+    if _normalize(heading) == _normalize(resource):
         return Match.SAME
     step = {_STEPS.get(round(step_seconds or 0), "")}  # "per day" adds nothing to daily steps
-    wanted = _subject(resource) - _USAGE
-    own = _subject(heading) - (step if "hour" in wanted else step - {"hour"})  # GPU-hours may be a budget
-    wanted -= step
-    if not own:
+    target_words = _resource_words(resource) - _USAGE
+    heading_words = _resource_words(heading) - (
+        step if "hour" in target_words else step - {"hour"}
+    )  # GPU-hours may be a budget
+    target_words -= step
+    if not heading_words:
         return Match.GENERIC
-    if own == wanted:
+    if heading_words == target_words:
         return Match.SIMILAR
-    if _is_no_quota(heading, resource) or _conflict(own, wanted):
+    if _is_metadata(heading, resource) or _conflict(heading_words, target_words):
         return Match.OTHER
-    return Match.UNKNOWN if wanted else Match.GENERIC
+    return Match.UNKNOWN if target_words else Match.GENERIC
 
 
-def _spelling(name: str) -> str:
+def _normalize(name: str) -> str:
     return re.sub(r"[\s_-]+", "", name).casefold().removesuffix("s")
 
 
-def _subject(name: str) -> set[str]:
+def _resource_words(name: str) -> set[str]:
     """Return the words of a name that identify a resource, in the singular."""
-    parted = re.sub(r"(?<=[a-z]{2})(?=[A-Z])|(?<=PU)(?=[A-Z][a-z])", " ", name)  # AllocCPUS, but kWh
-    words = re.findall(r"[^\W_]+|[$€£%]", re.sub(r"^column \d+$", "", parted).casefold())
+    spaced = re.sub(r"(?<=[a-z]{2})(?=[A-Z])|(?<=PU)(?=[A-Z][a-z])", " ", name)  # AllocCPUS, but kWh
+    words = re.findall(r"[^\W_]+|[$€£%]", re.sub(r"^column \d+$", "", spaced).casefold())
     singular = {word.removesuffix("s") for word in words if word not in _GENERIC.split()}
     return {_SYNONYMS.get(word, word) for word in singular} - {"", *_GENERIC.split()}
 
 
-def _is_no_quota(heading: str, resource: str) -> bool:
+def _is_metadata(heading: str, resource: str) -> bool:
     """Whether a heading names a percentage, current usage or metadata such as a priority."""
     percent = r"(?i)%|percent|pct|fraction|share\b"
     if re.search(percent, heading) and not re.search(percent, resource):
@@ -70,27 +72,27 @@ def _is_no_quota(heading: str, resource: str) -> bool:
     return any(has_topic(heading, topic) and not has_topic(resource, topic) for topic in ("taken", "context"))
 
 
-def _conflict(one: set[str], other: set[str]) -> bool:
+def _conflict(first: set[str], second: set[str]) -> bool:
     """Whether two word sets are known to differ in resource type, unit, period or GPU model."""
-    things = [_things(words) for words in (one, other)]
+    types = [_resource_types(words) for words in (first, second)]
     units, periods, models = (
-        [set(filter(pattern.fullmatch, words)) for words in (one, other)]
+        [set(filter(pattern.fullmatch, words)) for words in (first, second)]
         for pattern in (_UNIT, _PERIOD, _GPU_MODEL)
     )
-    if any(all(pair) and pair[0] != pair[1] for pair in (things, units, models)):
+    if any(all(pair) and pair[0] != pair[1] for pair in (types, units, models)):
         return True
-    if any(units) and any(things) and not all(things) and not all(units):
-        return _SIZED.isdisjoint(things[0] | things[1])  # GB may be memory, but not GPUs
-    return periods[0] != periods[1] and bool(things[1] or periods[1])
+    if any(units) and any(types) and not all(types) and not all(units):
+        return _SIZED.isdisjoint(types[0] | types[1])  # GB may be memory, but not GPUs
+    return periods[0] != periods[1] and bool(types[1] or periods[1])
 
 
-def _things(words: set[str]) -> set[str]:
+def _resource_types(words: set[str]) -> set[str]:
     """Return the resource types, such as gpu, memory or money, that a set of words refers to."""
-    things = {
+    types = {
         word for word in words if word in _SIZED or has_topic(word, "held") or has_topic(f"{word}s", "held")
     }
     if any(map(_GPU_MODEL.fullmatch, words)):
-        things.add("gpu")
+        types.add("gpu")
     if any(has_topic(word, "money") for word in words):
-        things.add("money")
-    return things - {"resource"}
+        types.add("money")
+    return types - {"resource"}

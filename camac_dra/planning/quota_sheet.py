@@ -46,9 +46,9 @@ class QuotaSheet:
         """
         column = self.parse(heading, texts)
         values = column.rows() if column.kind is Kind.NUMBER else np.full(len(texts), np.nan)
-        wrong = [n for n, text in enumerate(texts) if text and not values[n] >= 0.0]
-        if wrong:  # one word among a few numbers makes the whole column parse as text
-            n = next((n for n in wrong if not re.fullmatch(r"[\d.,]+", texts[n])), wrong[0])
+        invalid = [n for n, text in enumerate(texts) if text and not values[n] >= 0.0]
+        if invalid:  # one word among a few numbers makes the whole column parse as text
+            n = next((n for n in invalid if not re.fullmatch(r"[\d.,]+", texts[n])), invalid[0])
             got = f"{values[n]:g}" if values[n] < 0.0 else repr(texts[n])
             raise self.error(rows[n], f"must have 0 units or more, got {got}")
         if column.unclear:
@@ -70,27 +70,29 @@ def has_numbers(cells: Sequence[str]) -> bool:
 
 def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
     """Arrange a file's cells with one team per row. Team names may be in any column or in the top row."""
-    spelling = _Spelling(teams)
+    team_names = _TeamNames(teams)
     columns = parse_columns(cells)
-    fields = [(_heading(column.name, cells.names), _texts(column)) for column in columns]
+    fields = [(_original_heading(column.name, cells.names), _texts(column)) for column in columns]
     headings = [heading for heading, _ in fields]
     has_headings = headings[0] != "column 1" or headings[-1] != f"column {len(fields)}"
     top = headings if has_headings else [texts[0] for _, texts in fields]
-    decimal = decimal_sign([one.texts for one in columns if one.kind is Kind.NUMBER], cells.separator)
+    decimal = decimal_sign(
+        [parsed.texts for parsed in columns if parsed.kind is Kind.NUMBER], cells.separator
+    )
     sheet = QuotaSheet(path, [], fields, cells.place_of, cells.separator, decimal)
-    if spelling.count(top) > max(spelling.count([heading, *texts]) for heading, texts in fields):
-        return _transposed(sheet, [spelling.of(name) for name in top], teams, skip=not has_headings)
-    best = max(fields, key=lambda field: (spelling.count(field[1]), has_topic(field[0], "who")))
-    if spelling.count(best[:1]) and spelling.count([best[0], *best[1]]) > spelling.count(best[1]):
+    if team_names.count(top) > max(team_names.count([heading, *texts]) for heading, texts in fields):
+        return _transposed(sheet, [team_names.canonical(name) for name in top], teams, skip=not has_headings)
+    best = max(fields, key=lambda field: (team_names.count(field[1]), has_topic(field[0], "who")))
+    if team_names.count(best[:1]) and team_names.count([best[0], *best[1]]) > team_names.count(best[1]):
         # The first team has no number, so the table reader took its row for the headings.
         got = ", ".join(repr(heading) for heading in headings if heading != best[0])
         raise TraceError(f"{path}: {best[0]!r} must have 0 units or more, got {got}")
-    if not spelling.count(best[1]):
+    if not team_names.count(best[1]):
         raise TraceError(
             f"{path}: has no column with team names such as {teams[0]!r}. The columns are {abridge(headings)}"
         )
     others = [field for field in fields if field is not best]
-    return replace(sheet, names=[spelling.of(name) for name in best[1]], fields=others)
+    return replace(sheet, names=[team_names.canonical(name) for name in best[1]], fields=others)
 
 
 def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, skip: bool) -> QuotaSheet:
@@ -108,7 +110,7 @@ def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, sk
     )
 
 
-def _heading(name: str, names: Sequence[str]) -> str:
+def _original_heading(name: str, names: Sequence[str]) -> str:
     """Return a heading without the number that the table reader adds to a repeated one."""
     plain = re.sub(r" \(\d+\)$", "", name)
     return plain if plain in names else name
@@ -119,7 +121,7 @@ def _texts(column: Column) -> list[str]:
     return [texts[code] for code in column.codes]
 
 
-class _Spelling:
+class _TeamNames:
     """Maps team names to their spelling in the demand table: Web matches web, and 7.0 or 007 matches 7."""
 
     def __init__(self, teams: Sequence[str]) -> None:
@@ -130,8 +132,8 @@ class _Spelling:
     def _key(name: str) -> str:
         return re.sub(r"^0*(\d+)(\.0+)?$", r"\1", name.casefold().rstrip("."))
 
-    def of(self, name: str) -> str:
+    def canonical(self, name: str) -> str:
         return name if name in self._teams else self._by_key.get(self._key(name), name)
 
     def count(self, names: Sequence[str]) -> int:
-        return len(self._teams.intersection(map(self.of, set(names))))
+        return len(self._teams.intersection(map(self.canonical, set(names))))

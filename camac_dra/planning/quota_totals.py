@@ -20,7 +20,9 @@ _TOTAL = re.compile(
     r"|σύνολο)\b|[总總小][计計]|합계|소계"
     r"|^(used|in use|average|mean|median|capacity|[cg]pus)$"  # other summary rows
 )
-_COVERED = 0.25  # fraction of all units; subtotals that cover less are coincidences, common in long lists
+_MIN_SUBTOTAL_COVERAGE = (
+    0.25  # fraction of all units; subtotals that cover less are coincidences, common in long lists
+)
 _ROUNDING = 2e-3  # relative tolerance of a total
 
 
@@ -59,7 +61,7 @@ def drop_totals(
     unnamed = _unnamed_totals(_except(rows, named), named, teams)
     remarks = [f"{total} is ignored, because it is a total." for total in named]
     kept = _except(rows, [*named, *unnamed])
-    if unnamed and _units(unnamed).sum() < _COVERED * _units(kept).sum():
+    if unnamed and _stack_quotas(unnamed).sum() < _MIN_SUBTOTAL_COVERAGE * _stack_quotas(kept).sum():
         kept = _except(rows, named)
         remarks += [f"{row} counts as a team. If it is a subtotal, remove it." for row in unnamed]
     else:
@@ -77,7 +79,7 @@ def _except(rows: Sequence[QuotaRow], others: Collection[QuotaRow]) -> list[Quot
     return [row for row in rows if row not in dropped]
 
 
-def _units(rows: Sequence[QuotaRow]) -> np.ndarray:
+def _stack_quotas(rows: Sequence[QuotaRow]) -> np.ndarray:
     """Stack the quotas of one or more rows into an array (Q, R), with 0 for missing values."""
     return np.nan_to_num([row.units for row in rows])
 
@@ -87,28 +89,28 @@ def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
     return np.asarray((np.isclose(sums, total.units, _ROUNDING) | np.isnan(total.units)).all(axis=-1))
 
 
-def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], least: int = 1) -> bool:
-    """Whether a row equals the sum of ``parts``, and at least ``least`` of the parts are nonzero."""
+def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], min_parts: int = 1) -> bool:
+    """Whether a row equals the sum of ``parts``, and at least ``min_parts`` of the parts are nonzero."""
     if not parts:
         return False
-    units = _units(parts)
-    return bool(units.any(axis=1).sum() >= least and _equals(total, units.sum(axis=0)))
+    units = _stack_quotas(parts)
+    return bool(units.any(axis=1).sum() >= min_parts and _equals(total, units.sum(axis=0)))
 
 
-def _sums_neighbours(total: QuotaRow, place: int, units: np.ndarray, least: int) -> bool:
-    """Whether a row equals the sum of at least ``least`` consecutive rows directly above or below it.
+def _is_sum_of_adjacent_rows(total: QuotaRow, index: int, units: np.ndarray, min_parts: int) -> bool:
+    """Whether a row equals the sum of at least ``min_parts`` consecutive rows directly above or below it.
 
-    ``units`` (Q, R) holds the quotas of all rows, and ``place`` is the row's index.
+    ``units`` (Q, R) holds the quotas of all rows, and ``index`` is the row's index.
     """
     return any(
-        (_equals(total, side.cumsum(axis=0)) & (side.any(axis=1).cumsum() >= least)).any()
-        for side in (units[:place][::-1], units[place + 1 :])
+        (_equals(total, side.cumsum(axis=0)) & (side.any(axis=1).cumsum() >= min_parts)).any()
+        for side in (units[:index][::-1], units[index + 1 :])
     )
 
 
-def _add_up_alike(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool:
+def _have_same_sum(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool:
     """Whether the subtotals and the parts have the same sum, regardless of position."""
-    return bool(totals) and _is_sum_of(QuotaRow("", _units(totals).sum(axis=0)), parts)
+    return bool(totals) and _is_sum_of(QuotaRow("", _stack_quotas(totals).sum(axis=0)), parts)
 
 
 def _unnamed_totals(
@@ -119,21 +121,21 @@ def _unnamed_totals(
     if not extras or any(_is_sum_of(total, rows) for total in named):
         return []
     extras.sort(key=lambda row: np.nansum(row.units))  # subtotals before the totals that span them
-    if _is_sum_of(extras[-1], _except(rows, extras[-1:]), least=2):
+    if _is_sum_of(extras[-1], _except(rows, extras[-1:]), min_parts=2):
         return extras[-1:]
     active = [row for row in rows if row.name in teams]
     for subtotals in (extras, extras[:-1] * _is_sum_of(extras[-1], active)):
-        if 1 < len(subtotals) < len(active) and _add_up_alike(subtotals, active):
+        if 1 < len(subtotals) < len(active) and _have_same_sum(subtotals, active):
             return extras
-    units = _units(rows)
-    places = {row: place for place, row in enumerate(rows)}
+    units = _stack_quotas(rows)
+    indices = {row: index for index, row in enumerate(rows)}
     totals = []
     for row in extras:
-        if _sums_neighbours(row, places[row], units, least=2):
+        if _is_sum_of_adjacent_rows(row, indices[row], units, min_parts=2):
             totals.append(row)
-            units[places[row]] = 0.0
+            units[indices[row]] = 0.0
     rest = _except(extras, totals)[-1:]
-    return totals + [row for row in rest if _is_sum_of(row, _except(rows, [row, *totals]), least=2)]
+    return totals + [row for row in rest if _is_sum_of(row, _except(rows, [row, *totals]), min_parts=2)]
 
 
 def _check_total(
@@ -149,15 +151,17 @@ def _check_total(
         return
     if len(named) > 1 or not re.fullmatch(r"(?i)(grand )?total:?", total.name):  # it may be a subtotal
         counted = set(kept)
-        units = _units(rows) * np.array([row in counted for row in rows])[:, None]
+        units = _stack_quotas(rows) * np.array([row in counted for row in rows])[:, None]
         subtotals = [row for row in named if not _is_sum_of(row, kept)]
-        if _sums_neighbours(total, rows.index(total), units, least=1) or _add_up_alike(subtotals, kept):
+        if _is_sum_of_adjacent_rows(total, rows.index(total), units, min_parts=1) or _have_same_sum(
+            subtotals, kept
+        ):
             return
-    expected = _units(members or kept).sum(axis=0)
-    wrong = int(np.nanargmax(np.abs(total.units - expected)))
+    expected = _stack_quotas(members or kept).sum(axis=0)
+    worst = int(np.nanargmax(np.abs(total.units - expected)))
     raise TraceError(
-        f"{source}: {total} looks like a total, but it is {total.units[wrong]:g} and the teams add up to "
-        f"{expected[wrong]:g}. Correct or remove the row. List unassigned units in a row named 'spare'"
+        f"{source}: {total} looks like a total, but it is {total.units[worst]:g} and the teams add up to "
+        f"{expected[worst]:g}. Correct or remove the row. List unassigned units in a row named 'spare'"
     )
 
 
@@ -169,12 +173,12 @@ def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]
     """
     largest = max(rows, key=lambda row: np.nansum(row.units))
     others = _except(rows, [largest])
-    if is_named_total(largest.name) and _is_sum_of(largest, others, least=2):
+    if is_named_total(largest.name) and _is_sum_of(largest, others, min_parts=2):
         raise TraceError(
             f"{source}: {largest} is the sum of the other rows, not a team. Remove it from both the quotas "
             "and the demand table"
         )
-    if largest.name in teams or len(others) < 2 or np.nansum(largest.units) <= _units(others).sum():
+    if largest.name in teams or len(others) < 2 or np.nansum(largest.units) <= _stack_quotas(others).sum():
         return
     if not has_topic(largest.name, "spare"):
         raise TraceError(

@@ -57,29 +57,33 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
     step = _MONTH if demand.first_month is not None else demand.step_seconds
     if any(unit.is_consumed for unit in demand.units):
         _check_known_periods(source, headings)
-    bare = list(headings)
+    plain_headings = list(headings)
     names = []
     scales = []
     notes = []
     for resource, unit in zip(demand.resources, demand.units, strict=True):
         name = unit.name if demand.jobs is not None and unit_time(resource) else resource
-        quantity = _without(own) if unit.period and (own := _PERIOD.search(resource)) else resource
+        quantity = (
+            _strip_period(resource_period)
+            if unit.period and (resource_period := _PERIOD.search(resource))
+            else resource
+        )
         period = unit.period or step
         scale = 1.0
-        if unit.level and period and (demand.sessions or _name_level(headings, demand)):
+        if unit.level and period and (demand.sessions or _headings_name_rate(headings, demand)):
             name = unit.level if len(demand.resources) == 1 else resource
             scale = unit.level_seconds / period
-        elif unit.is_consumed and (named := _named_period(headings, quantity)) is not None:
-            place, found = named
+        elif unit.is_consumed and (named := _find_period(headings, quantity)) is not None:
+            index, period_match = named
             if period is None:
                 raise TraceError(
-                    f"{source}: cannot convert {headings[place]!r}, because the demand table's step length "
+                    f"{source}: cannot convert {headings[index]!r}, because the demand table's step length "
                     "is unknown. Set it with --step"
                 )
-            bare[place] = _without(found)
+            plain_headings[index] = _strip_period(period_match)
             name = quantity
-            scale = _seconds(found) / period
-            notes.append(f"The quotas are read in the unit {headings[place]!r}.")
+            scale = _period_seconds(period_match) / period
+            notes.append(f"The quotas are read in the unit {headings[index]!r}.")
         elif unit.adds_up and step and (demand.irregular or demand.own_step):
             scale = (demand.own_step or step) / step
             notes.append(
@@ -88,7 +92,9 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
             )
         names.append(name)
         scales.append(scale)
-    return QuotaUnit(_restated(demand, names, np.array(scales)), np.array(scales), bare, notes)
+    return QuotaUnit(
+        _convert_demand(demand, names, np.array(scales)), np.array(scales), plain_headings, notes
+    )
 
 
 def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
@@ -99,11 +105,17 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
     if not any(unit.is_consumed for unit in demand.units):
         return
     step = _MONTH if demand.first_month is not None else demand.own_step or demand.step_seconds
-    own = {unit.period or step for unit in demand.units if unit.is_consumed}
+    demand_periods = {unit.period or step for unit in demand.units if unit.is_consumed}
     for heading, column in zip(cells.names, cells.columns, strict=True):
         texts = {text.strip() for text in column.to_pylist() if text and len(text.strip()) > 2}
         periods = [_PERIOD.search(text if _PERIOD.search(text) else f"per {text}") for text in texts]
-        if periods and all(periods) and any(found and {_seconds(found)} != own for found in periods):
+        if (
+            periods
+            and all(periods)
+            and any(
+                period_match and {_period_seconds(period_match)} != demand_periods for period_match in periods
+            )
+        ):
             raise TraceError(
                 f"{source}: periods in a separate column ({heading!r}) are not supported. Put the period in "
                 f"the heading of the quota column, such as '{demand.resources[0]} per week'"
@@ -113,11 +125,11 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
 def _check_known_periods(source: str, headings: Sequence[str]) -> None:
     """Reject an unknown period, as in "hours per term"; "hours per team" names no period and passes."""
     for heading in headings:
-        found = _OTHER_PERIOD.search(heading)
+        period_match = _OTHER_PERIOD.search(heading)
         if (
-            found
+            period_match
             and not _PERIOD.search(heading)
-            and not has_topic(found["word"], "who")
+            and not has_topic(period_match["word"], "who")
             and not has_topic(heading, "money")
         ):
             raise TraceError(
@@ -126,13 +138,13 @@ def _check_known_periods(source: str, headings: Sequence[str]) -> None:
             )
 
 
-def _seconds(period: re.Match[str]) -> float:
+def _period_seconds(period: re.Match[str]) -> float:
     """Return the length in seconds of a period that was matched in a heading."""
     unit = next(seconds for word, seconds in _SECONDS.items() if re.fullmatch(word, period["word"].lower()))
     return unit * int(period["count"] or 1)
 
 
-def _restated(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
+def _convert_demand(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
     """Return the demand with its resources renamed and multiplied by ``scales`` (R,)."""
     renamed = dict(zip(demand.resources, names, strict=True))
     return replace(
@@ -140,12 +152,13 @@ def _restated(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
         resources=names,
         amounts=demand.amounts if (scales == 1.0).all() else scales * demand.amounts,
         quotas={
-            team: {renamed.get(one, one): has[one] for one in has} for team, has in demand.quotas.items()
+            team: {renamed.get(resource, resource): team_quotas[resource] for resource in team_quotas}
+            for team, team_quotas in demand.quotas.items()
         },
     )
 
 
-def _name_level(headings: Sequence[str], demand: Demand) -> bool:
+def _headings_name_rate(headings: Sequence[str], demand: Demand) -> bool:
     """Whether the headings name the only resource's rate (such as kW) rather than its amount (kWh)."""
     as_level, as_amount = (
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
@@ -155,24 +168,34 @@ def _name_level(headings: Sequence[str], demand: Demand) -> bool:
     return len(demand.resources) == 1 and (power or as_level >= Match.SIMILAR) and as_amount < Match.SIMILAR
 
 
-def _named_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[str]] | None:
+def _find_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[str]] | None:
     """Find the heading that states a resource's quota per period, such as "kWh per day".
 
     Returns the heading's index and the matched period, or None if there is no such heading.
     """
     periods = [_PERIOD.search(heading) for heading in headings]
     matches = [
-        match_resource(_without(found) if found else heading, resource, None)
-        for heading, found in zip(headings, periods, strict=True)
+        match_resource(_strip_period(period_match) if period_match else heading, resource, None)
+        for heading, period_match in zip(headings, periods, strict=True)
     ]
     best = max(Match.UNKNOWN, *matches)
     if best < Match.SIMILAR:  # the column of teams fits as well as any, but has no period
-        best = max([Match.UNKNOWN, *(match for match, found in zip(matches, periods, strict=True) if found)])
+        best = max(
+            [
+                Match.UNKNOWN,
+                *(match for match, period_match in zip(matches, periods, strict=True) if period_match),
+            ]
+        )
     return next(
-        ((place, found) for place, found in enumerate(periods) if found and matches[place] is best), None
+        (
+            (index, period_match)
+            for index, period_match in enumerate(periods)
+            if period_match and matches[index] is best
+        ),
+        None,
     )
 
 
-def _without(period: re.Match[str]) -> str:
+def _strip_period(period: re.Match[str]) -> str:
     """Return a heading without its period."""
     return (period.string[: period.start()] + period.string[period.end() :]).strip(" _()") or "quota"

@@ -18,9 +18,9 @@ from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.utils.errors import TraceError
 
-_LISTED = 5  # teams in a line
+_MAX_LISTED_TEAMS = 5  # teams in a line
 _MAX_REMARKS = 8
-_EXPECTED = (
+_FORMAT_HINT = (
     "Each team needs a numeric quota, such as 'research,20'. Words such as 'unlimited' are not allowed"
 )
 
@@ -41,7 +41,7 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     Raises:
         TraceError: the quotas cannot be read, are ambiguous, or do not fit the demand.
     """
-    cells = _cells_of(Path(source)) if Path(source).exists() else None
+    cells = _read_quota_cells(Path(source)) if Path(source).exists() else None
     headings = [source] if cells is None else cells.names
     unit = infer_quota_unit(source, demand, headings)
     if cells is None:
@@ -49,15 +49,15 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     else:
         check_no_period_column(source, cells, demand)
         quotas = _from_file(Path(source), replace(cells, names=unit.headings), unit.demand, teams)
-    units = {team: has / unit.scales for team, has in quotas.units.items()}
+    units = {team: quota / unit.scales for team, quota in quotas.units.items()}
     return Quotas(units, [*quotas.notes, *unit.notes])
 
 
-def _cells_of(path: Path) -> Cells:
+def _read_quota_cells(path: Path) -> Cells:
     try:
         return read_cells(path)
     except TraceError as error:
-        raise TraceError(f"{error}. {_EXPECTED}") from None
+        raise TraceError(f"{error}. {_FORMAT_HINT}") from None
 
 
 def _from_file(path: Path, cells: Cells, demand: Demand, teams: list[str]) -> Quotas:
@@ -72,25 +72,28 @@ def _from_file(path: Path, cells: Cells, demand: Demand, teams: list[str]) -> Qu
         raise TraceError(f"{error} ({' '.join(cells.notes)})") from None  # a dropped line may be the cause
     origins = [f"{path.name}, {sheet.axis} {heading}" for heading in headings]
     dropped = [f"{path.name}: {note}" for note in cells.notes]
-    return _described(rows, origins, [*dropped, *totals, *remarks], demand, teams)
+    return _with_notes(rows, origins, [*dropped, *totals, *remarks], demand, teams)
 
 
 def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
     if missing := [name for name in teams if name not in demand.quotas]:
         raise TraceError(f"--quotas: the column has no quota for team {missing[0]!r}")
-    if all(match_resource(heading, one, demand.step_seconds) is Match.OTHER for one in demand.resources):
+    if all(
+        match_resource(heading, resource_name, demand.step_seconds) is Match.OTHER
+        for resource_name in demand.resources
+    ):
         raise TraceError(
             f"--quotas: the column {heading!r} does not appear to hold quotas for {abridge(demand.resources)}"
         )
     rows = [
-        QuotaRow(team, np.array([has.get(resource, np.nan) for resource in demand.resources]))
-        for team, has in demand.quotas.items()
+        QuotaRow(team, np.array([quota.get(resource, np.nan) for resource in demand.resources]))
+        for team, quota in demand.quotas.items()
     ]
     rows, totals = drop_totals("--quotas", rows, set(teams))
-    return _described(rows, [f"column {heading}"] * len(demand.resources), totals, demand, teams)
+    return _with_notes(rows, [f"column {heading}"] * len(demand.resources), totals, demand, teams)
 
 
-def _described(
+def _with_notes(
     rows: Sequence[QuotaRow], origins: Sequence[str], remarks: Sequence[str], demand: Demand, teams: list[str]
 ) -> Quotas:
     """Return the quotas with their notes: one summary line per resource, then the remarks."""
@@ -98,24 +101,23 @@ def _described(
     active = set(teams)
     lines = []
     gaps = []
-    for number, (resource, origin) in enumerate(zip(demand.resources, origins, strict=True)):
-        label = "" if number else "quotas"
+    for index, (resource, origin) in enumerate(zip(demand.resources, origins, strict=True)):
+        label = "" if index else "quotas"
         subject = f" for {resource}" * (len(origins) > 1 and not origin.endswith(f" {resource}"))
-        lines.append(
-            f"{label:10}{origin}{subject}: {_listed({name: has[number] for name, has in units.items()})}"
-        )
-        if missing := [row.name for row in rows if row.name in active and np.isnan(row.units[number])]:
+        summary = _format_quotas({name: quota[index] for name, quota in units.items()})
+        lines.append(f"{label:10}{origin}{subject}: {summary}")
+        if missing := [row.name for row in rows if row.name in active and np.isnan(row.units[index])]:
             gaps.append(f"The {resource} quota is missing for {abridge(missing)}, so 0 is assumed.")
     remarks = list(dict.fromkeys([*remarks, *gaps]))
     if len(remarks) > _MAX_REMARKS + 1:
         remarks[_MAX_REMARKS:] = [f"{len(remarks) - _MAX_REMARKS:,} more notes on the quotas are not shown."]
-    if idle := [name for name, has in units.items() if name not in active and has.any()]:
+    if idle := [name for name, quota in units.items() if name not in active and quota.any()]:
         remarks.append(f"These teams have a quota but no demand: {abridge(idle)}.")
     return Quotas(units, [*lines, *remarks])
 
 
-def _listed(units: Mapping[str, float]) -> str:
+def _format_quotas(units: Mapping[str, float]) -> str:
     """Format the largest quotas and the total."""
     largest = sorted(units, key=lambda name: -units[name])
-    listed = abridge((f"{name} {units[name]:,.10g}" for name in largest), most=_LISTED)
+    listed = abridge((f"{name} {units[name]:,.10g}" for name in largest), most=_MAX_LISTED_TEAMS)
     return f"{listed}; {sum(units.values()):,.10g} in total"

@@ -10,16 +10,16 @@ from pathlib import Path
 from textwrap import fill
 from typing import Any
 
-from camac_dra.planning.answer import ResourcePlan, Question, plan_resource, stages
+from camac_dra.planning.answer import Question, ResourcePlan, count_stages, plan_resource
 from camac_dra.planning.assumptions import assumptions
 from camac_dra.planning.budget import is_money
-from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, load_demand, example_or_file
+from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, example_or_file, load_demand
 from camac_dra.planning.page import build_finding
 from camac_dra.planning.phrases import unit_name
 from camac_dra.planning.progress import Screen
 from camac_dra.planning.rules import POOL, WAYS
 from camac_dra.planning.simulators import WholeJobs
-from camac_dra.planning.words import cautions, table_headings, headline, caveats, table_rows
+from camac_dra.planning.words import cautions, caveats, headline, table_headings, table_rows
 from camac_dra.tables import Columns
 from camac_dra.tables.configuration import CORRECTIONS, as_options
 from camac_dra.tables.step_length import AUTO
@@ -29,11 +29,13 @@ from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 from camac_dra.utils.reporting.page import Page
 
 _WIDTH = 100  # console line width, in characters
-_NEXT = "Next, simulate one pool and equal shares on the last part of the table (no real system is changed):"
+_NEXT_STEP = (
+    "Next, simulate one pool and equal shares on the last part of the table (no real system is changed):"
+)
 
 
 @dataclass(frozen=True)
-class Plan:
+class CapacityPlan:
     """The capacity plan for every resource in a demand table."""
 
     name: str
@@ -43,29 +45,31 @@ class Plan:
     answers: Sequence[ResourcePlan]
 
     @classmethod
-    def of(cls, source: Source, question: Question, screen: Screen | None = None) -> Plan:
+    def of(cls, source: Source, question: Question, screen: Screen | None = None) -> CapacityPlan:
         """Compute the plan for a table or a named example; see `make_plan`.
 
         If given, ``screen`` shows how the table was interpreted before simulation starts, then the progress.
         """
         screen = screen or Screen()
-        known = example_or_file(source)
-        has_deadlines = known.patience is not None
+        resolved = example_or_file(source)
+        has_deadlines = resolved.patience is not None
         with screen.working() as progress:
             progress.begin(f"reading {Path(source.file).name}")
-            demand = load_demand(known)
+            demand = load_demand(resolved)
         screen.show(demand.notes)
-        case = build_case(demand, known)
-        screen.show([*case.notes[len(demand.notes) :], *_corrections(known), ""])
-        with screen.working(stages(case, has_deadlines)) as progress:
-            answers = [plan_resource(case, resource, question, has_deadlines, progress) for resource in case.work]
-        return cls(Path(source.file).stem, known, question, case, answers)
+        case = build_case(demand, resolved)
+        screen.show([*case.notes[len(demand.notes) :], *_override_hint(resolved), ""])
+        with screen.working(count_stages(case, has_deadlines)) as progress:
+            answers = [
+                plan_resource(case, resource, question, has_deadlines, progress) for resource in case.work
+            ]
+        return cls(Path(source.file).stem, resolved, question, case, answers)
 
     @classmethod
-    def of_options(cls, options: Mapping[str, Any], screen: Screen | None = None) -> Plan:
+    def of_options(cls, options: Mapping[str, Any], screen: Screen | None = None) -> CapacityPlan:
         """Compute the plan from parsed command-line options, keyed by name."""
         columns, source, question = (
-            {one.name: options[one.name] for one in fields(kind) if one.name in options}
+            {option.name: options[option.name] for option in fields(kind) if option.name in options}
             for kind in (Columns, Source, Question)
         )
         return cls.of(Source(columns=Columns(**columns), **source), Question(**question), screen)
@@ -73,12 +77,12 @@ class Plan:
     def headline(self) -> str:
         """Return only the headline and its caveats, wrapped for the console."""
         lines = [
-            line for found in self.answers for line in (self._headline(found), *caveats(self.case, found))
+            line for result in self.answers for line in (self._headline(result), *caveats(self.case, result))
         ]
         return "\n".join(fill(line, _WIDTH) for line in lines)
 
-    def _headline(self, found: ResourcePlan) -> str:
-        title, clause = headline(self.case, found, self.question)
+    def _headline(self, result: ResourcePlan) -> str:
+        title, clause = headline(self.case, result, self.question)
         return " ".join([*title, clause])
 
     def text(self, *, reading: bool = True) -> str:
@@ -88,13 +92,13 @@ class Plan:
             reading: whether to include the notes on the table, which a `Screen` may have shown already.
         """
         lines = []
-        for found in self.answers:
-            sentences = [self._headline(found), *cautions(self.case, found, self.question)]
+        for result in self.answers:
+            sentences = [self._headline(result), *cautions(self.case, result, self.question)]
             lines += [*(fill(sentence, _WIDTH) for sentence in sentences), ""]
-            if not is_money(self.case, found.resource):
-                lines += [*self._table(found), ""]
+            if not is_money(self.case, result.resource):
+                lines += [*self._table(result), ""]
         if reading:
-            lines += [*self.case.notes, *_corrections(self.source), ""]
+            lines += [*self.case.notes, *_override_hint(self.source), ""]
         assumed = assumptions(self.case, self.source, self.question)
         lines += [
             "Assumptions:",
@@ -104,15 +108,20 @@ class Plan:
         for purpose, commands in self._next_steps().items():
             lines += [purpose, *commands]
         if self.source in EXAMPLES.values():
-            own = module_command("camac_dra.run", "plan", "demand.csv")
+            plan_command = module_command("camac_dra.run", "plan", "demand.csv")
             train = module_command("camac_dra.run", "--config", "market")
-            lines += ["", f"To plan your own table:     {own}", f"To train agents that trade: {train}", ""]
+            lines += [
+                "",
+                f"To plan your own table:     {plan_command}",
+                f"To train agents that trade: {train}",
+                "",
+            ]
         return "\n".join(lines)
 
-    def _table(self, found: ResourcePlan) -> Iterator[str]:
+    def _table(self, result: ResourcePlan) -> Iterator[str]:
         """Yield the lines of the table that compares the sharing rules."""
-        name = f"{unit_name(self.case, found.resource)} needed for"
-        table = [[name, *table_headings(self.case, found, self.question)], *table_rows(found)]
+        name = f"{unit_name(self.case, result.resource)} needed for"
+        table = [[name, *table_headings(self.case, result, self.question)], *table_rows(result)]
         widths = [max(map(len, column)) for column in zip(*table, strict=True)]
         for first, *others in table:
             cells = [cell.rjust(width) for cell, width in zip(others, widths[1:], strict=True)]
@@ -125,16 +134,17 @@ class Plan:
     def _next_steps(self) -> dict[str, list[str]]:
         """Return suggested commands keyed by purpose; empty for a budget, which has no pool to simulate."""
         budget = all(is_money(self.case, resource) for resource in self.case.work)
-        return {} if budget else {_NEXT: self.next_commands()}
+        return {} if budget else {_NEXT_STEP: self.next_commands()}
 
     def next_commands(self) -> list[str]:
         """Return the commands that simulate one pool in shadow mode."""
         source = self.source
         names = (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
         path = next(name for name in names if not Path(name).exists())
-        given = replace(source, patience=source.patience or "1").said()
+        workload_options = replace(source, patience=source.patience or "1").said()
         per_step = {
-            one.resource: float(f"{one.enough / self.case.scale[one.resource]:.12g}") for one in self.answers
+            result.resource: float(f"{result.enough / self.case.scale[result.resource]:.12g}")
+            for result in self.answers
         }
         units = {name: int(amount) if amount.is_integer() else amount for name, amount in per_step.items()}
         pool = ["--policy", POOL, "--shadow", "--environment.resource_limits", inline_yaml(units)]
@@ -144,13 +154,15 @@ class Plan:
             replace(source.columns, step=source.columns.step or (AUTO if self.case.stepped else None))
         )
         return [
-            module_command("camac_dra.run", "init", source.file, *columns, *given, "--output", path),
+            module_command(
+                "camac_dra.run", "init", source.file, *columns, *workload_options, "--output", path
+            ),
             module_command("camac_dra.run", "deploy", "--config", path, *pool),
         ]
 
     def to_dict(self) -> dict[str, Any]:
         """Return all results as a dictionary. Only the recommended capacity, ``enough``, is rounded."""
-        return {"resources": {one.resource: _figures(self.case, one) for one in self.answers}}
+        return {"resources": {result.resource: _json_results(self.case, result) for result in self.answers}}
 
     def write(self, folder: str | None, figures: str | None, command: str) -> Path:
         """Write the HTML report and return its path.
@@ -162,10 +174,15 @@ class Plan:
         """
         if figures is not None:
             atomic_write_bytes(figures, json_bytes(self.to_dict()))
-        found = [build_finding(self.case, one, self.question, n) for n, one in enumerate(self.answers)]
+        findings = [
+            build_finding(self.case, result, self.question, n) for n, result in enumerate(self.answers)
+        ]
         commands = {**self._next_steps(), "Regenerate this report:": [command]}
-        page = Page(found, [_in_line(line) for line in self.assumptions()], commands)
+        page = Page(findings, [_as_running_text(line) for line in self.assumptions()], commands)
         return page.write(Path(folder or f"runs/plan_{self.name}") / "report.html")
+
+
+Plan = CapacityPlan  # alias, kept for compatibility
 
 
 def make_plan(
@@ -180,7 +197,7 @@ def make_plan(
     late_cost: float | None = None,
     columns: Mapping[str, str] | None = None,
     step: str | None = None,
-) -> Plan:
+) -> CapacityPlan:
     """Read a demand table, simulate each sharing rule, and compute the required capacity.
 
     Args:
@@ -200,39 +217,42 @@ def make_plan(
         ConfigurationError: an option is invalid.
     """
     source = Source(file, Columns(**{"step": step, **(columns or {})}), quotas, patience, worth)
-    return Plan.of(source, Question(in_time, cost, growth, late_cost))
+    return CapacityPlan.of(source, Question(in_time, cost, growth, late_cost))
 
 
-def _corrections(source: Source) -> list[str]:
+def _override_hint(source: Source) -> list[str]:
     """Return the hint that lists the options for overriding column detection; empty for built-in examples."""
     return [] if source in EXAMPLES.values() else [CORRECTIONS]
 
 
-def _in_line(line: str) -> str:
+def _as_running_text(line: str) -> str:
     """Convert a line of space-aligned columns to the form "first: second, third"."""
     first, *others = re.split(r" {2,}", line.strip())
     return f"{first}: {', '.join(others)}" if others else first
 
 
-def _figures(case: Case, found: ResourcePlan) -> dict[str, Any]:
+def _json_results(case: Case, result: ResourcePlan) -> dict[str, Any]:
     """Return the JSON results for one resource."""
-    outcomes = {"today": found.now, "enough": found.then}
+    outcomes = {"today": result.current_outcome, "enough": result.pooled_outcome}
     return {
-        "unit": unit_name(case, found.resource),
+        "unit": unit_name(case, result.resource),
         "step_seconds": case.step_seconds,
         "enough_for": "whole jobs" if case.jobs else "pausable work",
         "rules_for_pausable_work": list(WAYS),
-        "jobs": _job_counts(found),
-        "today": found.today,
+        "jobs": _job_counts(result),
+        "today": result.today,
         "today_is_guessed": case.guessed,
-        "wanted": found.work.wanted,
-        "enough": found.enough,
-        "needed": {name: need.needed for name, need in found.needs.items()},
-        "no_team_waits_longer": {name: need.enough for name, need in found.needs.items()},
-        "worth_in_time_if_short": {"units": found.short, "share": dict(found.value_share_if_scarce)},
-        "with_more_work": {"percent": found.more, "enough": found.enough_after_growth},
-        "saved_a_year": found.saved,
-        "cheapest": None if found.cheapest is None else asdict(found.cheapest),
+        "wanted": result.work.wanted,
+        "enough": result.enough,
+        "needed": {name: need.needed for name, need in result.needs.items()},
+        "no_team_waits_longer": {name: need.enough for name, need in result.needs.items()},
+        "worth_in_time_if_short": {
+            "units": result.scarce_capacity,
+            "share": dict(result.value_share_if_scarce),
+        },
+        "with_more_work": {"percent": result.growth_percent, "enough": result.enough_after_growth},
+        "saved_a_year": result.saved,
+        "cheapest": None if result.cheapest is None else asdict(result.cheapest),
         "work": {
             name: {part: float(share[0]) for part, share in outcome.shares().items()}
             for name, outcome in outcomes.items()
@@ -244,12 +264,12 @@ def _figures(case: Case, found: ResourcePlan) -> dict[str, Any]:
     }
 
 
-def _job_counts(found: ResourcePlan) -> dict[str, int] | None:
+def _job_counts(result: ResourcePlan) -> dict[str, int] | None:
     """Return the counts of all jobs and of oversized jobs, or None unless the table is a job log."""
-    if not isinstance(simulator := found.simulator, WholeJobs):
+    if not isinstance(simulator := result.simulator, WholeJobs):
         return None
     return {
         "count": len(simulator.jobs.size),
-        "larger_than_enough": simulator.larger_than(found.enough),
+        "larger_than_enough": simulator.larger_than(result.enough),
         "larger_than_quota": simulator.larger_than_quota,
     }

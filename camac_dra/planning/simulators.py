@@ -10,8 +10,8 @@ import numpy as np
 
 from camac_dra.planning.capacity import Need, ServiceLevel, need_of
 from camac_dra.planning.queues import QueueOutcome, Rule, Work, play, share_in_time
-from camac_dra.planning.rules import POOL, FIXED_QUOTAS, WAYS
-from camac_dra.planning.whole_jobs import Jobs, replay, round_up_until_sufficient, required_job_capacity
+from camac_dra.planning.rules import FIXED_QUOTAS, POOL, WAYS
+from camac_dra.planning.whole_jobs import Jobs, replay, required_job_capacity, round_up_until_sufficient
 from camac_dra.tables.cells.timestamps import HOUR
 
 WAIT_TOLERANCE = 0.1  # allowed increase in a team's mean wait, in hours (in steps if a step exceeds an hour)
@@ -46,7 +46,7 @@ class PausableWork:
         return WAIT_TOLERANCE * max(1.0, HOUR / (self.step_seconds or HOUR))
 
     @cached_property
-    def now(self) -> QueueOutcome:
+    def current_outcome(self) -> QueueOutcome:
         """The simulation result with the current quotas."""
         return self.outcome(self.fixed, np.array([self.today]))
 
@@ -66,7 +66,7 @@ class PausableWork:
 
     def standard(self, in_time: float) -> ServiceLevel:
         """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
-        return ServiceLevel(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
+        return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: ServiceLevel) -> Need:
         """Return the capacity that a rule requires."""
@@ -74,7 +74,7 @@ class PausableWork:
 
     def rounded(self, units: float | None) -> float:
         """Round a capacity up; the result is an integer if all quotas are integers."""
-        return rounded_up(units, whole=_are_whole(self.work.quotas))
+        return rounded_up(units, whole=_are_integers(self.work.quotas))
 
     def recommended(self, need: Need, standard: ServiceLevel) -> float:
         """Return the recommended pool capacity: ``need.enough``, rounded up."""
@@ -118,7 +118,7 @@ class WholeJobs:
     @cached_property
     def whole(self) -> bool:
         """Whether all job sizes are integers."""
-        return _are_whole(self.jobs.size)
+        return _are_integers(self.jobs.size)
 
     @property
     def extra_wait(self) -> float:
@@ -128,7 +128,7 @@ class WholeJobs:
         return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE
 
     @cached_property
-    def now(self) -> QueueOutcome:
+    def current_outcome(self) -> QueueOutcome:
         """The simulation result with the current quotas."""
         return self.outcome(self.fixed, np.array([self.today]))
 
@@ -142,7 +142,7 @@ class WholeJobs:
 
     def standard(self, in_time: float) -> ServiceLevel:
         """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
-        return ServiceLevel(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
+        return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: ServiceLevel) -> Need:
         """Return the capacity that a rule requires."""
@@ -185,5 +185,5 @@ def rounded_up(units: float | None, whole: bool) -> float:
     return float(f"{math.ceil(units / step - 1e-9) * step:.6g}")
 
 
-def _are_whole(amounts: np.ndarray) -> bool:
+def _are_integers(amounts: np.ndarray) -> bool:
     return bool((amounts == np.rint(amounts)).all())

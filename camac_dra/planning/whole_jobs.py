@@ -52,9 +52,9 @@ class Jobs:
     @cached_property
     def busiest_week(self) -> float:
         """Mean usage in the busiest week if no job waits."""
-        edges = np.concatenate([[0.0], self._week_changes(self.length), [self.length]])
-        held = [self.size @ np.clip(edge - self.submit, 0.0, self.runtime) for edge in edges]
-        return min(float((np.diff(held) / np.diff(edges)).max()), self.peak)
+        edges = np.concatenate([[0.0], self._week_boundaries(self.length), [self.length]])
+        usage = [self.size @ np.clip(edge - self.submit, 0.0, self.runtime) for edge in edges]
+        return min(float((np.diff(usage) / np.diff(edges)).max()), self.peak)
 
     @cached_property
     def length(self) -> float:
@@ -69,7 +69,7 @@ class Jobs:
     @cached_property
     def week_index(self) -> np.ndarray:
         """The week in which each job was submitted, (J,). The weeks end with the last submission."""
-        return np.searchsorted(self._week_changes(float(self.submit[-1])), self.submit, side="right")
+        return np.searchsorted(self._week_boundaries(float(self.submit[-1])), self.submit, side="right")
 
     def waits(self, capacity: float, *, fixed: bool = False) -> np.ndarray:
         """Return each job's wait in seconds (J,); infinite for a job that is larger than its pool.
@@ -84,7 +84,7 @@ class Jobs:
             waits[members] = scheduler.waits(quota * scale if quota else 0.0)
         return waits
 
-    def _week_changes(self, end: float) -> np.ndarray:
+    def _week_boundaries(self, end: float) -> np.ndarray:
         """Return the times before ``end`` at which the second and later weeks begin."""
         return self.week * np.arange(1, round(end / self.week))
 
@@ -101,8 +101,10 @@ class Jobs:
     @cached_property
     def _team_pools(self) -> list[EasyScheduler]:
         return [
-            EasyScheduler(self.submit[own], self.runtime[own], self.limit[own], self.size[own])
-            for own in self._members
+            EasyScheduler(
+                self.submit[members], self.runtime[members], self.limit[members], self.size[members]
+            )
+            for members in self._members
         ]
 
     @cached_property
@@ -147,26 +149,31 @@ def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = F
     """
 
     @cache
-    def verdicts(capacity: float) -> tuple[bool, bool]:
+    def targets_met(capacity: float) -> tuple[bool, bool]:
         outcome = replay(jobs, np.array([capacity]), fixed=fixed)
-        return bool(standard.meets_overall_target(outcome)[0]), bool(standard.meets_weekly_targets(outcome)[0])
+        return bool(standard.meets_overall_target(outcome)[0]), bool(
+            standard.meets_weekly_targets(outcome)[0]
+        )
 
     candidates = _candidates(jobs, standard.in_time, fixed)
-    needed = _least_passing(candidates, lambda capacity: verdicts(capacity)[0])
+    needed = _smallest_passing(candidates, lambda capacity: targets_met(capacity)[0])
     if needed is None:
         return Need(None, None)
-    least = min(max(needed, (1.0 - TINY) * standard.in_time * jobs.busiest_week), candidates[-1])
+    lower_bound = min(max(needed, (1.0 - TINY) * standard.in_time * jobs.busiest_week), candidates[-1])
     return Need(
-        needed, _least_passing(candidates[candidates >= least], lambda capacity: verdicts(capacity)[1])
+        needed,
+        _smallest_passing(candidates[candidates >= lower_bound], lambda capacity: targets_met(capacity)[1]),
     )
 
 
-def round_up_until_sufficient(jobs: Jobs, standard: ServiceLevel, units: float, round_up: Callable[[float], float]) -> float:
+def round_up_until_sufficient(
+    jobs: Jobs, standard: ServiceLevel, units: float, round_up: Callable[[float], float]
+) -> float:
     """Round ``units`` up, then increase it until a replay in one pool meets the service level."""
-    figure = round_up(units)
-    while figure < jobs.peak and not standard.meets_weekly_targets(replay(jobs, np.array([figure])))[0]:
-        figure = round_up(max(1.001 * figure, float(jobs.size.min())))
-    return figure
+    capacity = round_up(units)
+    while capacity < jobs.peak and not standard.meets_weekly_targets(replay(jobs, np.array([capacity])))[0]:
+        capacity = round_up(max(1.001 * capacity, float(jobs.size.min())))
+    return capacity
 
 
 def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
@@ -179,15 +186,15 @@ def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
     last_end = (jobs.submit + jobs.deadline + jobs.runtime).max()  # of a job that starts on time
     low = (1.0 - TINY) * max(in_time * (jobs.size @ jobs.runtime) / last_end, jobs.size.min())
     exponents = range(math.floor(math.log10(low)) - 2, math.floor(math.log10(high)) - 1)
-    figures = np.array(
+    capacities = np.array(
         [float(f"{digits}e{exponent}") for exponent in exponents for digits in range(100, 1000)]
     )
-    figures = np.append(figures, [jobs.size.max(), jobs.quotas.sum()])  # the results jump at these
-    figures = np.append(figures[(low <= figures) & (figures < high)], high)
-    return np.unique(np.ceil(figures) if (jobs.size == np.rint(jobs.size)).all() else figures)
+    capacities = np.append(capacities, [jobs.size.max(), jobs.quotas.sum()])  # the results jump at these
+    capacities = np.append(capacities[(low <= capacities) & (capacities < high)], high)
+    return np.unique(np.ceil(capacities) if (jobs.size == np.rint(jobs.size)).all() else capacities)
 
 
-def _least_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -> float | None:
+def _smallest_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -> float | None:
     """Bisect for a passing capacity such that capacities up to 5 % above it pass too; None if none does.
 
     The candidate just below the result fails.

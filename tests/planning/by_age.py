@@ -36,8 +36,8 @@ def in_time(work: Work, rule: str, units: float) -> float:
         left = units
         if rule in ("fixed_quotas", "quotas_lent"):
             for team, quota in enumerate(work.quotas):
-                own = [lot for lot in lots if work.team[lot[0]] == team]
-                used = serve(own, units * quota / work.quotas.sum(), partial(first, work, now))
+                team_lots = [lot for lot in lots if work.team[lot[0]] == team]
+                used = serve(team_lots, units * quota / work.quotas.sum(), partial(first, work, now))
                 done = done + used
                 left = left - used
         if rule != "fixed_quotas":
@@ -49,10 +49,10 @@ def serve(lots: list[Lot], units: float, key: Callable[[Lot], tuple[float, ...]]
     """Serve batches of work in order, splitting ties proportionally; return the units used."""
     left = units
     for _, same in groupby(sorted(lots, key=key), key):
-        alike = list(same)
-        wanted = sum(lot[2] for lot in alike)
-        share = min(1.0, left / wanted) if wanted > 0.0 else 1.0
-        for lot in alike:
+        tied = list(same)
+        demand = sum(lot[2] for lot in tied)
+        share = min(1.0, left / demand) if demand > 0.0 else 1.0
+        for lot in tied:
             lot[2] *= 1.0 - share
-        left -= share * wanted
+        left -= share * demand
     return units - left

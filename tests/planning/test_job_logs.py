@@ -267,7 +267,9 @@ def test_report_explains_that_a_unitless_deadline_counts_steps(tmp_path):
 
 
 def test_long_jobs_at_a_constant_rate_show_no_demand_trend(tmp_path):
-    assert make_plan(write(tmp_path, overlapping_jobs(35).assign(run_time=3 * 86_400))).answers[0].trend == 0.0
+    assert (
+        make_plan(write(tmp_path, overlapping_jobs(35).assign(run_time=3 * 86_400))).answers[0].trend == 0.0
+    )
 
 
 def test_capacity_still_fits_the_jobs_under_negative_growth(tmp_path):

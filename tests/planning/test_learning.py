@@ -22,8 +22,8 @@ def test_no_sharing_rule_exceeds_the_optimum() -> None:
         for units in work.wanted * np.array([0.7, 1.1]):
             best = best_worth(work, units)
             best_for_equal_values = best_worth(equal_values, units)
-            for way in WAYS.values():
-                assert play(work, way.rule(work), np.array([units])).worth[0] <= best + 1e-6
+            for factory in WAYS.values():
+                assert play(work, factory.rule(work), np.array([units])).worth[0] <= best + 1e-6
             reached = play(equal_values, WAYS["least_slack"].rule(equal_values), np.array([units])).worth[0]
             np.testing.assert_allclose(reached, best_for_equal_values)
 
@@ -42,6 +42,6 @@ def test_learned_bids_are_near_optimal_on_held_out_data() -> None:
     held_out = replace(work, amounts=amounts[336:])
     units = work.wanted * np.array([0.9, 1.2])
     best = np.array([best_worth(held_out, capacity) for capacity in units])
-    share = {name: play(held_out, way.rule(work), units).worth / best for name, way in WAYS.items()}
+    share = {name: play(held_out, factory.rule(work), units).worth / best for name, factory in WAYS.items()}
     assert share["learned"].min() >= 0.97
     assert share["learned"].mean() > max(share["least_slack"].mean(), share["worth_first"].mean())

@@ -20,10 +20,10 @@ HOURS = [f"2024-03-{1 + hour // 24:02d} {hour % 24:02d}:00" for hour in range(24
 DAY = HOURS[:24]
 
 
-def table(folder: Path, wanted: dict[str, list[float]], hours: Sequence[str] = DAY) -> str:
+def table(folder: Path, demand: dict[str, list[float]], hours: Sequence[str] = DAY) -> str:
     """Write an hourly demand table that repeats each team's pattern, and return its path."""
     rows = [
-        f"{hour},{team},{day[n % len(day)]}" for n, hour in enumerate(hours) for team, day in wanted.items()
+        f"{hour},{team},{day[n % len(day)]}" for n, hour in enumerate(hours) for team, day in demand.items()
     ]
     path = folder / "demand.csv"
     path.write_text("\n".join(["time,team,gpus", *rows]) + "\n")
@@ -343,11 +343,11 @@ def test_documentation_example_runs(root: Path, capsys: pytest.CaptureFixture[st
 )
 def test_demand_trend_is_reported(tmp_path: Path, last: float, message: str) -> None:
     rng = np.random.default_rng(0)
-    wanted = {
+    demand = {
         team: (np.linspace(4.0, last, len(HOURS)) * rng.uniform(0.9, 1.1, len(HOURS))).tolist()
         for team in "ab"
     }
-    text = " ".join(make_plan(table(tmp_path, wanted, HOURS), growth=50.0).text().split())
+    text = " ".join(make_plan(table(tmp_path, demand, HOURS), growth=50.0).text().split())
     assert re.search(message, text)
     assert "In a year, with 50 % more work" in text
     assert "pass each team's current quota with --quotas" in text
@@ -401,8 +401,8 @@ def test_quotas_with_several_numeric_columns_need_one_named_after_the_resource(
 
 def test_report_names_the_team_that_would_wait_with_fewer_units(tmp_path: Path) -> None:
     """A few bad hours at the end barely affect the average over all weeks."""
-    wanted = {"steady": [8.0] * len(HOURS), "rare": [0.1] * (len(HOURS) - 3) + [6.0] * 3}
-    report = " ".join(make_plan(table(tmp_path, wanted, HOURS)).text().split())
+    demand = {"steady": [8.0] * len(HOURS), "rare": [0.1] * (len(HOURS) - 3) + [6.0] * 3}
+    report = " ".join(make_plan(table(tmp_path, demand, HOURS)).text().split())
     assert re.search(r"With 12.5, rare would wait \d+ min on average in week 2 \(today: none\)", report), (
         report
     )

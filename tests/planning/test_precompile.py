@@ -10,7 +10,7 @@ from camac_dra.planning.precompile import precompile
 
 def test_precompile_calls_every_compiled_loop(monkeypatch):
     spies = []
-    for module, name in ((backfilling, "_schedule"), (learning, "_add_gains"), (queues, "play_steps")):
+    for module, name in ((backfilling, "_schedule"), (learning, "_add_gains"), (queues, "simulate_steps")):
         spies.append(Mock(wraps=getattr(module, name)))
         monkeypatch.setattr(module, name, spies[-1])
     precompile()

@@ -46,10 +46,12 @@ def assert_same(outcome: QueueOutcome, other: QueueOutcome) -> None:
 def test_simulating_several_steps_at_once_matches_single_stepping(rule: str) -> None:
     for seed in range(20):
         work = sparse_work(seed)
-        way = WAYS[rule].rule(work)
+        sharing_rule = WAYS[rule].rule(work)
         capacities = np.array([0.0, 0.3 * work.wanted, work.wanted, 2.0, 5.0, 40.0])
-        outcome = play(work, way, capacities)
-        assert_same(outcome, play(work, way, capacities, seen=[]))  # recording simulates every step
+        outcome = play(work, sharing_rule, capacities)
+        assert_same(
+            outcome, play(work, sharing_rule, capacities, history=[])
+        )  # recording simulates every step
         assert outcome.total_in_time[3] == pytest.approx(in_time(work, rule, 2.0), abs=1e-9)
 
 
@@ -58,10 +60,10 @@ def test_merging_equivalent_agents_preserves_the_on_time_share(rule: str) -> Non
     for seed in range(5):
         work = work_of(seed, steps=150, agents=20)
         work = replace(work, patience=np.where(work.patience > 2, 30, 2))
-        way = WAYS[rule].rule(work)
+        sharing_rule = WAYS[rule].rule(work)
         capacities = work.wanted * np.array([0.5, 0.9, 1.2])
-        expected = play(work, way, capacities).total_in_time
-        np.testing.assert_allclose(share_in_time(work, way, capacities), expected, atol=1e-12)
+        expected = play(work, sharing_rule, capacities).total_in_time
+        np.testing.assert_allclose(share_in_time(work, sharing_rule, capacities), expected, atol=1e-12)
 
 
 def test_compiled_loop_resumes_correctly_between_calls() -> None:
@@ -86,7 +88,7 @@ def test_threaded_and_serial_simulations_give_the_same_results(monkeypatch: pyte
     rule = WAYS["quotas_lent"].rule(work)
     capacities = work.wanted * np.linspace(0.5, 1.5, 9)
     serial = play(work, rule, capacities)
-    monkeypatch.setattr(queues, "_THREADED", 0)
+    monkeypatch.setattr(queues, "_MIN_THREADED_SIZE", 0)
     assert_same(play(work, rule, capacities), serial)
 
 
@@ -98,14 +100,21 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     cases = [(work, WAYS[rule].rule(work)) for work in map(work_of, range(4))]
     standard = ServiceLevel(0.95, np.array(0.5))
     bisected = [need_of(*case, standard) for case in cases]
-    first = capacity._first
-    monkeypatch.setattr(capacity, "_first", lambda grid, good, _: first(grid, good, False))
+    first = capacity._index_after_last_failure
+    monkeypatch.setattr(
+        capacity, "_index_after_last_failure", lambda grid, passes, _: first(grid, passes, False)
+    )
     assert [need_of(*case, standard) for case in cases] == bisected
 
 
 def test_non_monotonic_search_returns_a_capacity_above_the_last_failure() -> None:
     assert not WAYS["learned"].rule(work_of(0)).static
-    assert capacity._first(np.arange(8.0), lambda units: units not in (0.0, 6.0), monotone=False) == 7
+    assert (
+        capacity._index_after_last_failure(
+            np.arange(8.0), lambda units: units not in (0.0, 6.0), monotone=False
+        )
+        == 7
+    )
 
 
 @pytest.mark.slow
@@ -114,10 +123,10 @@ def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None
     for amounts in np.random.default_rng(0).integers(1, 30, (20, 3)) / 10.0:
         work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
         for rule in SIMPLE:
-            way = WAYS[rule].rule(work)
-            need = need_of(work, way, ServiceLevel(share, np.array(np.inf)))
+            sharing_rule = WAYS[rule].rule(work)
+            need = need_of(work, sharing_rule, ServiceLevel(share, np.array(np.inf)))
             assert need.needed == pytest.approx(share * amounts.sum(), rel=1e-12)
-            assert not play(work, way, np.array([work.today])).waits.any()
+            assert not play(work, sharing_rule, np.array([work.today])).waits.any()
 
 
 def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -171,9 +180,9 @@ def test_three_hour_example_matches_a_manual_calculation() -> None:
     pool = play(work, WAYS["least_slack"].rule(work), np.array([2.0]))
     assert pool.overdue[0, 0].tolist() == [1.0, 0.0]
     assert pool.waits[0, 0].tolist() == [1.0, 1.0]  # one unit is late by an hour, one waits for an hour
-    seen: list[tuple[np.ndarray, np.ndarray]] = []
-    play(work, WAYS["least_slack"].rule(work), np.array([2.0, 3.5, 4.0]), seen)
-    assert seen[0][1].tolist() == [0, 1, 2]  # the cut hits urgent work, deferrable work, or no work
+    history: list[tuple[np.ndarray, np.ndarray]] = []
+    play(work, WAYS["least_slack"].rule(work), np.array([2.0, 3.5, 4.0]), history)
+    assert history[0][1].tolist() == [0, 1, 2]  # the cut hits urgent work, deferrable work, or no work
     fixed = play(work, WAYS[FIXED_QUOTAS].rule(work), np.array([2.0]))
     assert fixed.overdue[0, 0].tolist() == [2.0, 0.0]
     assert fixed.waits[0, 0].tolist() == [3.0, 0.0]  # 2 after the first hour, 1 after the second

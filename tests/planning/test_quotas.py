@@ -194,7 +194,7 @@ def read_column(heading: str, total: int) -> Quotas:
     lines = [f"time,team,gpus,{heading}"]
     for hour in range(24):
         rows = [("maps", hour % 5, 12), ("ads", hour % 3, 8), ("Total", hour % 5 + hour % 3, total)]
-        lines += [f"2024-01-01 {hour:02}:00,{team},{wanted},{has}" for team, wanted, has in rows]
+        lines += [f"2024-01-01 {hour:02}:00,{team},{gpus},{has}" for team, gpus, has in rows]
     Path("demand.csv").write_text("\n".join(lines))
     demand = read_demand("demand.csv", Columns(quota=heading))
     return read_quotas(heading, demand, demand.agents)

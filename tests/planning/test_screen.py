@@ -10,8 +10,8 @@ import pandas as pd
 import pytest
 
 from camac_dra.planning import progress, report
-from camac_dra.planning.answer import stages
-from camac_dra.planning.progress import StageProgress, Screen
+from camac_dra.planning.answer import count_stages
+from camac_dra.planning.progress import Screen, StageProgress
 from camac_dra.run import main
 
 DAYS = pd.date_range("2025-03-03", periods=40)
@@ -31,7 +31,7 @@ def test_table_summary_is_printed_before_the_simulation_starts(products, monkeyp
     def out_of_memory(*_):
         raise MemoryError
 
-    monkeypatch.setattr(report, "answer", out_of_memory)
+    monkeypatch.setattr(report, "plan_resource", out_of_memory)
     assert main(["plan", products]) != 0
     screen = capsys.readouterr()
     lines = screen.out.splitlines()
@@ -94,4 +94,4 @@ def test_stage_count_matches_the_stages_that_run(products, monkeypatch, patience
     titles = []
     monkeypatch.setattr(StageProgress, "begin", lambda _, title: titles.append(title))
     plan = report.make_plan(products, patience=patience)
-    assert len(titles[1:]) == stages(plan.case, patience is not None)
+    assert len(titles[1:]) == count_stages(plan.case, patience is not None)

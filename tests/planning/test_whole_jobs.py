@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from camac_dra.planning.capacity import Need, ServiceLevel
-from camac_dra.planning.whole_jobs import Jobs, replay, round_up_until_sufficient, required_job_capacity
+from camac_dra.planning.whole_jobs import Jobs, replay, required_job_capacity, round_up_until_sufficient
 
 ANY_WAIT = ServiceLevel(0.99, np.full((1, 1), math.inf))
 
@@ -104,7 +104,10 @@ def test_capacities_up_to_five_per_cent_above_the_result_meet_the_target(seed, f
     standard = ServiceLevel(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
     need = required_job_capacity(jobs, standard, fixed=fixed)
     assert need.enough >= need.needed
-    for units, passes in ((need.needed, standard.meets_overall_target), (need.enough, standard.meets_weekly_targets)):
+    for units, passes in (
+        (need.needed, standard.meets_overall_target),
+        (need.enough, standard.meets_weekly_targets),
+    ):
         assert passes(replay(jobs, np.arange(units, 1.05 * units), fixed=fixed)).all()
     assert not standard.meets_overall_target(replay(jobs, np.array([need.needed - 1]), fixed=fixed))[0]
 

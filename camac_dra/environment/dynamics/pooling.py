@@ -65,8 +65,10 @@ class AgentClasses:
 
         ``arrivals`` has shape (T, B, N, R), and the queues start empty.
         """
-        came = np.concatenate([np.zeros_like(arrivals[:1]), arrivals.cumsum(axis=0)])  # (T + 1, B, N, R)
-        total = self.pooled(came)  # (T + 1, B, C, R)
+        cumulative = np.concatenate(
+            [np.zeros_like(arrivals[:1]), arrivals.cumsum(axis=0)]
+        )  # (T + 1, B, N, R)
+        total = self.pooled(cumulative)  # (T + 1, B, C, R)
         start, end = np.zeros((2, *served.shape))  # each step's service range, in cumulative arrivals
         position = np.zeros(served.shape[1:])
         classes = np.arange(len(self.members))
@@ -77,9 +79,9 @@ class AgentClasses:
             start[step] = position
             position = end[step] = np.minimum(position + amount, total[step + 1])
         parts = np.zeros_like(arrivals)
-        for copy, agent, resource in np.ndindex(*arrivals.shape[1:]):
-            queue = (slice(None), copy, self.index[agent], resource)
-            own = (slice(None), copy, agent, resource)
-            before, after = np.interp([start[queue], end[queue]], total[queue], came[own])
-            parts[own] = np.maximum(after - before, 0.0)
+        for env, agent, resource in np.ndindex(*arrivals.shape[1:]):
+            queue = (slice(None), env, self.index[agent], resource)
+            agent_queue = (slice(None), env, agent, resource)
+            before, after = np.interp([start[queue], end[queue]], total[queue], cumulative[agent_queue])
+            parts[agent_queue] = np.maximum(after - before, 0.0)
         return parts

@@ -40,30 +40,34 @@ class LeastSlack(Heuristic):
     def begin(self, env: VectorEnvironment) -> None:
         """Compute a service order per environment, since agent weights can differ between them."""
         patience = self.field(env).patience
-        worths, which = np.unique(env.state.weights, axis=0, return_inverse=True)
-        order = Order.of(patience, [self.sort_keys(patience, worth) for worth in worths])
-        self._newest = np.moveaxis(order.newest, 1, 2)[which.ravel()]  # (B, N, L + 1)
+        unique_weights, inverse = np.unique(env.state.weights, axis=0, return_inverse=True)
+        order = Order.of(patience, [self.sort_keys(patience, weights) for weights in unique_weights])
+        self._newest = np.moveaxis(order.newest, 1, 2)[inverse.ravel()]  # (B, N, L + 1)
         self._pools = Pools(env.constraints.groups)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return feasible requests (B, N, R)."""
         state = env.state
-        asked = np.zeros_like(env.state.pending)
+        requested = np.zeros_like(env.state.pending)
         for resource in range(env.num_resources):
             recent = state.offer.recent[:, :, resource]  # type: ignore[index]
             pending = state.pending[:, :, resource, None]
-            most = state.offer.most[:, :, resource, None]
-            first = np.maximum(pending - np.take_along_axis(recent, self._newest, axis=2), 0.0)
-            each = np.maximum(most / np.maximum(pending, SMALLEST), 1.0)  # compensates for yield losses
-            asked[:, :, resource] = self._shared(env, np.minimum(first * each, most), resource)
-        return asked
+            limit = state.offer.most[:, :, resource, None]
+            demand_by_rank = np.maximum(pending - np.take_along_axis(recent, self._newest, axis=2), 0.0)
+            request_per_unit = np.maximum(
+                limit / np.maximum(pending, SMALLEST), 1.0
+            )  # compensates for yield losses
+            requested[:, :, resource] = self._allocate(
+                env, np.minimum(demand_by_rank * request_per_unit, limit), resource
+            )
+        return requested
 
-    def _shared(self, env: VectorEnvironment, first: np.ndarray, resource: int) -> np.ndarray:
+    def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
         """Return each agent's allocation (B, N) of a resource.
 
-        ``first`` (B, N, L + 1) is each agent's cumulative demand in the top 0, 1, ... priority ranks.
+        ``demand_by_rank`` (B, N, L + 1) is each agent's total demand in the top 0, 1, ... priority ranks.
         """
-        return _served(self._pools, first, env.state.capacity[:, :, resource])
+        return _serve_in_order(self._pools, demand_by_rank, env.state.capacity[:, :, resource])
 
 
 class OldestFirst(LeastSlack):
@@ -98,12 +102,12 @@ class FixedQuotas(LeastSlack):
     def begin(self, env: VectorEnvironment) -> None:
         """Look up each group's quota."""
         super().begin(env)
-        teams, self._parts = lending_shares(env.config)  # (K', R)
+        teams, self._quota_shares = lending_shares(env.config)  # (K', R)
         self._teams = Pools(teams)
 
-    def _shared(self, env: VectorEnvironment, first: np.ndarray, resource: int) -> np.ndarray:
+    def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
         pool = env.state.capacity[:, : env.config.constraints.num_groups, resource].sum(axis=1)  # (B or 1,)
-        return _served(self._teams, first, pool[:, None] * self._parts[:, resource])
+        return _serve_in_order(self._teams, demand_by_rank, pool[:, None] * self._quota_shares[:, resource])
 
 
 class QuotasLent(FixedQuotas):
@@ -112,21 +116,23 @@ class QuotasLent(FixedQuotas):
     name = "quotas_lent"
     description = "fixed shares, idle ones lent"
 
-    def _shared(self, env: VectorEnvironment, first: np.ndarray, resource: int) -> np.ndarray:
-        own = super()._shared(env, first, resource)
-        left = env.state.capacity[:, :, resource] - env.constraints.groups.load(own[..., None])[..., 0]
-        return own + _served(self._pools, np.maximum(first - own[..., None], 0.0), np.maximum(left, 0.0))
+    def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
+        from_quota = super()._allocate(env, demand_by_rank, resource)
+        left = env.state.capacity[:, :, resource] - env.constraints.groups.load(from_quota[..., None])[..., 0]
+        return from_quota + _serve_in_order(
+            self._pools, np.maximum(demand_by_rank - from_quota[..., None], 0.0), np.maximum(left, 0.0)
+        )
 
 
-def _served(pools: Pools, first: np.ndarray, units: np.ndarray) -> np.ndarray:
+def _serve_in_order(pools: Pools, demand_by_rank: np.ndarray, units: np.ndarray) -> np.ndarray:
     """Return the amounts served (B, N), given cumulative demand (B, N, L + 1) and capacity (B or 1, K)."""
-    copies, agents, places = first.shape
+    num_envs, agents, ranks = demand_by_rank.shape
 
-    def in_first(place: np.ndarray) -> np.ndarray:
-        where = np.broadcast_to(place, (copies, agents))[..., None]
-        return np.take_along_axis(first, where, axis=2)[..., 0]
+    def demand_up_to(rank: np.ndarray) -> np.ndarray:
+        index = np.broadcast_to(rank, (num_envs, agents))[..., None]
+        return np.take_along_axis(demand_by_rank, index, axis=2)[..., 0]
 
-    return pools.served(in_first, places - 1, np.broadcast_to(units, (copies, units.shape[1])))[0]
+    return pools.served(demand_up_to, ranks - 1, np.broadcast_to(units, (num_envs, units.shape[1])))[0]
 
 
 # The queue disciplines. `planning.rules` builds its sharing rules from this table, in this order.

@@ -83,10 +83,10 @@ class Planner:
         self._limit, self._backlog_limit = np.tile(limits, (1, copies, 1)).reshape(2, *self._bundled)
         self._unit = np.tile(constraints.unit[resources], (self._bundled[0], 1)).reshape(self._bundled)
         group, agent = np.nonzero(members[self.groups])  # (P,)
-        copy = np.arange(copies)[:, None]
+        env = np.arange(copies)[:, None]
         column = np.arange(len(resources))
-        pools = (copy * len(self.groups) + group).reshape(-1, 1) * len(resources) + column
-        self._pair_cells = ((copy * len(agents) + agent).reshape(-1, 1) * len(resources) + column).ravel()
+        pools = (env * len(self.groups) + group).reshape(-1, 1) * len(resources) + column
+        self._pair_cells = ((env * len(agents) + agent).reshape(-1, 1) * len(resources) + column).ravel()
         queues = self._pair_cells // size
         self._program = QueueProgram(num_periods, self._unit.size // size, pools.ravel(), queues)
 
@@ -110,10 +110,10 @@ class Planner:
             used = bundle / outlook.service_yield.reshape(bundled)
         price = outlook.price.reshape(bundled) / (self._unit * config.num_resources)
         weights = np.broadcast_to(outlook.weights[:, None], size.shape)
-        waits = np.broadcast_to(_least_ratio(self._backlog_limit, bundle), size.shape)
+        waits = np.broadcast_to(_min_ratio(self._backlog_limit, bundle), size.shape)
         if outlook.most_waiting is not None:
-            young = _least_ratio(outlook.most_waiting.reshape(bundled), bundle)
-            waits = np.minimum(waits, young)
+            deferrable = _min_ratio(outlook.most_waiting.reshape(bundled), bundle)
+            waits = np.minimum(waits, deferrable)
         if outlook.leaving is not None:
             waits = np.where(outlook.leaving[..., None], 0.0, waits)
         holding = weights * config.holding_cost * length
@@ -126,7 +126,7 @@ class Planner:
             "holding": holding,
             "losing": weights * config.loss_cost,
             "backlog_limit": waits,
-            "service_limit": _least_ratio(self._limit, used) * length,
+            "service_limit": _min_ratio(self._limit, used) * length,
             "use": used.reshape(len(used), -1)[:, self._pair_cells],
             "capacity": outlook.capacity,
         }
@@ -136,7 +136,7 @@ class Planner:
         return (served.reshape(*size.shape, 1) * used).reshape(shape), bound
 
 
-def _least_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
+def _min_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
     """Return the minimum of limit / part over the last axis, treating a zero part as infinity."""
     shape = np.broadcast_shapes(limit.shape, part.shape)
     return np.divide(limit, part, out=np.full(shape, np.inf), where=part > 0.0).min(axis=-1)
@@ -149,15 +149,15 @@ def independent_parts(
 
     Agents are coupled by binding groups, marked in ``binds`` (K, R); resources are coupled by bundles.
     """
-    everything = np.arange(config.num_resources)
-    for resources in [everything] if config.coupling == "leontief" else everything[:, None]:
+    all_resources = np.arange(config.num_resources)
+    for resources in [all_resources] if config.coupling == "leontief" else all_resources[:, None]:
         membership = sparse.csr_array(constraints.membership * binds[:, resources].any(axis=1, keepdims=True))
         count, label = connected_components(membership.T @ membership, directed=False)
         size = np.bincount(label, minlength=count) * num_periods * len(resources)
         # Components are packed in order until a part is full.
         part = np.cumsum(size) // CALL_CELLS
-        for number in np.unique(part):
-            yield np.flatnonzero(part[label] == number), resources
+        for part_index in np.unique(part):
+            yield np.flatnonzero(part[label] == part_index), resources
 
 
 def best_plan(
@@ -182,22 +182,22 @@ def best_plan(
         OracleError: the optimum could not be certified, or demand proportions vary under ``leontief``
             coupling, which makes the problem nonlinear.
     """
-    copies = len(weights)
+    num_envs = len(weights)
     steps = len(draws)
     arrivals = np.stack([draw.arrivals for draw in draws])  # (T, B, N, R)
     if config.coupling == "leontief":
-        _refuse_unequal_shares(config, arrivals)
+        _check_fixed_proportions(config, arrivals)
     nominal = constraints.capacity[None]  # (1, K, R)
-    capacity = _over_copies([nominal if draw.capacity is None else draw.capacity for draw in draws], copies)
-    price = _over_copies([draw.price[:, None] for draw in draws], copies)  # (T, B, 1, R)
+    capacity = _stack_steps([nominal if draw.capacity is None else draw.capacity for draw in draws], num_envs)
+    price = _stack_steps([draw.price[:, None] for draw in draws], num_envs)  # (T, B, 1, R)
     leaving = None if draws[0].leaving is None else np.array([draw.leaving for draw in draws])
-    gain = None if draws[0].service_yield is None else np.array([draw.service_yield for draw in draws])
+    yields = None if draws[0].service_yield is None else np.array([draw.service_yield for draw in draws])
     binds = np.isfinite(capacity).any(axis=(0, 1))  # (K, R)
     parts = list(independent_parts(config, constraints, binds, steps))
     grants = np.zeros_like(arrivals)
-    bound = np.zeros(copies)
-    pace = StepBudget(copies * len(parts))
-    for b in range(copies):
+    bound = np.zeros(num_envs)
+    budget = StepBudget(num_envs * len(parts))
+    for b in range(num_envs):
         for agents, resources in parts:
             planner = Planner(config, constraints, agents, resources, steps)
             cells = (slice(None), b, agents[:, None], resources)
@@ -208,22 +208,22 @@ def best_plan(
                 price=np.repeat(price[:, b][..., resources], len(agents), axis=1),
                 weights=weights[b, agents],
                 leaving=None if leaving is None else leaving[:, b, agents],
-                service_yield=None if gain is None else gain[cells],
+                service_yield=None if yields is None else yields[cells],
                 most_waiting=None if most_waiting is None else most_waiting[cells],
                 leftover_price=None if leftover_price is None else leftover_price[b, resources],
             )
-            with pace.step():
+            with budget.step():
                 grants[cells], earned = planner.solve(outlook)
             bound[b] += earned
     return Plan(grants, bound)
 
 
-def _over_copies(steps: list[np.ndarray], copies: int) -> np.ndarray:
+def _stack_steps(steps: list[np.ndarray], num_envs: int) -> np.ndarray:
     """Broadcast per-step arrays (B or 1, ...) and stack them into one array (T, B, ...)."""
-    return np.stack([np.broadcast_to(array, (copies, *array.shape[1:])) for array in steps])
+    return np.stack([np.broadcast_to(array, (num_envs, *array.shape[1:])) for array in steps])
 
 
-def _refuse_unequal_shares(config: EnvironmentConfig, arrivals: np.ndarray) -> None:
+def _check_fixed_proportions(config: EnvironmentConfig, arrivals: np.ndarray) -> None:
     """Raise `OracleError` if the resource proportions of pending demand can vary.
 
     The served fraction would then multiply another variable, making the problem nonlinear.
@@ -236,12 +236,12 @@ def _refuse_unequal_shares(config: EnvironmentConfig, arrivals: np.ndarray) -> N
     size = arrivals.sum(axis=3, keepdims=True)  # (T, B, N, 1)
     total = arrivals.sum(axis=0)  # (B, N, R)
     expected = size * total / np.maximum(total.sum(axis=2, keepdims=True), 1e-300)
-    wrong = np.argwhere(np.abs(arrivals - expected) > _PROPORTION_TOLERANCE * size)
-    if len(wrong):
-        step, copy, agent, _ = (int(index) for index in wrong[0])
+    mismatches = np.argwhere(np.abs(arrivals - expected) > _PROPORTION_TOLERANCE * size)
+    if len(mismatches):
+        step, env, agent, _ = (int(index) for index in mismatches[0])
         raise OracleError(
             "environment.coupling: the optimum for 'leontief' can be computed only if every agent demands "
             f"its resources in fixed proportions, but agent {agent} demands "
-            f"{arrivals[step, copy, agent].tolist()} at step {step} and {total[copy, agent].tolist()} over "
+            f"{arrivals[step, env, agent].tolist()} at step {step} and {total[env, agent].tolist()} over "
             "the whole episode"
         )

@@ -53,10 +53,10 @@ class QueueProgram:
         self._pair_pools = pair_pools
         self._pair_queues = pair_queues
         cells = num_periods * num_queues
-        one = sparse.eye_array(cells, format="csr")
-        before = sparse.eye_array(cells, k=-num_queues, format="csr")
+        identity = sparse.eye_array(cells, format="csr")
+        previous = sparse.eye_array(cells, k=-num_queues, format="csr")
         # s less arrivals as a linear form of x = (b, l), (cells, 2 cells).
-        self._served = sparse.hstack([before - one, -one], format="csr")
+        self._served = sparse.hstack([previous - identity, -identity], format="csr")
 
     def solve(self, data: QueueData) -> tuple[np.ndarray, float]:
         """Return the optimal service (T, Q) and a certified upper bound on the objective.
@@ -66,28 +66,28 @@ class QueueProgram:
         """
         arrivals = data.arrivals.ravel()  # (cells,)
         worth = data.worth.ravel()  # (cells,)
-        upper = self._upper(data)  # (2 cells,)
-        matrix, right = self._conditions(data, upper)
+        upper = self._upper_bounds(data)  # (2 cells,)
+        matrix, right = self._constraints(data, upper)
         # (2 cells,)
         cost = np.concatenate([data.holding.ravel(), data.losing.ravel()]) - self._served.T @ worth
         x, bound = _minimise(cost, matrix, right, upper)
         served = np.maximum(arrivals + self._served @ x, 0.0).reshape(self._shape)
         return served, float(worth @ arrivals - bound)
 
-    def _conditions(self, data: QueueData, upper: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
+    def _constraints(self, data: QueueData, upper: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
         """Return ``(A, r)`` for all constraints ``A x <= r`` on x = (b, l)."""
         arrivals = data.arrivals.ravel()
         served = self._served
-        load, capacity = self._load(data)
+        load, capacity = self._pool_usage(data)
         parts = [(-served, arrivals), (load @ served, capacity - load @ arrivals)]
         limit = data.service_limit.ravel()
         if (cells := np.flatnonzero(np.isfinite(limit))).size:
             parts.append((served[cells], limit[cells] - arrivals[cells]))
-        parts.append(self._losses(data, upper[len(arrivals) :]))
+        parts.append(self._loss_cuts(data, upper[len(arrivals) :]))
         matrices, rights = zip(*parts, strict=True)
         return sparse.vstack(matrices, format="csr"), np.concatenate(rights)
 
-    def _load(self, data: QueueData) -> tuple[sparse.csr_array, np.ndarray]:
+    def _pool_usage(self, data: QueueData) -> tuple[sparse.csr_array, np.ndarray]:
         """Return the usage matrix (rows, cells) and the capacities (rows,) of the finite pools."""
         periods, queues = self._shape
         pools = data.capacity.shape[1]
@@ -100,22 +100,22 @@ class QueueProgram:
         binds = np.flatnonzero(np.isfinite(capacity))
         return load[binds], capacity[binds]
 
-    def _losses(self, data: QueueData, most: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
+    def _loss_cuts(self, data: QueueData, max_loss: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
         """Return the constraints ``l <= a * b / limit`` for cells with possible losses and a limit > 0.
 
         If a limit decreases, the loss can exceed the arrivals; the maximum loss then replaces ``a``.
         """
         arrivals = data.arrivals.ravel()
         limit = data.backlog_limit.ravel()
-        arrivals = np.where(most > arrivals * (1.0 + _ROUNDING), most, arrivals)
-        cells = np.flatnonzero((most > 0.0) & (limit > 0.0))
+        arrivals = np.where(max_loss > arrivals * (1.0 + _ROUNDING), max_loss, arrivals)
+        cells = np.flatnonzero((max_loss > 0.0) & (limit > 0.0))
         row = np.arange(len(cells))
         values = np.concatenate([np.ones(len(cells)), -arrivals[cells] / limit[cells]])
-        places = (np.concatenate([row, row]), np.concatenate([cells + len(limit), cells]))
-        matrix = sparse.csr_array((values, places), shape=(len(cells), 2 * len(limit)))
+        indices = (np.concatenate([row, row]), np.concatenate([cells + len(limit), cells]))
+        matrix = sparse.csr_array((values, indices), shape=(len(cells), 2 * len(limit)))
         return matrix, np.zeros(len(cells))
 
-    def _upper(self, data: QueueData) -> np.ndarray:
+    def _upper_bounds(self, data: QueueData) -> np.ndarray:
         """Return upper bounds (2 cells,) on the backlog and loss variables, reached if nothing is served."""
         waits = np.zeros(self._shape)
         lost = np.zeros(self._shape)
@@ -146,15 +146,15 @@ def _minimise(
     bounded = right[touched]
     check_time_left(SECONDS * len(free))
     # Presolving takes longer than it saves here.
-    found = solve_lp(-cost[free], narrow, bounded, upper[free], presolve=False, method="highs-ds")
-    multipliers = np.maximum(-found.ineqlin.marginals, 0.0)
+    solution = solve_lp(-cost[free], narrow, bounded, upper[free], presolve=False, method="highs-ds")
+    multipliers = np.maximum(-solution.ineqlin.marginals, 0.0)
     reduced = cost[free] + narrow.T @ multipliers
     bound = float(np.minimum(reduced, 0.0) @ upper[free] - multipliers @ bounded)
-    scale = max(1.0, abs(found.fun), float(np.abs(cost[free]) @ found.x))
-    if abs(found.fun - bound) > CERTIFICATE_TOLERANCE * scale:
+    scale = max(1.0, abs(solution.fun), float(np.abs(cost[free]) @ solution.x))
+    if abs(solution.fun - bound) > CERTIFICATE_TOLERANCE * scale:
         raise OracleError(
-            f"the optimum could not be certified: the solver's objective {found.fun} and the dual bound "
+            f"the optimum could not be certified: the solver's objective {solution.fun} and the dual bound "
             f"{bound} differ by more than the relative tolerance {CERTIFICATE_TOLERANCE:g}"
         )
-    x[free] = np.clip(found.x, 0.0, upper[free])
+    x[free] = np.clip(solution.x, 0.0, upper[free])
     return x, bound

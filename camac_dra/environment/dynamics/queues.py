@@ -75,10 +75,10 @@ class Queues(Dynamics):
         Raises:
             ConfigurationError: a deadline is under one step, or cannot be converted to steps.
         """
-        given = self.problem.patience
-        if given is None:
+        setting = self.problem.patience
+        if setting is None:
             return None
-        by_agent = given if isinstance(given, dict) else dict.fromkeys(self.problem.agent_ids, given)
+        by_agent = setting if isinstance(setting, dict) else dict.fromkeys(self.problem.agent_ids, setting)
         try:
             return np.array([in_steps(by_agent[name], self.step_seconds) for name in self.problem.agent_ids])
         except ValueError as error:
@@ -97,10 +97,10 @@ class Queues(Dynamics):
         The maximum request compensates for yield losses, and is capped at the agent's limit.
         """
         pending = world["waiting"] + draw.arrivals
-        most = pending if draw.service_yield is None else pending / draw.service_yield
+        max_request = pending if draw.service_yield is None else pending / draw.service_yield
         if self._agent_limit is not None:
-            most = np.minimum(most, self._agent_limit)
-        offer = Offer(most, pending, draw.capacity, draw.price[:, None], draw.present)
+            max_request = np.minimum(max_request, self._agent_limit)
+        offer = Offer(max_request, pending, draw.capacity, draw.price[:, None], draw.present)
         if self.patience is not None:
             offer.recent = add_arrivals(world["recent"], draw.arrivals)
         return offer

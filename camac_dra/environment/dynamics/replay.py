@@ -52,15 +52,17 @@ class ReplayDynamics(Queues):
         super().__init__(problem, constraints, num_envs)
         config = self.settings
         pool = slice(problem.constraints.num_groups)  # the groups that share the pool
-        demand = self._recorded_demand()  # (S, N * R)
+        demand = self._load_demand()  # (S, N * R)
         self._demand = demand.to_numpy().reshape(-1, *self.cells[1:])  # (S, N, R)
         price = np.full((1, self.num_resources), config.price_base)
-        self._prices = self._recorded(config.price, "price", demand.index, price)  # (S + 1, R)
+        self._prices = self._load_resource_trace(config.price, "price", demand.index, price)  # (S + 1, R)
         self._capacity = None  # (S + 1, K, R)
         if config.capacity is not None:
             nominal = constraints.capacity  # (K, R)
             whole = nominal[pool].sum(axis=0)  # (R,)
-            recorded = self._recorded(config.capacity, "amount", demand.index, whole[None])  # (S + 1, R)
+            recorded = self._load_resource_trace(
+                config.capacity, "amount", demand.index, whole[None]
+            )  # (S + 1, R)
             self._capacity = np.repeat(nominal[None], len(recorded), axis=0)
             self._capacity[:, pool] *= (recorded / whole)[:, None]
         if isinstance(demand.index, pd.DatetimeIndex) and len(demand) > 1:
@@ -82,9 +84,9 @@ class ReplayDynamics(Queues):
         if self.settings.order == "random":
             self.starts = rng.integers(self._last_start + 1, size=self.num_envs)
         else:
-            stretches = self._last_start // self.episode_length + 1
+            num_windows = self._last_start // self.episode_length + 1
             first = episode * self.num_envs
-            self.starts = (first + np.arange(self.num_envs)) % stretches * self.episode_length
+            self.starts = (first + np.arange(self.num_envs)) % num_windows * self.episode_length
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
@@ -103,7 +105,7 @@ class ReplayDynamics(Queues):
         phase = self._phase[self.starts + time]  # (B, 2)
         return phase[:, :1], phase[:, 1:]
 
-    def _recorded_demand(self) -> pd.DataFrame:
+    def _load_demand(self) -> pd.DataFrame:
         """Return the demand with a row for each timestamp and a column for each agent and resource."""
         config = self.settings
         problem = self.problem
@@ -114,16 +116,16 @@ class ReplayDynamics(Queues):
             agent = part.places("agent_id", problem.agent_ids, "environment.agent_prefix or agent_names")
             resource = part.places("resource_type", problem.resource_ids, _RESOURCES)
             if access is not None:
-                barred = (access[agent, resource] == 0.0) & (part.numbers("amount") > 0.0)
+                forbidden = (access[agent, resource] == 0.0) & (part.numbers("amount") > 0.0)
                 rule = "must be 0, because environment.constraints deny this agent access to this resource"
-                part.refuse(barred, "amount", rule)
+                part.refuse(forbidden, "amount", rule)
             return agent * self.num_resources + resource
 
-        times, table = _table(trace, "amount", cell_of, self.num_agents * self.num_resources)
+        times, table = _pivot(trace, "amount", cell_of, self.num_agents * self.num_resources)
         absent = np.isnan(table)
-        lacking = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 1))  # (R,)
-        if lacking.any():
-            names = ", ".join(np.array(problem.resource_ids)[lacking])
+        missing = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 1))  # (R,)
+        if missing.any():
+            names = ", ".join(np.array(problem.resource_ids)[missing])
             raise TraceError(
                 f"{config.demand}: has no rows for these resources: {names}. Add rows with amount 0, or "
                 "remove the resources from environment.num_resources and resource_limits"
@@ -133,9 +135,9 @@ class ReplayDynamics(Queues):
             names = format_some_names(np.array(problem.agent_ids)[idle])
             trace.warn(f"there are no rows for {names}, so their demand is 0.")
         table[absent] = 0.0
-        return self._stretch(trace, pd.DataFrame(table, times, copy=False))
+        return self._select_period(trace, pd.DataFrame(table, times, copy=False))
 
-    def _stretch(self, trace: Trace, demand: pd.DataFrame) -> pd.DataFrame:
+    def _select_period(self, trace: Trace, demand: pd.DataFrame) -> pd.DataFrame:
         """Return the rows from ``start`` to ``end``, which must cover an episode without gaps."""
         config = self.settings
         dates = isinstance(demand.index, pd.DatetimeIndex)
@@ -155,37 +157,39 @@ class ReplayDynamics(Queues):
                 f"{config.demand}: has only {len(demand)} timestamps between start and end, but an episode "
                 f"needs {self.episode_length} (environment.max_episode_length)"
             )
-        apart = demand.index.to_series().diff().iloc[1:]
-        usual: Any = apart.mode()[0] if len(apart) else None
-        gaps = np.flatnonzero(np.abs(apart / usual - 1.0) > _ROUNDING) if len(apart) else apart
+        intervals = demand.index.to_series().diff().iloc[1:]
+        step: Any = intervals.mode()[0] if len(intervals) else None
+        gaps = np.flatnonzero(np.abs(intervals / step - 1.0) > _ROUNDING) if len(intervals) else intervals
         if len(gaps):
             before, after = demand.index[gaps[0] : gaps[0] + 2]
-            rule = f"must be exactly one step ({usual}) after the previous timestamp ({before})"
+            rule = f"must be exactly one step ({step}) after the previous timestamp ({before})"
             for part in trace.parts():
                 part.refuse(part.moments("timestamp") == after, "timestamp", rule)
         return demand
 
-    def _recorded(self, path: str | None, column: str, times: pd.Index, usual: np.ndarray) -> np.ndarray:
+    def _load_resource_trace(
+        self, path: str | None, column: str, times: pd.Index, default: np.ndarray
+    ) -> np.ndarray:
         """Load a table (S + 1, R) from a file with the columns timestamp, resource_type and ``column``.
 
-        The last row is repeated. ``usual`` (1, R) is the default for resources missing from the file, and for
-        all resources if there is no file.
+        The last row is repeated. ``default`` (1, R) is used for resources missing from the file, and for all
+        resources if there is no file.
 
         Raises:
             TraceError: the file is malformed, names an unknown resource, has a duplicate entry, or lacks a
                 timestamp for one of its resources.
         """
-        out = np.repeat(usual, len(times) + 1, axis=0)
+        out = np.repeat(default, len(times) + 1, axis=0)
         if path is not None:
             trace = Trace(path, ("timestamp", "resource_type", column))
             names = self.problem.resource_ids
-            recorded = _table(
+            recorded = _pivot(
                 trace, column, lambda part: part.places("resource_type", names, _RESOURCES), len(names)
             )
             table = pd.DataFrame(recorded[1], recorded[0]).dropna(axis=1, how="all").reindex(times)
             if table.isna().any(axis=None):
-                time, which = np.argwhere(table.isna())[0]
-                name = names[table.columns[which]]
+                time, position = np.argwhere(table.isna())[0]
+                name = names[table.columns[position]]
                 raise TraceError(
                     f"{path}: has no {column} for {name} at {times[time]}. The file must cover every "
                     "timestamp of the demand trace"
@@ -195,7 +199,7 @@ class ReplayDynamics(Queues):
         return out
 
 
-def _table(
+def _pivot(
     trace: Trace, column: str, cell_of: Callable[[Trace], np.ndarray], width: int
 ) -> tuple[pd.Index, np.ndarray]:
     """Pivot one column of a trace; return the S sorted timestamps and a table (S, width), NaN if missing.
@@ -207,21 +211,21 @@ def _table(
     table = np.full((len(times), width), np.nan)
     cells = table.reshape(-1)
     for part in trace.parts():
-        place = times.get_indexer(pd.Index(part.moments("timestamp"))) * width + cell_of(part)
-        again = pd.Series(place).duplicated() | np.isfinite(cells[place])
-        part.refuse(again, "timestamp", "must not repeat for the same agent and resource")
-        cells[place] = part.numbers(column)
+        flat_index = times.get_indexer(pd.Index(part.moments("timestamp"))) * width + cell_of(part)
+        duplicate = pd.Series(flat_index).duplicated() | np.isfinite(cells[flat_index])
+        part.refuse(duplicate, "timestamp", "must not repeat for the same agent and resource")
+        cells[flat_index] = part.numbers(column)
     return times, table
 
 
 def _timestamps(trace: Trace) -> pd.Index:
     """Return the sorted unique timestamps of a trace."""
-    found: list[pd.Series] = []
+    chunks: list[pd.Series] = []
     for part in trace.parts():
-        found.append(part.moments("timestamp").drop_duplicates())
-        if sum(map(len, found)) > 2 * len(found[0]):
-            found = [pd.concat(found).drop_duplicates()]
-    return pd.Index(pd.concat(found).drop_duplicates()).sort_values()
+        chunks.append(part.moments("timestamp").drop_duplicates())
+        if sum(map(len, chunks)) > 2 * len(chunks[0]):
+            chunks = [pd.concat(chunks).drop_duplicates()]
+    return pd.Index(pd.concat(chunks).drop_duplicates()).sort_values()
 
 
 def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
@@ -234,9 +238,9 @@ def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
     if day_length is not None:
         days = steps / day_length
     elif isinstance(times, pd.DatetimeIndex) and len(times) > 1:
-        begun = times[0] - times[0].normalize()
+        time_of_day = times[0] - times[0].normalize()
         day = pd.Timedelta(days=1)
-        days = steps * ((times[1] - times[0]) / day) + begun / day
+        days = steps * ((times[1] - times[0]) / day) + time_of_day / day
     else:
         return np.zeros((len(steps), 2))
     angle = 2.0 * np.pi * days
