@@ -27,7 +27,7 @@ def run_episode(config: dict[str, Any], level: int, seed: int = 0) -> tuple[floa
     return total, infos
 
 
-def test_episode_has_the_configured_length_and_depends_only_on_the_seed() -> None:
+def test_seeded_episodes_of_the_configured_length_are_reproducible() -> None:
     first, infos = run_episode(SMALL, 3)
     assert len(infos) == 20
     assert run_episode(SMALL, 3)[0] == first
@@ -52,9 +52,9 @@ def test_fair_share_earns_more_than_the_smallest_and_largest_requests(reward_fun
     assert fair > max(nothing, everything)
 
 
-def test_custom_reward_for_even_use_prefers_a_fair_share_to_no_request() -> None:
+def test_custom_reward_scores_a_fair_share_above_an_empty_request() -> None:
     def even_use(agent_id: str, grant: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
-        """Reward use, and penalise a spread across resources; this needs both in fair shares."""
+        """Reward resource use and penalise imbalance between resources; amounts must be in fair shares."""
         return 2 * grant / fair_share - grant.std()
 
     config = {**SMALL, "reward_fn": even_use}

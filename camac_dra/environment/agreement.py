@@ -20,7 +20,7 @@ _MIN_QUEUE = 0.01  # in fair shares; gives every non-zero request a positive val
 
 
 def in_fair_shares(amounts: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
-    """Convert amounts (..., N, R) to nominal fair shares (N, R); a zero share gives 0."""
+    """Express amounts (..., N, R) as multiples of the fair shares (N, R); a zero share gives 0."""
     return amounts * np.divide(1.0, fair_share, out=np.zeros_like(fair_share), where=fair_share > 0.0)
 
 

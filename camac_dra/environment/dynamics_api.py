@@ -59,8 +59,8 @@ class Dynamics(ABC):
         """Set up ``num_envs`` environments of ``problem`` under its ``constraints``."""
         if problem.patience is not None and not self.has_patience:
             raise ConfigurationError(
-                "environment.patience: must be null with environment.dynamics.kind "
-                f"{problem.dynamics.kind!r}, which has no queues to apply it to, got {problem.patience!r}"
+                f"environment.patience: must be null, got {problem.patience!r}. The scenario "
+                f"{problem.dynamics.kind!r} (environment.dynamics.kind) has no queues with deadlines"
             )
         for setting, names in (
             ("agent_names", problem.agent_names),
@@ -96,7 +96,7 @@ class Dynamics(ABC):
 
     @abstractmethod
     def settle(self, world: World, draw: Any, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Apply the grants (B, N, R) and return the next world and the outcome, without side effects."""
+        """Apply the grants (B, N, R) and return the next state and the outcome, without side effects."""
 
     def plan(self, weights: np.ndarray, draws: Sequence[Any]) -> Plan | None:
         """Return the optimal plan for the agents' ``weights`` (B, N), given all ``draws`` in advance.
@@ -146,8 +146,8 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
     cls = import_callable(KINDS.get(kind, kind), "environment.dynamics.kind")
     if not (isinstance(cls, type) and issubclass(cls, Dynamics)):
         raise ConfigurationError(
-            f"environment.dynamics.kind: must be one of {', '.join(KINDS)}, or the path of a Dynamics, "
-            f"got {kind!r}, which is {cls!r}"
+            f"environment.dynamics.kind: must be one of {', '.join(KINDS)}, or the dotted path of a "
+            f"Dynamics subclass, got {kind!r}, which is {cls!r}"
         )
     return cls
 

@@ -1,4 +1,4 @@
-"""The log behind `VectorEnvironment.get_state`: the start of the running episodes, and every call since.
+"""The log behind `VectorEnvironment.get_state`: the episodes' initial state and every later step.
 
 It is saved as plain data (dicts, arrays, numbers and strings) and replayed on restore, so scenarios and
 observers need no serialisation code.
@@ -71,5 +71,7 @@ def logged_calls(saved: dict[str, Any]) -> Iterator[tuple[str, np.ndarray]]:
     for call, values in saved["calls"].items():
         name = call.rpartition(" ")[2]
         if name not in (*_STEPS, CONNECT):
-            raise CheckpointError(f"the state must contain only {' and '.join(_STEPS)} calls, got {name!r}")
+            raise CheckpointError(
+                f"the saved state may contain only {' and '.join(_STEPS)} calls, got {name!r}"
+            )
         yield from ((name, value) for value in values)

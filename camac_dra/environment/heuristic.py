@@ -40,7 +40,7 @@ class Heuristic(RequestPolicy):
         description: a one-line description of the rule.
         central: whether one planner sees all demand and decides for all agents. Otherwise each agent decides
             alone.
-        told: any privileged information that it uses beyond the agents' queues, or None.
+        told: a description of any information that it uses but the agents cannot observe, or None.
         agreement: the agreement that the agents must reach before they submit requests, or None.
     """
 

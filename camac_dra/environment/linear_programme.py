@@ -35,5 +35,5 @@ def solve_lp(
     result = linprog(-gain, matrix, limits, bounds=bounds, options=options, **kwargs)
     check_time_left()
     if result.x is None:
-        raise OracleError(f"the linear programme must have a solution, got: {result.message}")
+        raise OracleError(f"the linear programme could not be solved: {result.message}")
     return result

@@ -132,7 +132,7 @@ class RequestReader:
         """Validate discrete action levels and return them, with 0 for absent agents."""
         levels = np.asarray(actions)
         if levels.dtype.kind not in "iu":
-            raise ActionError(f"actions must be levels of an integer type, got {levels.dtype}")
+            raise ActionError(f"discrete actions must have an integer dtype, got {levels.dtype}")
         if levels.shape != shape:
             raise ActionError(f"actions must have the shape {shape}, got {levels.shape}")
         if present is not None:

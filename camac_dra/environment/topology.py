@@ -45,9 +45,11 @@ class Topology:
         """
         self.agents = list(agents)
         self._index = {name: index for index, name in enumerate(self.agents)}
-        if len(self._index) < max(len(self.agents), 1):
-            duplicates = [f"{name!r} twice" for name, count in Counter(self.agents).items() if count > 1]
-            raise TopologyError(f"agents must be one or more unique names, got {(duplicates or ['none'])[0]}")
+        if not self.agents:
+            raise TopologyError("a topology needs at least one agent")
+        if len(self._index) < len(self.agents):
+            duplicate = next(name for name, count in Counter(self.agents).items() if count > 1)
+            raise TopologyError(f"agents contains {duplicate!r} more than once")
         self.version = 0
         # The original weights of changed edges; None for an edge that was added.
         self._original_weights: dict[tuple[int, int], float | None] = {}
@@ -62,8 +64,8 @@ class Topology:
             existing = self._graph.get_edge_data(a, b, {"weight": weight})["weight"]
             if existing != weight:
                 raise TopologyError(
-                    f"the edge between {connection[0]!r} and {connection[1]!r} must have one weight,"
-                    f" got {existing:g} and {weight:g}"
+                    f"the edge between {connection[0]!r} and {connection[1]!r} is listed with different "
+                    f"weights, {existing:g} and {weight:g}"
                 )
             self._graph.add_edge(a, b, weight=weight)
 
@@ -139,7 +141,7 @@ class Topology:
         """
         if not self.is_connected():
             raise TopologyError(
-                "the diameter needs a connected topology, got separate parts: join them with add_edge"
+                "the diameter is undefined for a disconnected topology. Connect its components with add_edge"
             )
         return min(len(self.agents) - 1, 1) if self.is_complete else diameter(self.edges, len(self.agents))
 
@@ -202,8 +204,8 @@ class Topology:
             width = size - 1 if graph is None else max(degree for _, degree in graph.degree)
         if size * width > _MAX_CELLS:
             raise TopologyError(
-                f"neighbor_arrays must have at most {_MAX_CELLS:,} cells, got {size} agents with up to"
-                f" {width} neighbours: lower max_neighbors, or use another topology (grid, random, ...)"
+                f"neighbor_arrays: {size} agents with up to {width} neighbours exceed the limit of "
+                f"{_MAX_CELLS:,} cells. Lower max_neighbors, or use a sparser topology, such as grid"
             )
         if graph is None:
             agent, offset = np.indices((size, min(width, size - 1))).reshape(2, -1)  # (2E,)
@@ -261,8 +263,8 @@ class Topology:
             length = math.nan
         if not 0.0 <= length < math.inf:
             raise TopologyError(
-                f"the weight of the edge between {agent1!r} and {agent2!r} must be a finite number,"
-                f" zero or more, got {weight!r}"
+                f"the weight of the edge between {agent1!r} and {agent2!r} must be a finite,"
+                f" non-negative number, got {weight!r}"
             )
         return a, b, length
 
@@ -310,7 +312,7 @@ def _generate_graph(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
 def _check_num_edges(edges: float) -> None:
     if edges > _MAX_EDGES:
         raise TopologyError(
-            f"a topology must have at most {_MAX_EDGES:,} edges, got about {int(edges):,}: lower"
+            f"the topology would have about {int(edges):,} edges, but the limit is {_MAX_EDGES:,}. Lower"
             " edge_probability or radius, or use fully_connected, which stores no edges"
         )
 
@@ -322,13 +324,11 @@ def _read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, st
         TopologyError: the file is unreadable or not GraphML, or its nodes do not match ``agents``.
     """
     if file is None:
-        raise TopologyError("topology 'graphml' needs a file in topology_options.file, got none")
+        raise TopologyError("topology 'graphml' requires topology_options.file to be set")
     try:
         graph = nx.read_graphml(Path(local_copy(file)))
     except (OSError, ParseError, nx.NetworkXError, KeyError, ValueError) as error:
-        raise TopologyError(
-            f"topology_options.file must be a readable GraphML file, got {file!r}: {error}"
-        ) from error
+        raise TopologyError(f"topology_options.file {file!r} cannot be read as GraphML: {error}") from error
     numbered = {str(index): name for index, name in enumerate(agents)}
     names = {}
     for node, attributes in graph.nodes(data=True):
@@ -336,10 +336,11 @@ def _read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, st
         names[node] = numbered.get(name.removeprefix("n"), name)
     if sorted(names.values()) != sorted(agents):
         unknown = next((name for name in names.values() if name not in agents), "")
+        problem = f"the unknown node {unknown!r}" if unknown else f"{len(names)} nodes"
         raise TopologyError(
-            f"topology_options.file {file!r} must have a node for each of {len(agents)} agents, named after"
-            f" the agents ({agents[0]!r}, ...) or numbered 0 to {len(agents) - 1},"
-            f" got {unknown or len(names)!r}." + did_you_mean(unknown, agents)
+            f"topology_options.file {file!r} has {problem}. It needs one node for each of the {len(agents)}"
+            f" agents, named after the agent ({agents[0]!r}, ...) or numbered 0 to {len(agents) - 1}."
+            + did_you_mean(unknown, agents)
         )
     for a, b, attributes in graph.edges(data=True):
         yield names[a], names[b], attributes.get("weight", 1.0)

@@ -25,7 +25,7 @@ from camac_dra.environment.allocation.contention import ContentionModel
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
 from camac_dra.environment.finite import check_finite
-from camac_dra.environment.observations.observer import make_observer
+from camac_dra.environment.observations.observer import Observer, make_observer
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.rewards.metrics import Totals, compute_episode_metrics
 from camac_dra.environment.rewards.objective import Objective, drawn_weights
@@ -115,15 +115,7 @@ class VectorEnvironment:
         self.topology = Topology.generate(self.config.topology, self.agent_ids, self.config.topology_options)
         self.dynamics = dynamics(self.config, self.constraints, num_envs // alike)
         self._preferences = Preferences(self.config, num_envs)
-        extra = self._preferences.num_features
-        observer_config = self.config
-        if endless:  # mid-episode is furthest from both the empty start and the final rush
-            observer_config = observer_config.model_copy(
-                update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS}
-            )
-        self._observer = make_observer(
-            observer_config, self.constraints, self.topology, self.dynamics, num_envs, extra
-        )
+        self._observer = self._build_observer()
         self._reader = RequestReader(self.config, self.constraints, num_envs)
         self._contention_model = ContentionModel(self.config, self.constraints)
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
@@ -139,6 +131,16 @@ class VectorEnvironment:
         self._log: EpisodeLog
         self._size = (num_envs, self.num_agents, self.num_resources, self.num_groups)
 
+    def _build_observer(self) -> Observer:
+        """Create the observer. In an endless environment, it always shows the episode as half over."""
+        config = self.config
+        if self.endless:  # mid-episode is furthest from both the empty start and the final rush
+            config = config.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
+        num_preferences = self._preferences.num_features
+        return make_observer(
+            config, self.constraints, self.topology, self.dynamics, self.num_envs, num_preferences
+        )
+
     # Spaces and actions -----------------------------------------------------------------------------
 
     @property
@@ -148,7 +150,7 @@ class VectorEnvironment:
 
     @property
     def single_action_space(self) -> spaces.Space[Any]:
-        """The action space of one agent: a level for the bundle, or a level or share per resource."""
+        """The action space of one agent: one level for all resources, or a level or share per resource."""
         return self._reader.space
 
     @property
@@ -180,7 +182,10 @@ class VectorEnvironment:
         return replace(step, agree=None).simulate(clipped).resolution.grants
 
     def agreed(self, requests: np.ndarray) -> np.ndarray:
-        """Return requests (B, N, R) after the agreement, or cleared bids (B, N, P, R), without stepping."""
+        """Return the requests (B, N, R) after the agreement or market clearing, without stepping.
+
+        ``requests`` is (B, N, R), or (B, N, P, R) for bids.
+        """
         clipped = self._reader.from_amounts(requests, self.state)
         return self._current_step(copy.deepcopy(self._rngs["mechanism"])).simulate(clipped).requests
 
@@ -323,8 +328,8 @@ class VectorEnvironment:
         size = tuple(np.asarray(state.get("size", ())).tolist())
         if size != self._size:
             raise CheckpointError(
-                "the state must come from an environment with (num_envs, agents, resources, groups) = "
-                f"{self._size}, got {size}"
+                f"the state was saved with (num_envs, agents, resources, groups) = {size}, but this "
+                f"environment has {self._size}"
             )
         for name, text in state["rngs"].items():
             self._rngs[name].bit_generator.state = json.loads(text)

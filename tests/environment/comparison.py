@@ -25,7 +25,8 @@ def assert_same(
         got = result.info[name][env_index] / scale
         np.testing.assert_allclose(got, getattr(expected, name) / scale, rtol=1e-6, atol=1e-8, err_msg=name)
     for name in ("load", "overload"):
-        got, wanted = result.info[name][env_index], np.array(getattr(expected, name))  # (K, R)
+        got = result.info[name][env_index]  # (K, R)
+        wanted = np.array(getattr(expected, name))
         finite = np.isfinite(wanted)
         np.testing.assert_allclose(got[finite], wanted[finite], rtol=1e-6, atol=1e-8, err_msg=name)
         assert (got[~finite] > 1e6).all(), f"{name} of a group without capacity"

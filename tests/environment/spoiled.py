@@ -12,7 +12,7 @@ from camac_dra.utils.schema.base import Section
 
 
 class Spoiled(Dynamics):
-    """Serves all that is granted; in one step, one array has a wrong number for the last agent."""
+    """Dynamics that serve all grants, but return one invalid value for the last agent in one step."""
 
     class Settings(Section):
         array: str = "features"

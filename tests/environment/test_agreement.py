@@ -62,6 +62,6 @@ def test_agreement_context_holds_the_current_state() -> None:
         np.testing.assert_allclose(context.queues, max_request / nominal, rtol=1e-12)
 
 
-def test_zero_or_infinite_fair_share_scales_to_zero() -> None:
+def test_dividing_by_a_zero_or_infinite_fair_share_gives_zero() -> None:
     fair_share = np.array([[2.0, 0.0, np.inf]])
     np.testing.assert_array_equal(in_fair_shares(np.array([[3.0, 3.0, 3.0]]), fair_share), [[1.5, 0.0, 0.0]])

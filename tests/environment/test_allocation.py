@@ -30,31 +30,31 @@ def granted(strategy: str, requests: list[float], capacity: object, **rest: obje
 
 
 class TestHandComputed:
-    def test_proportional(self) -> None:
+    def test_proportional_scales_all_requests_by_the_same_factor(self) -> None:
         assert granted("proportional", [1, 2, 5], [4]) == pytest.approx([0.5, 1, 2.5])
         # Group 0 can grant 1 / 4 of its requests and group 1 3 / 4; the tighter one binds agent 1.
         assert granted("proportional", [2, 2, 2], [[1], [3]], membership=CHAIN) == pytest.approx(
             [0.5, 0.5, 1.5]
         )
 
-    def test_equal(self) -> None:
+    def test_equal_does_not_redistribute_unused_shares(self) -> None:
         assert granted("equal", [1, 2, 5], [6]) == pytest.approx([1, 2, 2])
         assert granted("equal", [9, 9, 9], [[2], [6]], membership=CHAIN) == pytest.approx([1, 1, 3])
         # An agent without access to a resource gets no share of it.
         assert granted("equal", [9, 9, 9], [6], access=[[1], [0], [1]]) == pytest.approx([3, 0, 3])
 
-    def test_max_min(self) -> None:
+    def test_max_min_redistributes_unused_shares(self) -> None:
         assert granted("max_min", [1, 2, 5], [6]) == pytest.approx([1, 2, 3])
         assert granted("max_min", [2, 4, 8], [9]) == pytest.approx([2, 3.5, 3.5])
         assert granted("max_min", [9, 9, 9], [[1], [4]], membership=CHAIN) == pytest.approx([0.5, 0.5, 3.5])
 
-    def test_weighted_max_min(self) -> None:
+    def test_weighted_max_min_shares_in_proportion_to_weights(self) -> None:
         assert granted("weighted_max_min", [9, 9], [8], weights=[1, 3]) == pytest.approx([2, 6])
         assert granted("weighted_max_min", [9, 3], [8], weights=[1, 3]) == pytest.approx([5, 3])
         chain = granted("weighted_max_min", [9, 9, 9], [[3], [9]], weights=[1, 2, 3], membership=CHAIN)
         assert chain == pytest.approx([1, 2, 7])
 
-    def test_proportional_fair(self) -> None:
+    def test_proportional_fair_matches_hand_computed_grants(self) -> None:
         assert granted("proportional_fair", [9, 9], [8], weights=[1, 3]) == pytest.approx([2, 6])
         # The middle agent uses both groups: 1 / x = 2 / (1 - x). Max-min fairness would give it a half.
         assert granted("proportional_fair", [9, 9, 9], [[1], [1]], membership=CHAIN) == pytest.approx(
@@ -80,23 +80,23 @@ class TestHandComputed:
         grants = granted("drf", [9, 9, 9], [[2], [10]], membership=CHAIN)
         assert grants == pytest.approx([1, 1, 9])
 
-    def test_priority(self) -> None:
+    def test_priority_serves_the_highest_weight_first(self) -> None:
         assert granted("priority", [3, 3, 3], [5], weights=[1, 4, 2]) == pytest.approx([0, 3, 2])
         assert granted("priority", [3, 6, 3], [6], weights=[1, 1, 4]) == pytest.approx([1, 2, 3])
         assert granted("priority", [3, 3], [4]) == pytest.approx([2, 2])
 
-    def test_first_come(self) -> None:
+    def test_first_come_serves_in_arrival_order(self) -> None:
         assert granted("first_come", [3, 3, 3], [5]) == pytest.approx([3, 2, 0])
         assert granted("first_come", [3, 3, 3], [5], order=[2, 1, 0]) == pytest.approx([0, 2, 3])
         assert granted("first_come", [3, 3, 3], [5], order=[1, 1, 0]) == pytest.approx([1, 1, 3])
 
-    def test_whole(self) -> None:
+    def test_whole_mechanism_grants_all_or_nothing(self) -> None:
         assert granted("whole", [3, 3, 2], [5]) == pytest.approx([3, 0, 2])
         assert granted("whole", [3, 3, 2], [5], order=[2, 1, 0]) == pytest.approx([0, 3, 2])
         both = allocate([[1, 9], [1, 1], [1, 1]], [2, 2], "whole")  # agent 0's second request does not fit
         assert both.tolist() == [[0, 0], [1, 1], [1, 1]]
 
-    def test_whole_matches_sequential_service(self) -> None:
+    def test_all_or_nothing_mechanism_matches_sequential_service(self) -> None:
         rng = np.random.default_rng(0)
         requests = rng.uniform(1.0, 9.0, 50)
         order = rng.permutation(50)
@@ -108,7 +108,7 @@ class TestHandComputed:
                 expected[agent] = requests[agent]
         assert granted("whole", requests.tolist(), [100], order=order.tolist()) == pytest.approx(expected)
 
-    def test_whole_units(self) -> None:
+    def test_grants_are_rounded_to_whole_units(self) -> None:
         capacity = np.array([[[7.0]]])
         groups = Groups.from_membership(np.ones((1, 4)))
         requests = np.array([[[6.0], [3.0], [5.0], [0.0]]])
@@ -117,7 +117,7 @@ class TestHandComputed:
         wanted = np.array([[[0.4], [2.0], [0.0], [1.2]]])  # everything fits, so requests are rounded up
         assert in_whole_units(wanted, wanted, capacity, groups)[0, :, 0].tolist() == [1, 2, 0, 2]
 
-    def test_highest_bid(self) -> None:
+    def test_highest_bidder_wins_the_auction(self) -> None:
         assert granted("highest_bid", [1, 3, 2], [4]) == pytest.approx([1, 3, 0])
         offered = np.array([[[4.0, 0.0], [4.0, 8.0], [4.0, 8.0]]])  # (B, N, R) maximum requests
         bids = np.array([[[0.2], [0.5], [0.5]]]) * offered
@@ -127,7 +127,7 @@ class TestHandComputed:
         won = get_mechanism("highest_bid")(*arguments, most=offered, order=np.array([[0.0, 2.0, 1.0]]))
         assert won[0].tolist() == [[0, 0], [0, 0], [4, 8]]
 
-    def test_first_come_over_groups(self) -> None:
+    def test_first_come_respects_every_group_capacity(self) -> None:
         # Agent 1 finds 1 left in group 0, so that agent 2 finds 3 - 1 left in group 1.
         assert granted("first_come", [2, 2, 9], [[3], [3]], membership=CHAIN) == pytest.approx([2, 1, 2])
 
@@ -154,7 +154,8 @@ class TestShapes:
     @pytest.mark.parametrize("strategy", STRATEGIES)
     def test_environments_are_independent(self, strategy: str) -> None:
         rng = np.random.default_rng(5)
-        requests, capacity = rng.random((3, 6, 2)), rng.random((3, 4, 2)) * 2  # (B, N, R), (B, K, R)
+        requests = rng.random((3, 6, 2))  # (B, N, R)
+        capacity = rng.random((3, 4, 2)) * 2  # (B, K, R)
         membership = rng.integers(0, 2, (4, 6))  # (K, N)
         weights = rng.integers(1, 4, (3, 6))
         order = rng.integers(0, 4, (3, 6))
@@ -172,7 +173,8 @@ class TestShapes:
     @pytest.mark.parametrize("strategy", STRATEGIES)
     def test_unbatched_arguments_broadcast_over_environments(self, strategy: str) -> None:
         rng = np.random.default_rng(6)
-        requests, weights = rng.random((2, 5, 3)), rng.integers(1, 4, 5)  # (B, N, R), (N,)
+        requests = rng.random((2, 5, 3))  # (B, N, R)
+        weights = rng.integers(1, 4, 5)  # (N,)
         short = allocate(requests, [1, 2, 0.5], strategy, weights, rng=np.random.default_rng(0))
         long = allocate(
             requests,
@@ -186,7 +188,8 @@ class TestShapes:
 
     @pytest.mark.parametrize("strategy", STRATEGIES)
     def test_arguments_are_not_modified_or_aliased(self, strategy: str) -> None:
-        requests, capacity = np.full((4, 2), 0.5), np.full((1, 2), 10.0)  # (N, R), (K, R)
+        requests = np.full((4, 2), 0.5)  # (N, R)
+        capacity = np.full((1, 2), 10.0)  # (K, R)
         given = [requests, capacity, np.ones(4), np.ones((1, 4)), np.ones((4, 2)), np.arange(4.0)]
         copies = [array.copy() for array in given]
         requests, capacity, weights, membership, access, order = given
@@ -230,7 +233,7 @@ class TestEdgeCases:
         several = self.allocated(strategy, requests, [[4, 4], [4, 5]], membership=CHAIN)
         np.testing.assert_allclose(several, requests, rtol=1e-12)
 
-    def test_one_agent_and_one_resource(self, strategy: str) -> None:
+    def test_single_agent_and_resource_are_supported(self, strategy: str) -> None:
         np.testing.assert_allclose(self.allocated(strategy, [[5.0]], [2]), [[2.0]], rtol=1e-12)
         np.testing.assert_allclose(self.allocated(strategy, [[1.0]], [2]), [[1.0]], rtol=1e-12)
 
@@ -329,7 +332,7 @@ def test_invalid_arguments_are_rejected(arguments: dict[str, object], message: s
         allocate(**given)
 
 
-def test_unchecked_lottery_requires_a_generator() -> None:
+def test_lottery_mechanism_requires_a_random_generator() -> None:
     with pytest.raises(AllocationError, match=r"rng must be .* for weighted_random, got None"):
         get_mechanism("weighted_random")(
             np.ones((1, 2, 1)), np.ones((1, 1, 1)), Groups.from_membership(np.ones((1, 2)))

@@ -154,7 +154,8 @@ def request_monotone(strategy: str, problem: Problem) -> float:
 
 
 def envy_free(strategy: str, problem: Problem) -> float:
-    grants, asked = problem.grants(strategy), problem.requests * problem.access  # (N, R)
+    grants = problem.grants(strategy)  # (N, R)
+    asked = problem.requests * problem.access
     weights = problem.weights if strategy in WEIGHTED else np.ones_like(problem.weights)
     worst = 0.0
     for mine in range(len(asked)):
@@ -231,7 +232,7 @@ def problems(draw: st.DrawFn, disjoint: bool) -> Problem:
 
 
 def strategies_with(name: str, *wanted: Holds) -> list[str]:
-    """Return the strategies whose entry for a property is one of those wanted."""
+    """Return the strategies that the table lists under one of the given conditions for a property."""
     return [strategy for strategy in STRATEGIES if PROPERTIES[strategy][name] in wanted]
 
 
@@ -245,14 +246,14 @@ def assert_holds(problem: Problem, *wanted: Holds) -> None:
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
-def test_properties_hold_over_any_groups(problem: Problem) -> None:
+def test_mechanism_properties_hold_for_arbitrary_groups(problem: Problem) -> None:
     assert_holds(problem, Holds.ALWAYS)
 
 
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=True))
-def test_properties_hold_over_disjoint_groups(problem: Problem) -> None:
+def test_mechanism_properties_hold_for_disjoint_groups(problem: Problem) -> None:
     assert_holds(problem, Holds.ALWAYS, Holds.DISJOINT)
 
 
@@ -331,7 +332,7 @@ def test_counterexample_violates_its_property(strategy: str, name: str) -> None:
     assert one_group == (PROPERTIES[strategy][name] is Holds.NEVER)
 
 
-def test_every_property_has_a_check_and_every_exception_a_counterexample() -> None:
+def test_property_table_is_fully_covered_by_checks_and_counterexamples() -> None:
     assert all(set(row) == set(CHECKS) for row in PROPERTIES.values())
     refuted = {
         (strategy, name) for name in CHECKS for strategy in strategies_with(name, Holds.DISJOINT, Holds.NEVER)
@@ -374,7 +375,7 @@ EXTREMES = st.just(0.0) | st.floats(5e-324, 1e150) | st.floats(-300, 150).map(la
 @pytest.mark.slow
 @settings(max_examples=120, deadline=None, derandomize=True)
 @given(data=st.data())
-def test_grants_fit_at_every_order_of_magnitude(data: st.DataObject) -> None:
+def test_grants_respect_capacity_at_every_order_of_magnitude(data: st.DataObject) -> None:
     shape = (data.draw(st.integers(1, 4)), data.draw(st.integers(1, 2)))
     membership = data.draw(
         arrays.arrays(float, (2, shape[0]), elements=st.sampled_from([0.0, 1.0]))

@@ -29,7 +29,7 @@ def test_one_pool_is_the_default() -> None:
     assert np.isinf(constraints.agent_limit).all()
 
 
-def test_racks_are_consecutive_and_split_the_pool_by_size() -> None:
+def test_racks_split_the_pool_in_proportion_to_their_size() -> None:
     constraints = Constraints.from_config(problem(num_agents=5, constraints={"num_groups": 2}))
     np.testing.assert_array_equal(constraints.membership, [[1, 1, 1, 0, 0], [0, 0, 0, 1, 1]])
     np.testing.assert_allclose(constraints.capacity, [[24.0, 4.8], [16.0, 3.2]])
@@ -64,13 +64,13 @@ def test_zero_capacity_group_removes_its_members_access() -> None:
     assert (constraints.fair_share > 0.0).all()
 
 
-def test_fair_share_is_the_agent_limit_if_no_group_binds() -> None:
+def test_fair_share_is_the_agent_limit_if_capacity_is_unlimited() -> None:
     membership = np.array([[1.0, 0.0]])  # (K, N)
     constraints = Constraints.build(membership, np.array([[4.0, INF]]), np.array([[9.0, 3.0], [5.0, 6.0]]))
     np.testing.assert_array_equal(constraints.fair_share, [[4.0, 3.0], [5.0, 6.0]])
 
 
 def test_racks_and_explicit_groups_are_mutually_exclusive() -> None:
-    message = r"give num_groups \(equal racks\) or groups \(explicit\), not both, got num_groups 2 and 1 gr"
+    message = r"num_groups \(equal racks\) or groups \(explicit\), not both.* is 2 and groups lists 1"
     with pytest.raises(ConfigurationError, match=message):
         build_constraints(num_groups=2, groups=[{"name": "a", "agents": [0], "limits": {}}])

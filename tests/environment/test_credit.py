@@ -95,7 +95,9 @@ def closed_form_rewards(config: Any, seed: int) -> list[np.ndarray]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_sorting_kinks_matches_comparing_all_pairs(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sort_based_credit_matches_the_pairwise_computation(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     config = problem(EVENTFUL, num_agents=9, backlog_limit=0.4, **MARGINAL)
     pairs = closed_form_rewards(config, seed)
     calls = []
@@ -106,7 +108,7 @@ def test_sorting_kinks_matches_comparing_all_pairs(seed: int, monkeypatch: pytes
     assert calls
 
 
-def test_credit_is_unit_invariant_even_with_total_outages() -> None:
+def test_credit_does_not_depend_on_resource_units_even_during_outages() -> None:
     outages = EVENTFUL | {"outage_fraction": 1.0}
 
     def rewards(unit: float) -> list[np.ndarray]:
@@ -174,7 +176,7 @@ def test_agent_without_a_request_is_credited_with_its_own_value() -> None:
     assert (result.rewards[~idle] < result.info["values"][~idle]).all()
 
 
-def test_closed_form_avoids_counterfactual_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_form_credit_runs_no_counterfactual_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*args: Any) -> Any:
         raise AssertionError("solved again")
 

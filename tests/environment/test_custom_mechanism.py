@@ -117,7 +117,7 @@ def test_mechanism_can_be_replaced_between_episodes() -> None:
     assert env.config.mechanism == "equal"
 
 
-def test_episodes_report_each_agents_ungranted_share() -> None:
+def test_episodes_report_the_denied_fraction_of_each_agents_requests() -> None:
     env = Environment({**SMALL, "contention": 0.0, "max_episode_length": 2})
     env.reset(0)
     asked, granted = np.zeros((2, 3))

@@ -50,9 +50,7 @@ def test_scenario_settings_are_validated() -> None:
 
 
 @pytest.mark.slow
-def test_agents_learn_to_choose_by_action_features(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_agents_learn_from_per_action_features(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     docks = str(Path(__file__).with_name("docks.yaml"))
     options = ["--training.output_dir", str(tmp_path), "--training.name", "run", "--quiet"]
     assert main(["--config", docks, *options]) == 0

@@ -99,7 +99,8 @@ def test_backlog_is_never_older_than_the_deadline(seed: int, patience: int) -> N
     problem = {**CALM, "num_agents": 3, "num_resources": 3, "patience": patience, "max_episode_length": 20}
     env = VectorEnvironment(problem)
     env.reset(seed)
-    rng, lots = np.random.default_rng(seed), np.zeros((0, *env.state.pending.shape))  # the oldest first
+    rng = np.random.default_rng(seed)
+    lots = np.zeros((0, *env.state.pending.shape))  # oldest first
     for _ in range(19):
         lots = np.concatenate([lots, env.state.draw.arrivals[None]])
         info = env.step_requests(env.state.offer.most * rng.random(env.state.pending.shape)).info
@@ -134,7 +135,7 @@ def test_least_slack_is_work_conserving_with_overlapping_pools() -> None:
         env.step_requests(asked)
 
 
-def test_patience_durations_are_converted_to_trace_steps(tmp_path: Path) -> None:
+def test_deadline_durations_are_converted_to_steps(tmp_path: Path) -> None:
     rows = [f"2024-01-0{1 + hour // 24}T{hour % 24:02}:00,agent_0,gpus,1.0" for hour in range(48)]
     trace = tmp_path / "hours.csv"
     trace.write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
@@ -167,10 +168,10 @@ def test_patience_durations_are_converted_to_trace_steps(tmp_path: Path) -> None
         ),
         (
             {"patience": 3, "dynamics": {"kind": "iot"}},
-            "patience: must be null with .*'iot', which has no queues",
+            "patience: must be null, got 3. The scenario 'iot' .* has no queues",
         ),
     ],
 )
-def test_invalid_patience_is_rejected(settings: dict[str, Any], message: str) -> None:
+def test_invalid_deadline_settings_are_rejected(settings: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         VectorEnvironment(settings).reset()

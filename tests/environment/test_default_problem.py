@@ -1,4 +1,4 @@
-"""The default problem is frozen, and each heuristic earns its expected share of the optimum."""
+"""The default problem must not change, and each heuristic reaches a known fraction of its optimum."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ EPISODES = 8
 FROZEN = [1027.4904371572554, 1173.1585153567792]
 
 
-def test_the_problem_is_frozen() -> None:
+def test_default_problem_has_not_changed() -> None:
     env = VectorEnvironment({"credit": "individual"}, len(FROZEN), autoreset=False)
     env.reset(SEED)
     while not (result := env.step(np.full((len(FROZEN), 10), 3))).episodes:
@@ -47,7 +47,7 @@ BANDS: dict[str, tuple[Heuristic, float, float]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BANDS)
-def test_heuristics_earn_their_share_of_the_optimum(name: str, optimum: np.ndarray) -> None:
+def test_heuristics_reach_their_expected_fraction_of_the_optimum(name: str, optimum: np.ndarray) -> None:
     policy, low, high = BANDS[name]
     problem = {"credit": "individual"}
     env = VectorEnvironment(problem, EPISODES, agreement=policy.agreement, autoreset=False)

@@ -134,7 +134,7 @@ def test_pettingzoo_and_rllib_adapters_default_to_marginal_credit() -> None:
         ("continuous", [0.5], "2 numbers from 0 to 1"),
     ],
 )
-def test_invalid_action_error_names_the_agent_and_keeps_the_state(
+def test_invalid_action_is_rejected_without_changing_the_state(
     action_type: str, wrong: Any, message: str
 ) -> None:
     env = Environment({**SMALL, "action_type": action_type})
@@ -152,13 +152,13 @@ def test_missing_actions_and_unknown_agents_are_rejected() -> None:
     env = Environment(SMALL)
     env.reset(seed=0)
     good = dict.fromkeys(env.agent_ids, 0)
-    with pytest.raises(ActionError, match=r"every present agent \(4\), got none for 'agent_1', 'agent_3'"):
+    with pytest.raises(ActionError, match=r"\(4 present\), but there is no action for 'agent_1', 'agent_3'"):
         env.step({"agent_0": 0, "agent_2": 0})
     with pytest.raises(ActionError, match=r"got 'agnet_1'\. Did you mean 'agent_1'"):
         env.step({**good, "agnet_1": 0})
     with pytest.raises(ActionError, match="got 7"):
         env.step({**good, 7: 0})
-    with pytest.raises(ActionError, match="must be a dict from agent to action, got list"):
+    with pytest.raises(ActionError, match="actions must be a dict keyed by agent, got list"):
         env.step([0, 0, 0, 0])  # type: ignore[arg-type]
 
 
@@ -168,7 +168,7 @@ def test_actions_of_absent_agents_are_optional_and_ignored() -> None:
     while len(obs) == 6:
         obs, *_ = env.step(dict.fromkeys(obs, 1))
     absent = sorted(set(env.agent_ids) - set(obs))
-    with pytest.raises(ActionError, match="got none for"):
+    with pytest.raises(ActionError, match="there is no action for"):
         env.step({})
     _, rewards, _, info = env.step({**dict.fromkeys(obs, 1), absent[0]: float("nan")})
     for agent in absent:
@@ -180,13 +180,13 @@ def test_actions_of_absent_agents_are_optional_and_ignored() -> None:
 def test_step_requires_a_running_episode() -> None:
     env = Environment(SMALL)
     actions = dict.fromkeys(env.agent_ids, 1)
-    with pytest.raises(ActionError, match="needs a running episode"):
+    with pytest.raises(ActionError, match="no episode is running"):
         env.step(actions)
     env.reset(seed=0)
     for _ in range(6):
         _, _, dones, _ = env.step(actions)
     assert all(dones.values())
-    with pytest.raises(ActionError, match=r"call reset\(\) first"):
+    with pytest.raises(ActionError, match=r"Call reset\(\) .* after each episode"):
         env.step(actions)
     env.reset()
     env.step(actions)
@@ -195,7 +195,7 @@ def test_step_requires_a_running_episode() -> None:
         _, _, dones, _ = env.step(actions)
     assert not all(dones.values())
     env.close()
-    with pytest.raises(ActionError, match="needs a running episode"):
+    with pytest.raises(ActionError, match="no episode is running"):
         env.step(actions)
 
 
@@ -225,7 +225,7 @@ def test_returned_observations_are_copies() -> None:
     assert np.array_equal(env.step(None)["agent_0"], expected)
 
 
-def test_registered_agents_survive_reset_and_are_cleared_by_close() -> None:
+def test_agents_stay_registered_until_close() -> None:
     with Environment(SMALL) as env:
         env.agents["agent_0"] = object()
         env.reset()
@@ -249,7 +249,7 @@ def test_render_shows_the_last_step(
     env = Environment(SMALL)
     env.reset(seed=0)
     env.render()
-    assert capsys.readouterr().out == "no step was made yet\n"
+    assert capsys.readouterr().out == "no step has been taken yet\n"
     _, _, _, info = env.step({"agent_0": 9, "agent_1": 0, "agent_2": 9, "agent_3": 2})
     env.render("human")
     out = capsys.readouterr().out
@@ -304,7 +304,7 @@ def test_step_requests_matches_the_vector_environment() -> None:
     ("requests", "message"),
     [
         ({"agent_9": [0.0, 0.0]}, r"got 'agent_9'\. Did you mean"),
-        ({"agent_1": [0.0]}, r"request of 'agent_1' must be 2 numbers from 0 up, got \[0.0\]"),
+        ({"agent_1": [0.0]}, r"request of 'agent_1' must be 2 numbers of at least 0, got \[0.0\]"),
         ({"agent_1": [np.nan, 0.0]}, r"got \[nan, 0.0\]"),
     ],
 )

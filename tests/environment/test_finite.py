@@ -14,7 +14,7 @@ from camac_dra.utils.errors import ConfigurationError
     ("values", "expected"),
     [([], True), ([3e38, -3e38], True), ([0.0, np.nan], False), ([np.inf, -np.inf], False), ([1e39], False)],
 )
-def test_finite_means_finite_in_float32(values: list[float], expected: bool) -> None:
+def test_values_beyond_the_float32_range_are_not_finite(values: list[float], expected: bool) -> None:
     assert all_finite(np.array(values)) is expected
     with np.errstate(over="ignore"):
         single = np.array(values, np.float32)
@@ -30,7 +30,9 @@ def test_finite_means_finite_in_float32(values: list[float], expected: bool) -> 
         ("served", 1, "rewards .* Outcome.served"),  # marginal credit spreads it to all agents
     ],
 )
-def test_error_names_the_agent_and_the_step(array: str, step: int, message: str, number: str) -> None:
+def test_non_finite_value_error_names_the_agent_and_the_step(
+    array: str, step: int, message: str, number: str
+) -> None:
     options = {"array": array, "step": step, "number": number}
     dynamics = {"kind": "tests.environment.spoiled.Spoiled", "options": options}
     env = VectorEnvironment({"num_agents": 3, "max_episode_length": 3, "dynamics": dynamics}, 2)

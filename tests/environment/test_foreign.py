@@ -121,7 +121,7 @@ SPACES: list[Callable[[], spaces.Space]] = [
 ]
 
 
-def test_walk_passes_the_pettingzoo_api_test() -> None:
+def test_example_environment_passes_the_pettingzoo_api_test() -> None:
     parallel_api_test(Walk(deadly=1.0), num_cycles=30)
     parallel_api_test(Walk(cut=3), num_cycles=30)
 
@@ -142,33 +142,33 @@ def test_results_match_the_unwrapped_environments(space: Callable[[], spaces.Spa
     rows = env.reset()
     names = made[0].possible_agents
     assert rows.dtype == np.float32
-    for copy, walk in enumerate(reference):
+    for env_index, walk in enumerate(reference):
         obs, _ = walk.reset(seed=int(seeds.integers(2**31)))
-        assert rows[copy].tolist() == [obs[name].astype(np.float32).tolist() for name in names]
+        assert rows[env_index].tolist() == [obs[name].astype(np.float32).tolist() for name in names]
     offset = -1 if isinstance(space(), spaces.Discrete) else 0
     for _ in range(40):
         living = [list(walk.agents) for walk in reference]
         actions = sample_actions(env, rng)
         result = env.step(actions)
         done = []
-        for copy, walk in enumerate(reference):
-            given = {name: actions[copy, names.index(name)] + offset for name in walk.agents}
+        for env_index, walk in enumerate(reference):
+            given = {name: actions[env_index, names.index(name)] + offset for name in walk.agents}
             obs, rewards, ends, cuts, _ = walk.step(given)
             expected = [rewards.get(name, 0.0) for name in names]
-            assert result.rewards[copy] == pytest.approx(expected)
-            assert result.active[copy].tolist() == [name in living[copy] for name in names]
-            assert result.terminated[copy].tolist() == [ends.get(name, False) for name in names]
+            assert result.rewards[env_index] == pytest.approx(expected)
+            assert result.active[env_index].tolist() == [name in living[env_index] for name in names]
+            assert result.terminated[env_index].tolist() == [ends.get(name, False) for name in names]
             if not walk.agents:
-                done.append(copy)
+                done.append(env_index)
                 final = result.final_observations[len(done) - 1]
                 for name in obs:
                     assert final[names.index(name)] == pytest.approx(obs[name], rel=1e-6)
-                assert result.truncated[copy] == any(cuts[name] and not ends[name] for name in cuts)
+                assert result.truncated[env_index] == any(cuts[name] and not ends[name] for name in cuts)
                 obs, _ = walk.reset(seed=int(seeds.integers(2**31)))
-            assert result.present[copy].tolist() == [name in walk.agents for name in names]
+            assert result.present[env_index].tolist() == [name in walk.agents for name in names]
             for name in obs:
-                assert result.observations[copy, names.index(name)] == pytest.approx(obs[name], rel=1e-6)
-        assert result.done.tolist() == [copy in done for copy in range(3)]
+                assert result.observations[env_index, names.index(name)] == pytest.approx(obs[name], rel=1e-6)
+        assert result.done.tolist() == [env_index in done for env_index in range(3)]
         assert len(result.episodes) == len(done)
         assert (result.final_observations is None) == (not done)
 
@@ -193,7 +193,8 @@ def test_episode_ends_without_truncation_when_all_agents_terminate() -> None:
         def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
             obs, rewards, ends, cuts, infos = super().step(actions)
             if self.time == 4:
-                self.agents, ends = [], dict.fromkeys(ends, True)
+                self.agents = []
+                ends = dict.fromkeys(ends, True)
             return obs, rewards, ends, cuts, infos
 
     env = ForeignVectorEnvironment(Doomed, num_envs=2)
@@ -247,23 +248,25 @@ def test_wrapped_builtin_environment_matches_the_vector_environment() -> None:
     for step in range(5):
         actions = rng.integers(0, 10, (2, 3))
         result = foreign.step(actions)
-        for copy, core in enumerate(cores):
-            ours = core.step(actions[copy : copy + 1])
-            assert np.array_equal(result.rewards[copy], ours.rewards[0])
+        for env_index, core in enumerate(cores):
+            core_result = core.step(actions[env_index : env_index + 1])
+            assert np.array_equal(result.rewards[env_index], core_result.rewards[0])
             last = result.observations if step < 4 else result.final_observations
-            assert np.array_equal(last[copy], ours.observations[0])
+            assert np.array_equal(last[env_index], core_result.observations[0])
             if step == 4:
-                assert result.episodes[copy]["reward"] == pytest.approx(ours.episodes[0]["reward"])
+                assert result.episodes[env_index]["reward"] == pytest.approx(
+                    core_result.episodes[0]["reward"]
+                )
     assert result.truncated.all()
 
 
-def test_shows_rows_is_set_for_graph_observations_but_not_for_grids() -> None:
+def test_graph_observations_are_distinguished_from_grids() -> None:
     rows = {"num_agents": 3, "observation_type": "graph"}
     assert ForeignVectorEnvironment(lambda: parallel_env(rows)).shows_rows
     assert not ForeignVectorEnvironment(small_pursuit).shows_rows
 
 
-def test_seeded_runs_are_reproducible_and_parallel_environments_differ() -> None:
+def test_seed_gives_each_environment_its_own_reproducible_episodes() -> None:
     runs = []
     for seed in (3, 3, 4):
         env = ForeignVectorEnvironment(lambda: Walk(deadly=3.0), num_envs=2, seed=seed)
@@ -299,7 +302,7 @@ def test_saved_state_resumes_exactly(space: Callable[[], spaces.Space], steps: i
         assert same(one, two)
 
 
-def test_a_state_from_before_the_first_reset_restores_the_generator() -> None:
+def test_state_saved_before_the_first_reset_restores_the_rng() -> None:
     env, other = (ForeignVectorEnvironment(Walk, seed=seed) for seed in (0, 9))
     other.set_state(env.get_state())
     assert np.array_equal(env.reset(), other.reset())
@@ -314,7 +317,7 @@ def test_unrestorable_state_is_rejected() -> None:
     env = ForeignVectorEnvironment(Careless, num_envs=2)
     env.reset()
     run_random_steps(env, 2, np.random.default_rng(0))
-    with pytest.raises(EpisodesLostError, match="same under the same seed"):
+    with pytest.raises(EpisodesLostError, match="gave different observations"):
         env.set_state(env.get_state())
 
     class Shorter(Walk):
@@ -327,17 +330,17 @@ def test_unrestorable_state_is_rejected() -> None:
     first, second = (ForeignVectorEnvironment(next(kinds)) for _ in range(2))
     first.reset()
     run_random_steps(first, 3, np.random.default_rng(0))
-    with pytest.raises(EpisodesLostError, match="same under the same seed"):
+    with pytest.raises(EpisodesLostError, match="gave different observations"):
         second.set_state(first.get_state())
     assert second.reset().shape == (1, 3, 3)
-    with pytest.raises(CheckpointError, match="of 1 copies like this environment, got 2"):
+    with pytest.raises(CheckpointError, match="saved with num_envs=2, but this environment has num_envs=1"):
         ForeignVectorEnvironment(Walk).set_state(env.get_state())
 
 
 @pytest.mark.parametrize(
     ("space", "wrong", "message"),
     [
-        (SPACES[0], 3, "'green' in copy 1 must be from 0 to 2, got 3"),
+        (SPACES[0], 3, "'green' in environment 1 must be from 0 to 2, got 3"),
         (SPACES[0], -1, "from 0 to 2, got -1"),
         (SPACES[0], 0.5, "from 0 to 2, got 0.5"),
         (SPACES[1], [1, 3], "must be from 0 to 2, got 3"),
@@ -349,7 +352,7 @@ def test_invalid_action_error_names_the_agent_and_environment(
     space: Callable[[], spaces.Space], wrong: Any, message: str
 ) -> None:
     env = ForeignVectorEnvironment(lambda: Walk(space()), num_envs=2)
-    with pytest.raises(ActionError, match=r"call reset\(\) first"):
+    with pytest.raises(ActionError, match=r"Call reset\(\) first"):
         env.step(sample_actions(env, np.random.default_rng(0)))
     env.reset()
     actions = sample_actions(env, np.random.default_rng(0)).astype(float)
@@ -398,21 +401,21 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
             self.possible_agents = []
 
     for factory, message in [
-        (Masked, r"entry for each action .* got shapes \[\(4,\)\] and Discrete.* for 'red'"),
-        (VariableLength, r"observation space of 'red' must have a fixed size, .* got Tuple"),
-        (Mixed, r"one kind, got Discrete\(3\) for 'red' and Box\(.*\) for 'green'"),
+        (Masked, r"of 'red' has shapes \[\(4,\)\], which do not match Discrete.* one entry per action"),
+        (VariableLength, r"observation space of 'red' must have a fixed size, got Tuple"),
+        (Mixed, r"same type, got Discrete\(3\) for 'red' and Box\(.*\) for 'green'"),
         (Unbounded, "finite bounds, got Box.* for 'red'"),
         (lambda: Walk(spaces.Text(3)), "'red' must be Discrete, MultiDiscrete or Box, got Text"),
-        (object, "ParallelEnv that names its possible_agents.* got object without reset, step"),
-        (Nameless, "got Nameless without possible_agents"),
+        (object, "ParallelEnv that lists all its agents in possible_agents, but object has no reset, step"),
+        (Nameless, "Nameless has no possible_agents"),
         (
             lambda: parallel_to_aec(Walk()),
-            "Wrapper, an AECEnv, .*wrap it with .*aec_to_parallel",
+            "Wrapper is an AECEnv, .*wrap it with .*aec_to_parallel",
         ),
     ]:
         with pytest.raises(ConfigurationError, match=message):
             ForeignVectorEnvironment(factory, num_envs=2)
-    with pytest.raises(ConfigurationError, match="at least one agent after reset"):
+    with pytest.raises(ConfigurationError, match="needs at least one agent, in reset"):
         ForeignVectorEnvironment(NoAgents).reset()
 
 
@@ -423,7 +426,7 @@ def test_exception_in_step_is_reported_with_the_environment_name() -> None:
 
     env = ForeignVectorEnvironment(Failing)
     env.reset()
-    message = r"step\(\) of Loose must return .* raised OSError: a sensor is lost \(.*test_foreign.py, line"
+    message = r"Failing\.step\(\) raised OSError: a sensor is lost \(.*test_foreign.py, line"
     with pytest.raises(ConfigurationError, match=message):
         env.step(np.zeros((1, 3), int))
 

@@ -1,4 +1,4 @@
-"""Invalid results of third-party environments raise errors and dubious ones warn, naming the agent."""
+"""Invalid results of third-party environments raise errors, and questionable ones log warnings."""
 
 from __future__ import annotations
 
@@ -103,25 +103,25 @@ def test_non_finite_observations_are_rejected(
 @pytest.mark.parametrize(
     ("space", "seen", "message"),
     [
-        (LINE, 1.0, r"of 'b' must be numbers of shape \(2,\), got 1.0"),
-        (LINE, np.zeros(1), r"of 'b' must be numbers of shape \(2,\)"),
-        (LINE, np.zeros(3), r"of 'b' must be numbers of shape \(2,\), got an array of shape \(3,\)"),
-        (LINE, None, "of 'b' must be numbers .* got None"),
-        (LINE, "up", "of 'b' must be numbers .* got 'up'"),
-        (LINE, [[0.0], [0.0, 1.0]], "of 'b' must be numbers"),
-        (spaces.Box(0, 1, (2, 3)), np.zeros(3), r"of 'b' must be numbers of shape \(2, 3\)"),
-        (spaces.Box(0, 1, (2, 3)), np.zeros((3, 2)), r"of 'b' must be numbers of shape \(2, 3\)"),
+        (LINE, 1.0, r"of 'b' must be a numeric array of shape \(2,\), got 1.0"),
+        (LINE, np.zeros(1), r"of 'b' must be a numeric array of shape \(2,\)"),
+        (LINE, np.zeros(3), r"of 'b' must be a numeric array of shape \(2,\), got an array of shape \(3,\)"),
+        (LINE, None, "of 'b' must be a numeric array .* got None"),
+        (LINE, "up", "of 'b' must be a numeric array .* got 'up'"),
+        (LINE, [[0.0], [0.0, 1.0]], "of 'b' must be a numeric array"),
+        (spaces.Box(0, 1, (2, 3)), np.zeros(3), r"of 'b' must be a numeric array of shape \(2, 3\)"),
+        (spaces.Box(0, 1, (2, 3)), np.zeros((3, 2)), r"of 'b' must be a numeric array of shape \(2, 3\)"),
         (spaces.Discrete(3), -1, r"of 'b' must be in Discrete\(3\), got -1"),
         (spaces.Discrete(3), 3, r"of 'b' must be in Discrete\(3\), got 3"),
         (spaces.Discrete(3), 0.5, r"of 'b' must be in Discrete\(3\), got 0.5"),
         (spaces.Discrete(3), [0, 1], r"of 'b' must be in Discrete\(3\)"),
         (spaces.MultiDiscrete([2, 2]), np.array([2, 0]), "of 'b' must be in MultiDiscrete"),
-        (spaces.MultiBinary(3), 1, r"of 'b' must be numbers of shape \(3,\)"),
+        (spaces.MultiBinary(3), 1, r"of 'b' must be a numeric array of shape \(3,\)"),
         (NESTED, {"cell": 1}, "of 'b' must have the entry 'pair'"),
         (NESTED, np.zeros(6), "of 'b' must have 2 parts"),
         (NESTED, {"cell": 0, "pair": ([0, 0], 0)}, r"\['cell'\] of 'b' must be in Discrete"),
         (NESTED, {"cell": 1, "pair": ([0, 0],)}, r"\['pair'\] of 'b' must have the entry 1"),
-        (NESTED, {"cell": 1, "pair": ([0], [0, 0])}, r"\['pair'\]\[0\] of 'b' must be numbers"),
+        (NESTED, {"cell": 1, "pair": ([0], [0, 0])}, r"\['pair'\]\[0\] of 'b' must be a numeric array"),
         (MASKED, np.zeros(2), "of 'b' must have the entry 'observation'"),
     ],
 )
@@ -144,7 +144,7 @@ def test_observations_are_laid_out_as_gymnasium_flattens_them() -> None:
 
 def test_write_rejects_a_non_finite_observation() -> None:
     common = CommonSpaces(["a"], [LINE], [spaces.Discrete(2)])
-    with pytest.raises(ConfigurationError, match=r"of 'a' must be finite in float32, got inf at \[1\]"):
+    with pytest.raises(ConfigurationError, match=r"of 'a' must be finite in float32, got inf at index \[1\]"):
         common.write(np.zeros(2, np.float32), 0, [0.0, 1e39])
 
 
@@ -152,29 +152,43 @@ def test_write_rejects_a_non_finite_observation() -> None:
     "reward", [np.nan, np.float32("inf"), -1e39, 10**400, None, "much", np.ones(2), [1, 2]]
 )
 def test_a_reward_must_be_one_finite_number(reward: Any) -> None:
-    with pytest.raises(ConfigurationError, match=r"reward of 'b' must be one number, finite.*in step 2"):
+    with pytest.raises(
+        ConfigurationError, match=r"reward of 'b' must be one finite float32 number.*in step 2"
+    ):
         run_episode({2: {"rewards": {"a": 1.0, "b": reward}}})
 
 
 @pytest.mark.parametrize(
     ("step", "changes", "message"),
     [
-        (0, {"error": OSError("no map")}, r"reset\(\) of Scripted .* raised OSError: no map \(.*, line"),
-        (0, {"answer": {"a": [0, 0], "b": [0, 0]}}, "must return observations and infos, got one dict"),
-        (0, {"observations": {0: [0, 0], 1: [0, 0]}}, r"got none for 'a' among the keys \[0, 1\]"),
-        (0, {"agents": None}, "agents must list the present agents, got None"),
+        (0, {"error": OSError("no map")}, r"Scripted\.reset\(\) raised OSError: no map \(.*, line"),
+        (0, {"answer": {"a": [0, 0], "b": [0, 0]}}, "must return observations and infos, got a single dict"),
+        (0, {"observations": {0: [0, 0], 1: [0, 0]}}, r"no observation for 'a', .* the keys \[0, 1\]"),
+        (0, {"agents": None}, "agents must be a list of the present agents, got None"),
         (1, {"answer": ({}, {}, {}, {})}, "truncations and infos, got 4 values"),
-        (1, {"agents": ["a", "b", "c"]}, r"agents must be among possible_agents \['a', 'b'\], got 'c'"),
-        (1, {"observations": {"a": [0, 0]}}, "each agent that acts next, got none for 'b'"),
-        (1, {"observations": np.zeros((2, 2))}, "observations must be a dict by agent"),
-        (1, {"rewards": 1.0}, "rewards must be a dict by agent, got 1.0"),
-        (1, {"rewards": {"a": 1.0, "B": 1.0}}, "keys of rewards .* got 'B', and no entry for 'b'"),
-        (1, {"rewards": {"__all__": 1.0}}, "keys of rewards .* got '__all__', and no entry for 'a'"),
-        (1, {"terminations": False}, "terminations must be a dict by agent, got False"),
-        (1, {"terminations": {0: True, 1: True}}, "keys of terminations .* got 0, and no entry for 'a'"),
+        (
+            1,
+            {"agents": ["a", "b", "c"]},
+            r"agents contains 'c', which is not in possible_agents \['a', 'b'\]",
+        ),
+        (1, {"observations": {"a": [0, 0]}}, "no observation for 'b', which acts next"),
+        (1, {"observations": np.zeros((2, 2))}, "observations must be a dict keyed by agent"),
+        (1, {"rewards": 1.0}, "rewards must be a dict keyed by agent, got 1.0"),
+        (1, {"rewards": {"a": 1.0, "B": 1.0}}, "rewards have no entry for 'b', and their key 'B' is not in"),
+        (
+            1,
+            {"rewards": {"__all__": 1.0}},
+            "rewards have no entry for 'a', and their key '__all__' is not in",
+        ),
+        (1, {"terminations": False}, "terminations must be a dict keyed by agent, got False"),
+        (
+            1,
+            {"terminations": {0: True, 1: True}},
+            "terminations have no entry for 'a', and their key 0 is not in",
+        ),
         (1, {"truncations": {"b": np.zeros(2, bool)}}, "truncations must be True or False, .* for 'b'"),
         (1, {"truncations": {"b": "False"}}, "truncations must be True or False, got 'False' for 'b'"),
-        (1, {"infos": [{}, {}]}, "infos must be a dict by agent"),
+        (1, {"infos": [{}, {}]}, "infos must be a dict keyed by agent"),
     ],
 )
 def test_malformed_results_are_rejected(step: int, changes: dict[str, Any], message: str) -> None:
@@ -185,7 +199,7 @@ def test_malformed_results_are_rejected(step: int, changes: dict[str, Any], mess
 def test_possible_agents_must_be_unique() -> None:
     env = Scripted({})
     env.possible_agents = ["a", "b", "a"]
-    with pytest.raises(ConfigurationError, match="each agent once, got 'a' again"):
+    with pytest.raises(ConfigurationError, match="possible_agents contains 'a' more than once"):
         ForeignVectorEnvironment(lambda: env)
 
 
@@ -198,12 +212,16 @@ B_LEAVES = {"terminations": {"b": True}, "agents": ["a"]}
         ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": 5.0}}}, 4.0, "'b' gets a reward .* not counted"),
         ({0: {"agents": ["a"]}, 1: {"rewards": {"a": 1.0, "b": 5.0}}}, 3.0, "'b' gets a reward"),
         ({1: {"rewards": {"a": 1.0}}, 2: {"rewards": {"b": 1.0}}}, 4.0, "'b' acted but has no entry"),
-        ({1: {"rewards": {"a": 1.0, "b": 1.0, "team": 2.0}}}, 6.0, "rewards under 'team' are ignored"),
-        ({1: {"rewards": {"a": 1.0, "b": "1.0"}}}, 6.0, "reward of 'b' is text"),
-        ({1: {"truncations": {"a": False, "b": False, "c": True}}}, 6.0, "under 'c' are ignored"),
-        ({3: {"observations": {}}}, 6.0, "'a' is truncated without a last observation"),
-        ({1: B_LEAVES | {"observations": {"a": [0, 0], "b": 0}}}, 4.0, "'b', which is absent, does not fit"),
-        ({1: B_LEAVES, 2: {"observations": {"a": [0, 0], "b": [np.nan] * 2}}}, 4.0, "'b', .* not finite"),
+        ({1: {"rewards": {"a": 1.0, "b": 1.0, "team": 2.0}}}, 6.0, "'team' in the rewards is ignored"),
+        ({1: {"rewards": {"a": 1.0, "b": "1.0"}}}, 6.0, "reward of 'b' is a string"),
+        ({1: {"truncations": {"a": False, "b": False, "c": True}}}, 6.0, "'c' in the truncations is ignored"),
+        ({3: {"observations": {}}}, 6.0, "'a' was truncated without a final observation"),
+        ({1: B_LEAVES | {"observations": {"a": [0, 0], "b": 0}}}, 4.0, "absent agent 'b' does not match"),
+        (
+            {1: B_LEAVES, 2: {"observations": {"a": [0, 0], "b": [np.nan] * 2}}},
+            4.0,
+            "absent agent 'b' is not finite",
+        ),
     ],
 )
 def test_unambiguous_api_violations_warn_once(
@@ -244,13 +262,13 @@ def test_harmless_deviations_do_not_warn(
         ({"terminations": {"__all__": True}, "truncations": {"b": True}}, [True, False]),
     ],
 )
-def test_the_key_for_all_agents_ends_the_episode(changes: dict[str, Any], terminated: list[bool]) -> None:
+def test_rllib_style_all_key_ends_the_episode(changes: dict[str, Any], terminated: list[bool]) -> None:
     (result,) = run_episode({1: changes})
     assert result.terminated[0].tolist() == terminated
     assert result.truncated[0] == (not all(terminated))
 
 
-def test_deep_copy_continues_like_the_original() -> None:
+def test_deep_copy_gives_the_same_steps_as_the_original() -> None:
     env = ForeignVectorEnvironment(lambda: Scripted({}))
     env.reset()
     twin = copy.deepcopy(env)
@@ -258,7 +276,7 @@ def test_deep_copy_continues_like_the_original() -> None:
 
 
 @pytest.mark.parametrize(("reported", "returns"), [({"b": False}, False), ({"a": False, "b": False}, True)])
-def test_a_terminated_agent_that_stays_in_agents_returns_only_if_reported_as_running(reported, returns):
+def test_terminated_agent_stays_absent_until_reported_as_running_again(reported, returns):
     later = {"rewards": {"b": 1.0}, "terminations": reported, "truncations": reported}
     results = run_episode({1: {"terminations": {"a": True, "b": False}}, 2: later})
     assert [result.active[0].tolist() for result in results] == [[True, True], [False, True], [returns, True]]

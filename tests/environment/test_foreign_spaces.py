@@ -161,5 +161,5 @@ def test_masks_in_observations_and_infos_use_the_gymnasium_format(
 )
 def test_masks_of_the_wrong_shape_are_rejected(space: Any, mask: Any) -> None:
     common = CommonSpaces(NAMES, [LINE] * 2, [space] * 2)
-    with pytest.raises(ConfigurationError, match=r"'action_mask' must have an entry for each .* for 'b'"):
+    with pytest.raises(ConfigurationError, match=r"'action_mask' of 'b' has shapes .* one entry per action"):
         common.mask_of(1, LINE.sample(), {"action_mask": mask})

@@ -52,7 +52,7 @@ def test_sums_and_minima_match_the_membership_matrix(membership: np.ndarray) -> 
     np.testing.assert_array_equal(groups.members, membership)
 
 
-def test_structure_flags_are_detected() -> None:
+def test_single_and_disjoint_groups_are_detected() -> None:
     flags = {name: (g.single, g.disjoint, g.covered) for name, g in built().items()}
     assert flags["one"] == (True, True, True)
     assert flags["one, not all in it"] == (False, True, False)
@@ -98,7 +98,7 @@ def test_restricted_groups_match_groups_built_from_the_subset(membership: np.nda
     np.testing.assert_array_equal(restricted.load(amounts), rebuilt.load(amounts))
 
 
-def test_restricted_groups_keep_access() -> None:
+def test_restricting_groups_to_some_agents_keeps_their_access_rights() -> None:
     access = np.array([[1, 1], [1, 0], [0, 1]])  # (N, R)
     restricted = Groups.from_membership(np.ones((1, 3)), access).among(np.array([1, 2]))
     np.testing.assert_array_equal(restricted.access, access[1:])
@@ -116,7 +116,7 @@ def test_groups_can_be_pickled() -> None:
     [
         ([1, 1], None, r"membership must be a non-empty matrix \(K, N\).*got shape \(2,\)"),
         (np.ones((0, 3)), None, r"membership must be a non-empty matrix.*got shape \(0, 3\)"),
-        ([[1, 2]], None, r"membership must be 0 or 1 everywhere .* weights\), got 2.0 at \[0, 1\]"),
+        ([[1, 2]], None, r"membership must be 0 or 1 in every entry \(use weights .*\), got 2.0 at \[0, 1\]"),
         ([[1, np.nan]], None, r"membership must be 0 or 1 .* got nan at \[0, 1\]"),
         ([["a"]], None, r"membership must be an array of numbers, got \[\['a'\]\]"),
         ([[1, 1]], [[1], [0.5]], r"access must be 0 or 1 .* got 0.5 at \[1, 0\]"),

@@ -23,7 +23,7 @@ def falling_demand(rng: np.random.Generator, agents: int, resources: int = 2) ->
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 10_000), st.sampled_from([RACKS, NESTED]), st.floats(0.0, 8.0))
-def test_cleared_quantities_fit_and_fill_scarce_capacity(seed: int, members: np.ndarray, room: float) -> None:
+def test_cleared_quantities_exactly_fill_scarce_capacity(seed: int, members: np.ndarray, room: float) -> None:
     rng = np.random.default_rng(seed)
     groups = Groups.from_membership(members)
     demand = falling_demand(rng, members.shape[1])
@@ -117,7 +117,7 @@ def test_bids_are_clipped_to_the_maximum_request() -> None:
     assert demand_curves(shares, most, pending)[0, 0, :, 0].tolist() == [4.0, 4.0, 0.0]
 
 
-def test_an_environment_clears_bids_and_shows_the_price() -> None:
+def test_agents_observe_the_clearing_price_of_their_bids() -> None:
     env = VectorEnvironment({"action_type": "bids", "dynamics": {"synthetic": {"load": 2.0}}}, 3)
     env.reset(1)
     assert env.single_action_space.shape == (len(PRICES), env.num_resources)
@@ -131,7 +131,7 @@ def test_an_environment_clears_bids_and_shows_the_price() -> None:
     np.testing.assert_allclose(env.observations[:, :, indices], paid, rtol=1e-6)
 
 
-def test_rising_bids_are_made_non_increasing() -> None:
+def test_bids_that_rise_with_the_price_are_clipped() -> None:
     shares = np.linspace(0.1, 1.0, len(PRICES))[None, None, :, None]  # rising
     demand = demand_curves(shares, np.array([[[4.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand, 0.4)

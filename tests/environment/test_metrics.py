@@ -27,7 +27,7 @@ ALL_COUNTED = np.ones((1, 4), bool)
         ([0.0, 0.0, 0.0, 0.0], 1.0),
     ],
 )
-def test_jain_index(ratios: list[float], expected: float) -> None:
+def test_jain_index_matches_known_values(ratios: list[float], expected: float) -> None:
     assert jain_index(np.array([ratios]), ALL_COUNTED) == pytest.approx([expected])
 
 
@@ -53,7 +53,7 @@ def test_get_state_at_every_step_does_not_change_metrics(num_agents: int) -> Non
     assert seen[0] == seen[1]
 
 
-def test_service_ratios_count_resources_in_fair_shares() -> None:
+def test_service_ratios_normalise_each_resource_by_its_fair_share() -> None:
     fair_share = np.array([[10.0, 2.0], [10.0, 2.0], [10.0, 2.0]])  # (N, R)
     demanded = np.array([[[10.0, 2.0], [20.0, 0.0], [0.0, 0.0]]])  # (B, N, R)
     served = np.array([[[10.0, 0.0], [5.0, 0.0], [0.0, 0.0]]])
@@ -150,7 +150,7 @@ def test_episode_without_demand_has_neutral_metrics() -> None:
             assert metrics[name] == 0.0, name
 
 
-def test_only_groups_that_bind_are_counted() -> None:
+def test_metrics_ignore_groups_with_unlimited_capacity() -> None:
     groups = [{"name": "cell", "agents": [0, 1], "limits": {"cpu": 4.0}}]  # its memory does not bind
     config = problem(
         CONSTANT | {"load": 1.0}, constraints={"groups": groups}, max_episode_length=1, contention=0.0
@@ -218,7 +218,7 @@ def test_occasional_get_state_does_not_change_metrics() -> None:
     ],
     ids=", ".join,
 )
-def test_earned_total_does_not_depend_on_credit_assignment(rewarded: dict[str, Any]) -> None:
+def test_earned_metric_does_not_depend_on_credit_assignment(rewarded: dict[str, Any]) -> None:
     episodes = {}
     for credit in ("individual", "team", "marginal"):
         env = VectorEnvironment(problem(EVENTFUL, credit=credit, **rewarded), 2)

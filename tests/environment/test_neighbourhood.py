@@ -46,7 +46,7 @@ PATHS = [
 
 
 @pytest.mark.parametrize(("kind", "size"), PATHS)
-def test_sums_split_neighbours_by_higher_equal_and_lower_weight(kind: str, size: int) -> None:
+def test_neighbour_demand_is_split_by_higher_equal_and_lower_weight(kind: str, size: int) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=0.0, loss=0.0)
     rng = np.random.default_rng(size)
@@ -72,7 +72,7 @@ def test_large_complete_graph_is_summed_without_listing_edges() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fully_connected", "grid"])
 @pytest.mark.parametrize("size", [7, 70])
-def test_sums_lag_by_the_delay_rounded_up(kind: str, size: int) -> None:
+def test_neighbour_demand_lags_by_the_delay_rounded_up(kind: str, size: int) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=1.5, loss=0.0)  # 2 steps
     rng = np.random.default_rng(size)
@@ -110,7 +110,7 @@ def test_long_edges_take_at_least_one_step() -> None:
     assert edge_delays(weights, 2.0).tolist() == [0, 1, 2, 3, 600]
 
 
-def test_topology_change_adds_neighbours_and_keeps_received_rows() -> None:
+def test_adding_a_neighbour_keeps_the_messages_already_received() -> None:
     graph = Topology(["a", "b", "c"], [("a", "b", 1.0)])
     mailbox = Mailbox(graph, 1, 1, delay=1.0, loss=0.0)
     rng = np.random.default_rng(0)
@@ -137,7 +137,7 @@ def test_mailbox_keeps_the_nearest_neighbours_and_pads_with_zeros() -> None:
 
 
 @pytest.mark.parametrize("delay", [0.0, 2.0])
-def test_lost_message_leaves_the_previous_row(delay: float) -> None:
+def test_previous_message_is_kept_if_a_new_one_is_lost(delay: float) -> None:
     graph = topology("ring", 20)
     mailbox = Mailbox(graph, 2, 1, delay, loss=0.3)
     rng = np.random.default_rng(0)
@@ -157,7 +157,7 @@ def test_lost_message_leaves_the_previous_row(delay: float) -> None:
     assert lost / cells == pytest.approx(0.3, abs=0.02)
 
 
-def test_total_message_loss_gives_zero_sums() -> None:
+def test_neighbour_demand_is_zero_if_all_messages_are_lost() -> None:
     demand = NeighbourDemand(topology("ring", 5), 2, 1, delay=0.0, loss=1.0)
     demand.begin(np.ones((2, 5)))
     rng = np.random.default_rng(0)

@@ -132,7 +132,8 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **kwargs
         state = env.get_state()
         arrivals = env.state.draw.arrivals
         result = env.step_requests(requests)
-        earned, credited = result.info["objectives"], result.info["objective_rewards"]  # (B, N, O)
+        earned = result.info["objectives"]  # (B, N, O)
+        credited = result.info["objective_rewards"]
         served = served + result.info["served"]
         demanded = demanded + arrivals
         for i in range(env.num_agents):
@@ -235,7 +236,7 @@ def test_observations_include_the_sampled_preferences(kind: str, size: int | Non
         observations = env.step(random_actions(config, 5, np.random.default_rng(0))).observations
 
 
-def test_sampling_preferences_changes_nothing_else() -> None:
+def test_sampling_preferences_does_not_change_grants_or_prices() -> None:
     config = problem(EVENTFUL, **SAMPLED)
     plain = problem(EVENTFUL)
     for one, other in zip(rollout(config), rollout(plain), strict=True):

@@ -54,10 +54,8 @@ def own_row(env: VectorEnvironment, env_index: int, agent: int) -> list[float]:
     row = [amount[env_index, agent, r] / shares[r] for amount in amounts for r in range(env.num_resources)]
     for values in (state.last_load, state.last_overload):
         row += [max(values[env_index, k, r] for k in groups) for r in range(env.num_resources)]
-    useful, pending = (
-        state.draw.service_yield,
-        state.pending[env_index, agent],
-    )  # yield losses are paid for too
+    useful = state.draw.service_yield  # yield losses are paid for too
+    pending = state.pending[env_index, agent]
     each = [
         1.0 if useful is None or not pending[r] else useful[env_index, agent, r] for r in range(len(pending))
     ]
@@ -123,7 +121,9 @@ def rollout(config: EnvironmentConfig) -> Any:
 @pytest.mark.parametrize("synthetic", [{}, EVENTFUL], ids=["calm", "eventful"])
 @pytest.mark.parametrize("constraints", KINDS.values(), ids=KINDS)
 @pytest.mark.parametrize("topology", ["fully_connected", "ring"])
-def test_partial_observation_layout(synthetic: Any, constraints: Any, topology: str) -> None:
+def test_partial_observation_has_the_documented_layout(
+    synthetic: Any, constraints: Any, topology: str
+) -> None:
     config = problem(synthetic, num_agents=5, constraints=constraints, topology=topology)
     for env, observations in rollout(config):
         assert env.single_observation_space.shape == (64,)
@@ -145,7 +145,7 @@ def test_partial_observation_is_padded_to_the_minimum_size() -> None:
 
 
 @pytest.mark.parametrize("synthetic", [{}, EVENTFUL], ids=["calm", "eventful"])
-def test_full_observation_layout(synthetic: Any) -> None:
+def test_full_observation_has_the_documented_layout(synthetic: Any) -> None:
     config = problem(synthetic, num_agents=5, observation_type="full", constraints=OVERLAPPING)
     for env, observations in rollout(config):
         expected = rows(env)  # (B, N, F)
@@ -167,7 +167,9 @@ def test_full_observation_is_padded() -> None:
 
 @pytest.mark.parametrize("max_neighbors", [None, 2, 6])
 @pytest.mark.parametrize(("topology", "degree"), [("star", 4), ("ring", 2), ("fully_connected", 4)])
-def test_graph_observation_layout(topology: str, degree: int, max_neighbors: int | None) -> None:
+def test_graph_observation_has_the_documented_layout(
+    topology: str, degree: int, max_neighbors: int | None
+) -> None:
     config = problem(
         EVENTFUL, num_agents=5, observation_type="graph", topology=topology, max_neighbors=max_neighbors
     )
@@ -187,7 +189,7 @@ def test_graph_observation_layout(topology: str, degree: int, max_neighbors: int
             assert not observations[:, i, 1:][:, real == 0.0].any()
 
 
-def test_graph_rows_are_delayed() -> None:
+def test_graph_observation_shows_neighbours_with_a_delay() -> None:
     config = problem(observation_type="graph", topology="ring", message_delay=2.0)
     sent = []
     for env, observations in rollout(config):
@@ -266,7 +268,7 @@ def test_distant_neighbours_are_observed_later(observation_type: str) -> None:
     assert [heard_at(weight, 1.0) for weight in (0.0, 1.0, 2.0, 5.0)] == [1, 2, 3, 6]
 
 
-def test_farthest_neighbours_are_dropped_when_rows_run_out(caplog: pytest.LogCaptureFixture) -> None:
+def test_farthest_neighbours_are_dropped_if_the_observation_is_full(caplog: pytest.LogCaptureFixture) -> None:
     env = VectorEnvironment(problem(num_agents=6, topology="ring", observation_type="graph"), NUM_ENVS)
     env.reset()
     for neighbour, weight in (("agent_2", 5.0), ("agent_3", 0.5), ("agent_4", 0.6)):
@@ -281,7 +283,7 @@ def test_farthest_neighbours_are_dropped_when_rows_run_out(caplog: pytest.LogCap
     np.testing.assert_array_equal(rows[:, 0, 1:], rows[:, [3, 4], 0])
 
 
-def test_neighbours_are_masked_until_a_row_arrives() -> None:
+def test_neighbours_are_masked_until_their_first_message_arrives() -> None:
     config = problem(observation_type="graph", topology="ring", message_loss=0.5)
     ever = None
     for env, observations in rollout(config):

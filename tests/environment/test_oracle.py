@@ -69,7 +69,7 @@ def test_oracle_grants_earn_the_reported_value(solved: Solved) -> None:
     )
 
 
-def test_bound_is_nearly_attained(solved: Solved) -> None:
+def test_oracle_value_is_close_to_its_upper_bound(solved: Solved) -> None:
     _, _, solution, gap = solved
     assert (solution.attained <= solution.efficiency + 1e-6).all()
     shortfall = (solution.efficiency - solution.attained).sum()
@@ -141,7 +141,7 @@ def episodes_of(
     return Episodes(dynamics, weights[None], world, draws, arrivals.sum(axis=0)[None, :, None])
 
 
-def test_one_job_waits_for_the_cheap_step() -> None:
+def test_oracle_defers_a_job_to_the_cheapest_step() -> None:
     config = problem(
         CONSTANT,
         num_agents=1,
@@ -296,7 +296,7 @@ def test_bundles_with_varying_proportions_are_rejected() -> None:
 
 
 @pytest.mark.parametrize("flaw", ["no solution", "not optimal"])
-def test_uncertified_solution_is_rejected(flaw: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_or_suboptimal_lp_solution_is_rejected(flaw: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def flawed(*programme: Any, **options: Any) -> Any:
         if flaw == "no solution":
             return SimpleNamespace(x=None, message="out of time")

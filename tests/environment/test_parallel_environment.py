@@ -67,7 +67,7 @@ def test_adapter_passes_the_pettingzoo_seed_and_aec_tests() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("config", CONFIGS)
-def test_the_same_seed_gives_the_same_whole_episodes(config: dict[str, Any]) -> None:
+def test_same_seed_reproduces_entire_episodes(config: dict[str, Any]) -> None:
     first = list(whole_episodes(config, 3))
     second = list(whole_episodes(config, 3))
     assert len(first) == len(second) == 3 * 13
@@ -158,10 +158,10 @@ def test_invalid_actions_of_a_scenario_are_masked() -> None:
 
 def test_invalid_calls_are_rejected() -> None:
     env = parallel_env(SMALL)
-    with pytest.raises(ActionError, match="needs a running episode"):
+    with pytest.raises(ActionError, match="no episode is running"):
         env.step({})
     env.reset(seed=0)
-    with pytest.raises(ActionError, match="got none for 'agent_3'"):
+    with pytest.raises(ActionError, match="there is no action for 'agent_3'"):
         env.step(dict.fromkeys(env.agents[:3], 0))
     with pytest.raises(ActionError, match="got 'agent_9'"):
         env.step({**dict.fromkeys(env.agents, 0), "agent_9": 0})
@@ -201,7 +201,7 @@ class Nondeterministic(ParallelEnvironment):
         return answer
 
 
-def test_the_whole_episode_seed_test_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_seed_check_detects_a_nondeterministic_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(globals(), "parallel_env", Nondeterministic)
     first = list(whole_episodes(SMALL, 3))
     second = list(whole_episodes(SMALL, 3))

@@ -52,7 +52,7 @@ def problem(
 
 @pytest.fixture
 def demand(tmp_path: Path) -> str:
-    """Return the path of the trace above."""
+    """Write the example demand trace to a file and return its path."""
     return write(tmp_path / "demand.csv", ROWS)
 
 
@@ -125,9 +125,7 @@ def test_prices_and_capacities_are_replayed(tmp_path: Path, demand: str) -> None
     assert [draw.capacity[0, 0].tolist() for draw in draws] == [[t, 8.0] for t in (2, 3, 4, 5, 6, 6)]
 
 
-def test_recorded_capacity_is_split_among_racks_and_does_not_affect_other_groups(
-    tmp_path: Path, demand: str
-) -> None:
+def test_recorded_capacity_applies_to_racks_but_not_to_other_groups(tmp_path: Path, demand: str) -> None:
     capacities = [f"{10 * t},cpu,{2 + t}" for t in range(5)]
     replay = {"capacity": write(tmp_path / "capacity.csv", capacities, "timestamp,resource_type,amount")}
     racks = make_reset_env(problem(demand, 5, replay, constraints={"num_groups": 2}))
@@ -206,7 +204,7 @@ def time_of_day(env: VectorEnvironment) -> list[list[float]]:
     return env.observations[:, 0, first : first + 2].round(6).tolist()
 
 
-def test_dates_show_the_local_time_of_day(tmp_path: Path) -> None:
+def test_dated_traces_expose_the_local_time_of_day(tmp_path: Path) -> None:
     env = make_reset_env(problem(write(tmp_path / "d.csv", DATES, SHORT)))
     assert time_of_day(env) == [[0.0, 1.0]]  # midnight
     env.step_requests(env.state.offer.most)

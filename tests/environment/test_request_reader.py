@@ -53,7 +53,7 @@ def test_requests_are_clipped_to_the_agent_limit() -> None:
     np.testing.assert_allclose(env.state.offer.most, np.broadcast_to([12.0, 20.0], CELLS))
 
 
-def test_without_max_multiple_levels_scale_the_limit_or_pending_demand() -> None:
+def test_actions_scale_the_maximum_request_if_max_multiple_is_unset() -> None:
     limits = {"agent_limits": {"cpu": 12.0}}
     env = started(CONSTANT | {"load": 10.0}, constraints=limits, action_size=5, max_multiple=None)
     requests = env.requests_from_actions(np.full((2, 4), 1))
@@ -87,10 +87,10 @@ def test_requests_in_units_are_clipped_to_the_maximum() -> None:
         ("discrete", np.zeros((2, 4, 1), int), r"actions must have the shape \(2, 4\), got \(2, 4, 1\)"),
         ("discrete", [[0, 0, 0, 10], [0] * 4], r"levels from 0 to 9, got 10 at \[0, 3\]"),
         ("discrete", [[0] * 4, [0, -1, 0, 0]], r"levels from 0 to 9, got -1 at \[1, 1\]"),
-        ("discrete", np.full((2, 4), 1.5), r"actions must be levels of an integer type, got float64"),
-        ("discrete", np.full((2, 4), np.nan), r"actions must be levels of an integer type, got float64"),
-        ("discrete", np.full((2, 4), True), r"actions must be levels of an integer type, got bool"),
-        ("discrete", [[None] * 4] * 2, r"actions must be levels of an integer type, got object"),
+        ("discrete", np.full((2, 4), 1.5), r"discrete actions must have an integer dtype, got float64"),
+        ("discrete", np.full((2, 4), np.nan), r"discrete actions must have an integer dtype, got float64"),
+        ("discrete", np.full((2, 4), True), r"discrete actions must have an integer dtype, got bool"),
+        ("discrete", [[None] * 4] * 2, r"discrete actions must have an integer dtype, got object"),
         ("multi_discrete", np.zeros((2, 4), int), r"shape \(2, 4, 2\), got \(2, 4\)"),
         ("multi_discrete", np.full(CELLS, 10), r"levels from 0 to 9, got 10 at \[0, 0, 0\]"),
         ("continuous", np.zeros((2, 4)), r"actions must have the shape \(2, 4, 2\), got \(2, 4\)"),
@@ -172,7 +172,7 @@ def test_subset_of_agents_gets_the_same_requests_as_the_full_batch(
         reader.from_agent_actions(actions[0][:3], agents, env.state.offer.most[0][agents], share[0][agents])
 
 
-def test_menu_of_resource_indices_requests_the_maximum() -> None:
+def test_choosing_a_resource_by_index_requests_the_maximum_amount() -> None:
     env = started(action_size=3)
     reader = RequestReader(env.config, env.constraints, 1)
     agents = np.arange(4)

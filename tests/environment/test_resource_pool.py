@@ -40,13 +40,13 @@ def test_errors_name_the_invalid_input() -> None:
         with pytest.raises(ResourceError, match=r"cpu, memory, got 'memroy'\. Did you mean 'memory'"):
             use("memroy", 1.0)
         for amount in (-1.0, float("nan"), float("inf"), "much", None):
-            with pytest.raises(ResourceError, match="amount of 'cpu' must be a finite number, zero"):
+            with pytest.raises(ResourceError, match="amount of 'cpu' must be a finite, non-negative"):
                 use("cpu", amount)  # type: ignore[arg-type]
     with pytest.raises(ResourceError, match="got 'gpu'"):
         pool.get_available("gpu")
     with pytest.raises(ResourceError, match="at least one resource"):
         ResourcePool({})
     for capacity in (-1.0, float("nan"), float("inf")):
-        with pytest.raises(ResourceError, match="capacity of 'cpu' must be a finite number"):
+        with pytest.raises(ResourceError, match="capacity of 'cpu' must be a finite, non-negative number"):
             ResourcePool({"cpu": capacity})
     assert pool.allocated == {"cpu": 0.0, "memory": 0.0}

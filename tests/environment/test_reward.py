@@ -17,8 +17,8 @@ from tests.environment.problems import CONSTANT, problem
 NOT_CALLABLE = 3
 
 
-def share_of_the_part(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> np.ndarray:
-    """Return an array, which is averaged, and overwrite the arguments, which must be harmless."""
+def array_reward(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> np.ndarray:
+    """Return an array reward, and overwrite the arguments to check that they are copies."""
     share = allocation / resources + float(agent_id[-1])
     allocation[:] = resources[:] = np.nan
     return share
@@ -33,8 +33,8 @@ def stepped(level: int = 5, **settings: Any) -> Any:
     return env.step(np.full((2, 4), level))
 
 
-@pytest.mark.parametrize("reward_fn", [share_of_the_part, f"{__name__}.share_of_the_part"])
-def test_custom_reward_receives_grants_in_equal_shares(reward_fn: Any) -> None:
+@pytest.mark.parametrize("reward_fn", [array_reward, f"{__name__}.array_reward"])
+def test_custom_reward_receives_grants_as_multiples_of_an_equal_share(reward_fn: Any) -> None:
     result = stepped(reward_fn=reward_fn)
     expected = (result.info["grants"] / np.array([10.0, 2.0])).mean(axis=2) + np.arange(4)
     np.testing.assert_allclose(result.rewards, expected)
@@ -42,8 +42,8 @@ def test_custom_reward_receives_grants_in_equal_shares(reward_fn: Any) -> None:
 
 
 def test_custom_reward_supports_team_credit() -> None:
-    own = stepped(reward_fn=share_of_the_part)
-    team = stepped(reward_fn=share_of_the_part, credit="team")
+    own = stepped(reward_fn=array_reward)
+    team = stepped(reward_fn=array_reward, credit="team")
     np.testing.assert_allclose(team.rewards, np.repeat(own.rewards.mean(axis=1, keepdims=True), 4, axis=1))
 
 
@@ -68,11 +68,11 @@ def of_two_arguments(agent_id: str, allocation: np.ndarray) -> float:
     [
         (
             broken,
-            r"broken\(agent_id, allocation, resources\) must return a number, but raised KeyError: 'cpu'",
+            r"broken\(agent_id, allocation, resources\) raised KeyError: 'cpu'",
         ),
         (
             of_two_arguments,
-            r"of_two_arguments\(.*\) must return a number, but raised TypeError: .* 2 positional",
+            r"of_two_arguments\(.*\) raised TypeError: .* 2 positional",
         ),
     ],
 )

@@ -92,7 +92,7 @@ def test_results_match_the_vector_environment() -> None:
 
 
 @pytest.mark.slow
-def test_the_same_seed_gives_the_same_episodes_in_rllib_too() -> None:
+def test_same_seed_gives_the_same_episodes_in_rllib() -> None:
     def first_observations(seed: int) -> list[Any]:
         sampler = runner(SMALL, seed=seed)
         try:
@@ -116,7 +116,7 @@ def test_unseeded_environments_differ_in_rllib() -> None:
     assert len(starts) == 6
 
 
-def test_unseeded_workers_differ_and_plain_dicts_use_the_configured_seed() -> None:
+def test_only_rllib_workers_derive_their_own_seeds() -> None:
     def start(config: Any) -> list[float]:
         env = RLlibEnvironment(config)
         check_multiagent_environments(env)
@@ -129,7 +129,7 @@ def test_unseeded_workers_differ_and_plain_dicts_use_the_configured_seed() -> No
 
 
 @pytest.mark.slow
-def test_rllib_episode_includes_the_rewards_of_returning_agents() -> None:
+def test_rllib_episode_includes_the_rewards_of_agents_that_rejoin() -> None:
     sampler = runner({**SMALL, **CHURN, "max_episode_length": 60}, num_envs=1)
     try:
         (episode,) = sampler.sample(num_episodes=1, random_actions=True)
@@ -146,14 +146,14 @@ def test_invalid_calls_are_rejected() -> None:
     with pytest.raises(ConfigurationError, match="num_agnets"):
         RLlibEnvironment({"num_agnets": 3})
     env = RLlibEnvironment(SMALL)
-    with pytest.raises(ActionError, match="needs a running episode"):
+    with pytest.raises(ActionError, match="no episode is running"):
         env.step({})
     env.reset(seed=0)
-    with pytest.raises(ActionError, match="got none for 'agent_3'"):
+    with pytest.raises(ActionError, match="there is no action for 'agent_3'"):
         env.step(dict.fromkeys(env.agents[:3], 0))
     with pytest.raises(ActionError, match="'agent_0' must be a level from 0 to 9, got 99"):
         env.step({**dict.fromkeys(env.agents, 0), "agent_0": 99})
     env.step(dict.fromkeys(env.agents, 0))
     env.close()
-    with pytest.raises(ActionError, match="needs a running episode"):
+    with pytest.raises(ActionError, match="no episode is running"):
         env.step(dict.fromkeys(env.agents, 0))

@@ -67,18 +67,18 @@ def granted(config: dict[str, Any]) -> list[float]:
         ("laxity", [0.0, 0.0, 2.0]),
     ],
 )
-def test_sessions_are_served_in_order_and_ties_share(
+def test_sessions_are_served_in_the_configured_order(
     tmp_path: Path, order: str, expected: list[float]
 ) -> None:
     assert granted(problem(tmp_path, SESSIONS, order)) == pytest.approx(expected)
 
 
-def test_session_without_an_announcement_is_treated_as_about_to_leave(tmp_path: Path) -> None:
+def test_session_without_a_departure_time_is_treated_as_about_to_leave(tmp_path: Path) -> None:
     rows = [*SESSIONS, UNKNOWN]
     assert granted(problem(tmp_path, rows, "deadline")) == pytest.approx([0.0, 1.0, 0.0, 1.0])
 
 
-def test_announced_departures_are_discounted_by_past_reliability(tmp_path: Path) -> None:
+def test_announced_stays_are_scaled_by_the_actual_stays_of_past_sessions(tmp_path: Path) -> None:
     # On 11 days three sessions announced to stay for 4 hours, and left after 2. Then a came at 0:00 and
     # announced 6:00, and b came at 2:00 and announced 5:00.
     rows = [

@@ -1,4 +1,4 @@
-"""Charging sessions' own plans, as observations and as actions. See also `test_session_heuristics`."""
+"""Per-session charging plans, used as observations and as actions. See also `test_session_heuristics`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def problem(folder: Path, **settings: Any) -> dict[str, Any]:
     }
 
 
-def test_agents_see_their_plan(tmp_path: Path) -> None:
+def test_agents_observe_their_charging_plan(tmp_path: Path) -> None:
     env = VectorEnvironment(problem(tmp_path), autoreset=False)
     env.reset(0)
     assert isinstance(env.dynamics, SessionsDynamics)
@@ -94,7 +94,7 @@ def test_invalid_plan_settings_are_rejected(tmp_path: Path, plan: dict[str, floa
 
 
 def choice_problem(folder: Path) -> dict[str, Any]:
-    """Return the problem in which an action chooses between a careful plan and a patient one."""
+    """Return a problem whose actions choose between charging early and waiting for a lower price."""
     plan = {"stay": 1.0, "worth": 10.0, "choices": [0.5, 1.0]}
     return problem(folder, sessions={"plan": plan}, action_size=2)
 
@@ -113,7 +113,7 @@ def test_actions_choose_the_assumed_stay_probability(tmp_path: Path) -> None:
     assert VectorEnvironment(problem(tmp_path)).single_action_space.n == 10  # type: ignore[attr-defined]
 
 
-def test_choices_are_read_the_same_for_a_subset_of_agents(tmp_path: Path) -> None:
+def test_subset_of_agents_gets_the_same_requests_from_its_plan_choices(tmp_path: Path) -> None:
     env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)
     menu = env.state.offer.menu

@@ -65,7 +65,7 @@ SESSION_SETTINGS = (
 
 @pytest.fixture
 def sessions(tmp_path: Path) -> str:
-    """Return the path of the sessions above."""
+    """Write the example sessions to a file and return its path."""
     return write(tmp_path / "sessions.csv", SESSIONS)
 
 
@@ -77,7 +77,7 @@ def dynamics_of(config: dict[str, Any], num_envs: int = 1) -> SessionsDynamics:
     return env.dynamics
 
 
-def test_table_holds_whole_slots_within_each_stay(sessions: str) -> None:
+def test_sessions_occupy_only_slots_that_lie_entirely_within_their_stay(sessions: str) -> None:
     table = dynamics_of(problem(sessions)).table
     assert table.stations == ["a", "b"]
     assert len(table.midnights) == 2
@@ -167,7 +167,7 @@ def test_features_use_only_observable_information(sessions: str) -> None:
     assert b.tolist() == pytest.approx([1 / 4, 0.0, 0.0, 3 / 4, 0.0, 0.0, 0.0])
 
 
-def test_observations_end_with_the_features(sessions: str) -> None:
+def test_session_features_are_the_last_columns_of_the_observation(sessions: str) -> None:
     env = VectorEnvironment(problem(sessions, observation_size=1), seed=0)
     env.reset()
     for _ in range(2):
@@ -178,7 +178,7 @@ def test_observations_end_with_the_features(sessions: str) -> None:
     assert observed[:, own : own + 7] == pytest.approx(features.astype(np.float32))
 
 
-def test_amounts_are_unit_hours(sessions: str) -> None:
+def test_amounts_are_read_in_unit_hours(sessions: str) -> None:
     table = dynamics_of(problem(sessions, slot_minutes=30.0, max_episode_length=16)).table
     assert table.amount[:, 0].tolist() == [6.0, 2.0, 16.0, 4.0]  # in kW times half-hour slots
     assert table.first.tolist() == [3, 12, 4, 0]
@@ -210,7 +210,7 @@ def episode_days(config: dict[str, Any], num_envs: int, episodes: int, seed: int
 
 @pytest.fixture
 def week(tmp_path: Path) -> str:
-    """Return the path of sessions on each day of a week, at two stations."""
+    """Write a week of daily sessions at two stations to a file and return its path."""
     rows = [f"{s},2019-07-0{d}T10:00Z,2019-07-0{d}T12:00Z,{d},"[:-1] for d in range(1, 8) for s in "ab"]
     return write(tmp_path / "week.csv", rows, "station_id,arrival,departure,amount")
 
@@ -286,7 +286,7 @@ def test_overlapping_session_waits_for_the_station(tmp_path: Path) -> None:
     assert table.last.tolist() == [4, 6, 7, 2]
 
 
-def test_a_stay_without_a_whole_slot_is_left_out(tmp_path: Path) -> None:
+def test_session_that_covers_no_whole_slot_is_dropped(tmp_path: Path) -> None:
     rows = [f"a,{DAY}01:10Z,{DAY}02:50Z,1", f"a,{DAY}04:00Z,{DAY}05:00Z,2", f"b,{DAY}07:30Z,{DAY}09:00Z,1"]
     table = dynamics_of(problem(write(tmp_path / "s.csv", rows, "station_id,arrival,departure,amount"))).table
     assert table.amount[:, 0].tolist() == [2.0]
@@ -304,7 +304,7 @@ def clock_change(tmp_path: Path, rows: list[str], **settings: Any) -> SessionsDy
     return dynamics_of(problem(path, max_episode_length=24, **settings))
 
 
-def test_slots_are_elapsed_hours_when_clocks_go_forward(tmp_path: Path) -> None:
+def test_slots_follow_elapsed_time_when_daylight_saving_starts(tmp_path: Path) -> None:
     rows = [
         "a,2019-03-10T01:00:00-08:00,2019-03-10T04:00:00-07:00,1",
         "b,2019-03-10T12:00:00-07:00,2019-03-11T09:00:00-07:00,1",
@@ -315,7 +315,7 @@ def test_slots_are_elapsed_hours_when_clocks_go_forward(tmp_path: Path) -> None:
     assert table.last.tolist() == [3, 24]
 
 
-def test_slots_are_elapsed_hours_when_clocks_go_back(tmp_path: Path) -> None:
+def test_slots_follow_elapsed_time_when_daylight_saving_ends(tmp_path: Path) -> None:
     rows = [
         "a,2019-11-03T01:30:00-07:00,2019-11-03T01:30:00-08:00,1",
         "b,2019-11-03T12:00:00-08:00,2019-11-03T13:00:00-08:00,1",
@@ -354,7 +354,7 @@ def test_nonexistent_local_time_is_rejected(tmp_path: Path) -> None:
         clock_change(tmp_path, rows, timezone=CALIFORNIA)
 
 
-def test_offsets_that_differ_need_a_time_zone(tmp_path: Path) -> None:
+def test_mixed_utc_offsets_require_a_time_zone(tmp_path: Path) -> None:
     rows = [
         "a,2019-03-10T01:00:00-08:00,2019-03-10T04:00:00-07:00,1",
         "b,2019-03-10T12:00:00-07:00,2019-03-10T13:00:00-07:00,1",
@@ -375,7 +375,9 @@ def test_utc_offsets_without_minutes_are_accepted(tmp_path: Path, timezone: str 
 
 
 def test_unknown_time_zone_is_rejected(sessions: str) -> None:
-    with pytest.raises(ConfigurationError, match=r"timezone: must be a time zone .* got 'Mars/Olympus'"):
+    with pytest.raises(
+        ConfigurationError, match=r"timezone: must be an installed IANA time zone.* got 'Mars/Olympus'"
+    ):
         dynamics_of(problem(sessions, timezone="Mars/Olympus"))
 
 
@@ -419,7 +421,7 @@ def test_price_is_the_latest_known_at_the_beginning_of_a_slot(
     assert seen(dynamics, draw)[0, :, 7:].tolist() == [[200.0, 400.0]] * 2
 
 
-def test_a_tariff_is_known_in_advance(tmp_path: Path, sessions: str, half_hours: list[str]) -> None:
+def test_price_forecasts_include_the_tariff(tmp_path: Path, sessions: str, half_hours: list[str]) -> None:
     tariff = {"tariff": {6: 0.5, 4: 10.0}, "price_scale": 2.0}
     plain, dynamics = (
         priced_dynamics(tmp_path, sessions, half_hours, FORECASTS, **settings)
@@ -437,7 +439,7 @@ def test_shuffle_prices_draws_prices_from_other_days(
     tmp_path: Path, sessions: str, half_hours: list[str]
 ) -> None:
     prices = write(tmp_path / "prices.csv", half_hours, FORECASTS)
-    episode_days = set()
+    pair_counts = set()
     for shuffle in (False, True):
         env = VectorEnvironment(problem(sessions, price=prices, shuffle_prices=shuffle), num_envs=16, seed=0)
         env.reset()
@@ -445,8 +447,8 @@ def test_shuffle_prices_draws_prices_from_other_days(
         # A day begins two half hours after the first row, the next one 48 later.
         assert env.state.draw.price[:, 0].tolist() == (2.0 + 48.0 * env.dynamics.price_days).tolist()
         assert env.state.draw.forecasts[:, 0].tolist() == (102.0 + 48.0 * env.dynamics.price_days).tolist()
-        episode_days.add(len(set(zip(env.dynamics.days, env.dynamics.price_days, strict=True))))
-    assert episode_days == {2, 4}
+        pair_counts.add(len(set(zip(env.dynamics.days, env.dynamics.price_days, strict=True))))
+    assert pair_counts == {2, 4}
 
 
 def test_evaluation_does_not_shuffle_prices(sessions: str) -> None:
@@ -470,19 +472,22 @@ def test_prices_and_features_do_not_depend_on_later_rows(
     assert shown[0] == shown[1]
 
 
-def test_prices_have_to_cover_the_days(tmp_path: Path, sessions: str, half_hours: list[str]) -> None:
+def test_prices_must_cover_every_simulated_day(tmp_path: Path, sessions: str, half_hours: list[str]) -> None:
     for rows, lacking in (
         (half_hours[:40], "2019-07-02T00:00"),
         (half_hours[:6] + half_hours[8:], "2019-07-01T02:00"),
     ):
-        with pytest.raises(TraceError, match=rf"prices\.csv: must have a price for every slot .* {lacking}"):
+        with pytest.raises(TraceError, match=rf"prices\.csv: there is no price for .*{lacking}"):
             priced_dynamics(tmp_path, sessions, rows, FORECASTS)
 
 
 @pytest.mark.parametrize(
     ("row", "message"),
     [
-        ("2019-07-01T06:00Z,1,1,1", "time must be after that of the line above, got '2019-07-01T06:00Z'"),
+        (
+            "2019-07-01T06:00Z,1,1,1",
+            "time must be later than the time in the previous line, got '2019-07-01T06:00Z'",
+        ),
         ("2019-07-01T06:30Z,nan,1,1", "price must be a finite number, zero or more, got 'nan'"),
         ("2019-07-01T06:30Z,1,-1,1", "forecast_120min must be a finite number, zero or more, got '-1'"),
         ("yesterday,1,1,1", "time must be a date and time as in 2019-05-01T08:15:00-07:00, got 'yesterday'"),
@@ -522,7 +527,7 @@ def test_error_line_numbers_count_blank_lines(tmp_path: Path) -> None:
         dynamics_of(problem(write(tmp_path / "s.csv", [good, "", "", good.replace(",1,", ",x,")])))
 
 
-def test_missing_columns_are_named(tmp_path: Path) -> None:
+def test_error_names_the_missing_columns(tmp_path: Path) -> None:
     path = write(tmp_path / "s.csv", ["a,1,2"], "station,arrival,departures")
     message = (
         r"line 1: must have the columns station_id, departure, amount once each, got station, .*\. "
@@ -570,7 +575,7 @@ def test_agent_count_must_match_station_count(sessions: str) -> None:
 
 
 def test_date_range_without_sessions_is_rejected(sessions: str) -> None:
-    message = r"must have a session of at least one slot .* from 2020-01-01 to its last day"
+    message = r"no session from 2020-01-01 to the last day covers a whole slot"
     with pytest.raises(TraceError, match=message):
         dynamics_of(problem(sessions, start="2020-01-01"))
 

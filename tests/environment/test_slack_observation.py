@@ -30,7 +30,7 @@ def observation_after(folder: Path, steps: int, prices: Any = (2.0,), **settings
     return env.observations[0, 0]
 
 
-def test_the_queue_is_shown_by_slack(tmp_path: Path) -> None:
+def test_queue_is_observed_in_bins_of_slack(tmp_path: Path) -> None:
     assert observation_after(tmp_path, 2)[NUM_COLUMNS:] == pytest.approx(np.array([0, 1, 2, 3]) / 6)
     assert observation_after(tmp_path, 4)[NUM_COLUMNS:] == pytest.approx(np.array([2, 3, 4, 5]) / 14)
 
@@ -40,12 +40,12 @@ def test_work_above_the_backlog_limit_is_due_now(tmp_path: Path) -> None:
     assert seen[NUM_COLUMNS:] == pytest.approx(np.array([2, 0, 1, 3]) / 6)
 
 
-def test_an_agent_with_a_rate_limit_starts_early_enough(tmp_path: Path) -> None:
+def test_rate_limit_makes_work_due_earlier(tmp_path: Path) -> None:
     seen = observation_after(tmp_path, 2, constraints={"agent_limits": {"cpu": 1.5}})
     assert seen[NUM_COLUMNS:] == pytest.approx(np.full(4, 1.5 / 6))
 
 
-def test_prices_and_costs_are_in_mean_weights(tmp_path: Path) -> None:
+def test_prices_and_costs_are_scaled_by_the_mean_agent_weight(tmp_path: Path) -> None:
     day = [6.0] * 24
     day[4] = 1.0
     seen = observation_after(tmp_path, 26, day)
@@ -77,6 +77,6 @@ def test_observation_does_not_depend_on_episode_length(tmp_path: Path) -> None:
     np.testing.assert_array_equal(third(5), third(80))
 
 
-def test_slack_observation_requires_patience() -> None:
-    with pytest.raises(ConfigurationError, match=r"'slack' needs environment\.patience"):
+def test_slack_observation_requires_deadlines() -> None:
+    with pytest.raises(ConfigurationError, match=r"'slack' needs deadlines\. Set environment\.patience"):
         VectorEnvironment(build_config(None, {"environment.observation_type": "slack"}))

@@ -239,6 +239,8 @@ def test_state_of_a_different_size_is_rejected(num_envs: int, settings: Any, got
     other = VectorEnvironment(problem(**settings), num_envs)
     env.reset(), other.reset()
     before = env.get_state()
-    with pytest.raises(CheckpointError, match=rf"resources, groups\) = \(2, 4, 2, 1\), got {got}"):
+    with pytest.raises(
+        CheckpointError, match=rf"resources, groups\) = {got}, but this .* has \(2, 4, 2, 1\)"
+    ):
         env.set_state(other.get_state())
     np.testing.assert_equal(env.get_state(), before)

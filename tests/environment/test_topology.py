@@ -33,10 +33,10 @@ def test_neighbours_are_listed_in_agent_order() -> None:
     assert weight.tolist() == [[1.0, 2.0], [1.0, 0.0], [2.0, 0.0]]
 
 
-def test_add_edge_connects_and_replaces_weights() -> None:
+def test_add_edge_adds_an_edge_or_updates_its_weight() -> None:
     topology = Topology(names(4), [("agent_0", "agent_1"), ("agent_2", "agent_3")])
     assert not topology.is_connected()
-    with pytest.raises(TopologyError, match="needs a connected topology"):
+    with pytest.raises(TopologyError, match="undefined for a disconnected topology"):
         topology.get_diameter()
     topology.add_edge("agent_2", "agent_1", 3.0)
     assert topology.is_connected()
@@ -54,10 +54,10 @@ def test_add_edge_connects_and_replaces_weights() -> None:
         (["agent_0"], r"must be a tuple"),
         ([("agent_0", "agent_9")], r"got 'agent_9'\. Did you mean 'agent_"),
         ([("agent_1", "agent_1")], "two different agents, got 'agent_1' twice"),
-        ([("agent_0", "agent_1", -1.0)], "finite number, zero or more, got -1.0"),
+        ([("agent_0", "agent_1", -1.0)], "finite, non-negative number, got -1.0"),
         ([("agent_0", "agent_1", float("nan"))], "got nan"),
         ([("agent_0", "agent_1", "far")], "got 'far'"),
-        ([("agent_0", "agent_1", 1.0), ("agent_1", "agent_0", 2.0)], "one weight, got 1 and 2"),
+        ([("agent_0", "agent_1", 1.0), ("agent_1", "agent_0", 2.0)], "different weights, 1 and 2"),
     ],
 )
 def test_invalid_connections_are_rejected(connections: list, message: str) -> None:
@@ -66,9 +66,9 @@ def test_invalid_connections_are_rejected(connections: list, message: str) -> No
 
 
 def test_invalid_agent_and_topology_names_are_rejected() -> None:
-    with pytest.raises(TopologyError, match="one or more unique names, got none"):
+    with pytest.raises(TopologyError, match="needs at least one agent"):
         Topology([])
-    with pytest.raises(TopologyError, match="got 'a' twice"):
+    with pytest.raises(TopologyError, match="contains 'a' more than once"):
         Topology(["a", "b", "a"])
     with pytest.raises(TopologyError, match=r"'agent_x'\. Did you mean"):
         Topology(names(3)).get_neighbors("agent_x")
@@ -147,7 +147,7 @@ def test_changes_are_recorded_and_can_be_undone(kind: str) -> None:
             assert np.array_equal(got, expected)
 
 
-def test_neighbor_arrays_pad_and_keep_the_nearest() -> None:
+def test_neighbor_arrays_list_the_nearest_neighbours_with_padding() -> None:
     connections = [("agent_0", "agent_1", 5.0), ("agent_0", "agent_2", 1.0), ("agent_0", "agent_3", 2.0)]
     topology = Topology(names(4), connections)
     index, weight = topology.neighbor_arrays()
@@ -185,18 +185,18 @@ def test_large_complete_graph_stores_no_edges() -> None:
     assert topology.num_edges == 49_995_000
     assert len(topology.get_neighbors("agent_7")) == 9_999
     assert topology.neighbor_arrays(4)[0][9_999].tolist() == [0, 1, 2, 3]
-    with pytest.raises(TopologyError, match="at most 20,000,000 cells, got 10000 agents"):
+    with pytest.raises(TopologyError, match=r"10000 agents .* the limit of 20,000,000 cells"):
         topology.neighbor_arrays()
-    with pytest.raises(TopologyError, match="at most 2,000,000 edges, got about 49,995,000"):
+    with pytest.raises(TopologyError, match="about 49,995,000 edges, but the limit is 2,000,000"):
         topology.add_edge("agent_0", "agent_1", 2.0)
 
 
-def test_large_grid_works_but_too_many_edges_are_rejected() -> None:
+def test_edge_limit_rejects_only_dense_large_graphs() -> None:
     grid = Topology.generate("grid", names(2_500))
     assert (grid.neighbor_arrays()[0] >= 0).sum() == 2 * grid.num_edges
     assert grid.get_diameter() == 98
     for kind in ("random", "geometric"):
-        with pytest.raises(TopologyError, match="at most 2,000,000 edges"):
+        with pytest.raises(TopologyError, match="edges, but the limit is 2,000,000"):
             Topology.generate(kind, names(10_000))
 
 
@@ -224,19 +224,21 @@ def test_graphml_nodes_are_names_labels_or_numbers(tmp_path: Path) -> None:
     assert topology.get_neighbors("agent_3") == ["agent_0", "agent_2"]
 
 
-def test_bad_graphml_names_the_file(tmp_path: Path) -> None:
+def test_invalid_graphml_error_names_the_file(tmp_path: Path) -> None:
     agents = names(3)
-    with pytest.raises(TopologyError, match=r"options\.file, got none"):
+    with pytest.raises(TopologyError, match=r"requires topology_options\.file to be set"):
         Topology.generate("graphml", agents, options())
     broken = tmp_path / "broken.graphml"
     for text in ("", "no xml", "<graphml", "<other/>"):
         broken.write_text(text)
-        with pytest.raises(TopologyError, match=r"must be a readable GraphML file, got .*broken\.graphml"):
+        with pytest.raises(TopologyError, match=r"broken\.graphml' cannot be read as GraphML"):
             Topology.generate("graphml", agents, options(file=str(broken)))
-    with pytest.raises(TopologyError, match=r"a node for each of 3 agents, .* got '3'"):
+    with pytest.raises(
+        TopologyError, match=r"has the unknown node '3'\. It needs one node for each of the 3 agents"
+    ):
         Topology.generate("graphml", agents, write_graphml(tmp_path / "d", nx.path_graph(4)))
-    with pytest.raises(TopologyError, match=r"a node for each of 3 agents, .* got 2"):
+    with pytest.raises(TopologyError, match=r"has 2 nodes\. It needs one node for each of the 3 agents"):
         Topology.generate("graphml", agents, write_graphml(tmp_path / "d", nx.path_graph(2)))
     strangers = nx.relabel_nodes(nx.path_graph(3), {0: "agent_0", 1: "agent_1", 2: "agnet_2"})
-    with pytest.raises(TopologyError, match=r"got 'agnet_2'\. Did you mean 'agent_2'"):
+    with pytest.raises(TopologyError, match=r"unknown node 'agnet_2'\. .*\. Did you mean 'agent_2'"):
         Topology.generate("graphml", agents, write_graphml(tmp_path / "e", strangers))

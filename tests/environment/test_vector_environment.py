@@ -29,7 +29,7 @@ ANY_REWARD = [
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), reward=st.sampled_from(ANY_REWARD), seed=st.integers(0, 2**20))
-def test_whole_episodes_agree_with_the_reference(section: Any, reward: Any, seed: int) -> None:
+def test_whole_episodes_match_the_reference(section: Any, reward: Any, seed: int) -> None:
     deterministic = is_deterministic(section["mechanism"])
     if not deterministic and reward["credit"] == "marginal":
         reward = {"reward_function": "efficiency", "credit": "team"}
@@ -40,7 +40,7 @@ def test_whole_episodes_agree_with_the_reference(section: Any, reward: Any, seed
 @pytest.mark.slow
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_episodes_under_an_agreement_agree_with_the_reference(section: Any, seed: int) -> None:
+def test_episodes_with_an_agreement_match_the_reference(section: Any, seed: int) -> None:
     mechanism = section["mechanism"] if is_deterministic(section["mechanism"]) else "proportional"
     config = EnvironmentConfig.model_validate(section | {"mechanism": mechanism, "credit": "marginal"})
     assert_matches_reference(config, 2, seed, agree=True)
@@ -205,7 +205,7 @@ def test_agents_with_yield_losses_may_request_more_than_is_pending() -> None:
 
 
 @pytest.mark.parametrize("credit", ["individual", "team", "marginal"])
-def test_absent_agents_demand_nothing_get_nothing_and_are_not_rewarded(credit: str) -> None:
+def test_absent_agents_have_no_demand_grants_or_rewards(credit: str) -> None:
     config = problem(EVENTFUL, credit=credit, max_episode_length=60)
     env = VectorEnvironment(config, 3)
     env.reset()
@@ -245,7 +245,7 @@ def test_absent_agents_actions_do_not_affect_later_steps() -> None:
         np.testing.assert_array_equal(quiet, extreme)
 
 
-def test_rewards_may_be_changed_in_place() -> None:
+def test_returned_rewards_can_be_modified_safely() -> None:
     def efficiency(scale: float) -> float:
         env = VectorEnvironment(problem())
         env.reset()
@@ -257,7 +257,7 @@ def test_rewards_may_be_changed_in_place() -> None:
     assert efficiency(0.0) == efficiency(1.0) != 0.0
 
 
-def test_past_steps_can_be_settled_again_in_stacked_batches() -> None:
+def test_past_steps_can_be_recomputed_in_stacked_batches() -> None:
     env = VectorEnvironment(problem(EVENTFUL), 2, seed=4)
     rng = np.random.default_rng(0)
     env.reset()

@@ -140,7 +140,8 @@ class FixedLengthEnvironment:
     def set_state(self, state: dict[str, Any]) -> None:
         """Restore a state returned by ``get_state``."""
         self.time = int(state["time"])
-        self.state, self.returns = state["state"].copy(), state["returns"].copy()
+        self.state = state["state"].copy()
+        self.returns = state["returns"].copy()
         self.rng.bit_generator.state = state["rng"]
 
     def close(self) -> None:
@@ -219,5 +220,6 @@ def two_step_game(num_envs: int, seed: int) -> CommonPayoffGame:
     payoffs[1] = TWO_STEP_SAFE
     payoffs[2] = [[0.0, 1.0], [1.0, TWO_STEP_BEST]]
     successors = np.zeros((3, 2, 2), np.int64)
-    successors[0, 0], successors[0, 1] = 1, 2  # depends only on the first agent's action
+    successors[0, 0] = 1
+    successors[0, 1] = 2  # depends only on the first agent's action
     return CommonPayoffGame(num_envs, seed, payoffs=payoffs, successors=successors, length=2)

@@ -37,7 +37,9 @@ def test_hypervolume_equals_the_number_of_dominated_cells(points: np.ndarray, re
 
 @pytest.mark.slow
 @given(points=clouds(), scale=st.floats(0.1, 10.0), seed=st.integers(0, 100))
-def test_hypervolumes_scale_and_do_not_depend_on_order(points: np.ndarray, scale: float, seed: int) -> None:
+def test_hypervolume_is_consistent_under_scaling_and_reordering(
+    points: np.ndarray, scale: float, seed: int
+) -> None:
     objectives = points.shape[1]
     volume = hypervolume(points, np.zeros(objectives))
     shuffled = np.random.default_rng(seed).permutation(points)
@@ -77,7 +79,7 @@ def test_front_and_hypervolume_match_known_values() -> None:
     ("objectives", "least", "size", "divisions"),
     [(2, 5, 5, 4), (3, 1, 3, 1), (3, 3, 3, 1), (3, 4, 6, 2), (3, 10, 10, 3), (3, 11, 15, 4), (4, 9, 10, 2)],
 )
-def test_smallest_lattice_with_enough_weights_is_chosen(
+def test_weight_grid_is_the_smallest_with_enough_points(
     objectives: int, least: int, size: int, divisions: int
 ) -> None:
     weights = lattice_of(objectives, least)

@@ -54,7 +54,7 @@ class ResourcePool:
             ResourceError: no resources, or a capacity that is negative or not finite.
         """
         if not resources:
-            raise ResourceError("resources must hold at least one resource with its capacity, got none")
+            raise ResourceError("resources is empty. Pass at least one resource with its capacity")
         self.capacities = {
             name: _check_amount(f"capacity of {name!r}", size) for name, size in resources.items()
         }
@@ -97,13 +97,13 @@ class ResourcePool:
 
 
 def _check_amount(label: str, value: Any) -> float:
-    """Convert `given` to a finite, non-negative float, or raise `ResourceError`."""
+    """Convert `value` to a finite, non-negative float, or raise `ResourceError`."""
     try:
         amount = float(value)
     except (TypeError, ValueError):
         amount = math.nan
     if not 0.0 <= amount < math.inf:
-        raise ResourceError(f"{label} must be a finite number, zero or more, got {value!r}")
+        raise ResourceError(f"{label} must be a finite, non-negative number, got {value!r}")
     return amount
 
 
@@ -133,7 +133,7 @@ class Environment:
             ``observation_type`` `graph` it has one row per neighbour, with `field` one row per action.
         running: whether an episode is in progress.
         episodes_begun: the number of resets, which agents use to detect a new episode.
-        episode_measures: metrics of the last finished episode (`measures.episode_measures`); initially empty.
+        episode_measures: metrics of the last finished episode (`compute_episode_metrics`); initially empty.
     """
 
     def __init__(
@@ -237,8 +237,9 @@ class Environment:
         missing = [repr(agent) for agent in compress(self.agent_ids, present) if agent not in actions]
         if missing:
             raise ActionError(
-                f"actions must hold one for every present agent ({present.sum()}),"
-                f" got none for {', '.join(missing[:5])}" + ", ..." * (len(missing) > 5)
+                f"every present agent needs an action ({present.sum()} present), but there is no action for "
+                + ", ".join(missing[:5])
+                + ", ..." * (len(missing) > 5)
             )
         return self._keep(self.core.step(rows.astype(space.dtype)[None]))
 
@@ -259,7 +260,7 @@ class Environment:
         if mode != "human":
             raise ConfigurationError(f"mode must be human, got {mode!r}")
         sys.stdout.write(
-            "no step was made yet\n"
+            "no step has been taken yet\n"
             if self._last_result is None
             else _format_step(self.core, self._last_result)
         )
@@ -287,16 +288,18 @@ class Environment:
     ) -> np.ndarray:
         """Validate per-agent values and stack them into an array (N, *shape).
 
-        Values must lie between 0 and ``most``. Rows of absent or omitted agents are 0.
+        Values must lie between 0 and ``upper``. Rows of absent or omitted agents are 0.
         """
         if not self.running:
-            raise ActionError("step needs a running episode, got none: call reset() first, and after an end")
+            raise ActionError(
+                "no episode is running. Call reset() before the first step and after each episode"
+            )
         if not isinstance(values, Mapping):
-            raise ActionError(f"{name}s must be a dict from agent to {name}, got {type(values).__name__}")
+            raise ActionError(f"{name}s must be a dict keyed by agent, got {type(values).__name__}")
         rows = np.zeros((len(self.agent_ids), *shape))
         for agent, value in values.items():
             if agent not in self._index:
-                check_one_of(f"the agent of each {name}", agent, self.agent_ids, ActionError)
+                check_one_of(f"each key of {name}s", agent, self.agent_ids, ActionError)
             try:
                 rows[self._index[agent]] = np.asarray(value, np.float64).reshape(shape)
             except (TypeError, ValueError):
@@ -308,10 +311,8 @@ class Environment:
             kind = "level" if discrete else "number"
             size = rows[0].size
             expected = f"a {kind}" if size == 1 else f"{size} {kind}s"
-            end = "up" if np.isinf(upper) else f"to {upper:g}"
-            raise ActionError(
-                f"the {name} of {agent!r} must be {expected} from 0 {end}, got {values[agent]!r}"
-            )
+            bounds = "of at least 0" if np.isinf(upper) else f"from 0 to {upper:g}"
+            raise ActionError(f"the {name} of {agent!r} must be {expected} {bounds}, got {values[agent]!r}")
         return rows
 
     def _keep(self, result: StepResult) -> StepResult:
@@ -339,7 +340,8 @@ class Environment:
         columns = {name: result.info[source][0] for name, source in _PER_RESOURCE.items()}
         if "objectives" in result.info:
             columns["objectives"] = result.info["objectives"][0]
-        columns["active"], columns["present"] = result.active[0].tolist(), result.present[0].tolist()
+        columns["active"] = result.active[0].tolist()
+        columns["present"] = result.present[0].tolist()
         columns["truncated"] = (result.truncated[0] & ~result.terminated[0]).tolist()
         return {
             agent: {name: column[index] for name, column in columns.items()}
@@ -388,5 +390,5 @@ def _format_step(env: VectorEnvironment, result: StepResult) -> str:
         )
         for rows in (agents, groups)
     ]
-    absent = "" if result.active.all() else " (in brackets: absent)"
+    absent = "" if result.active.all() else " (absent agents are in parentheses)"
     return "\n\n".join([f"step {env.state.time} of {env.episode_length}{absent}", *tables]) + "\n"

@@ -122,4 +122,4 @@ class ParallelEnvironment(ParallelEnv):
 
 
 parallel_env = ParallelEnvironment
-"""Makes the PettingZoo environment of a whole configuration or of its `environment` section."""
+"""Creates the PettingZoo environment from a full configuration or its `environment` section."""

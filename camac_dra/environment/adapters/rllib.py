@@ -64,7 +64,7 @@ class RLlibEnvironment(MultiAgentEnv):
 
     @property
     def episode_measures(self) -> dict[str, float]:
-        """Metrics of the last finished episode (`measures.episode_measures`); initially empty."""
+        """Metrics of the last finished episode (`compute_episode_metrics`); initially empty."""
         return self._env.episode_measures
 
     def reset(  # type: ignore[override]  # RLlib's own signature contradicts gymnasium's

@@ -67,7 +67,7 @@ class SequentialEnvironment:
         self._credited_return = 0.0
 
     def reset(self, seed: int | None = None) -> np.ndarray:
-        """Start a round and return the first observations."""
+        """Start a round of ``num_episodes`` episodes and return the first observations."""
         self._episodes_left = self._num_episodes
         self.idle_steps = 0
         self._begin_episode(seed)
@@ -106,7 +106,10 @@ class SequentialEnvironment:
         return result
 
     def get_state(self) -> dict[str, Any]:
-        """Return an empty state: a round depends only on its seed and the unsaveable user object."""
+        """Return an empty state, because the user's environment object cannot be saved.
+
+        Apart from that object, a round of episodes depends only on its seed.
+        """
         return {}
 
     def set_state(self, state: dict[str, Any]) -> None:
@@ -147,7 +150,7 @@ class SequentialEnvironment:
 
     def _read_observations(self, observations: Any) -> None:
         if not isinstance(observations, Mapping):
-            raise self._contract_error("a dict of observations by agent", type(observations).__name__)
+            raise self._contract_error("observations as a dict keyed by agent", type(observations).__name__)
         shape = self.single_observation_space.shape
         self.observations = self.observations.copy()  # do not modify earlier results
         self.present = np.zeros_like(self.present)
@@ -155,11 +158,13 @@ class SequentialEnvironment:
             index = self._index_of(agent, "observations")
             row = _to_float_array(observation)
             if row.shape != shape:
-                rule = f"observations of shape {shape}, or the environment must set its observation_space"
+                rule = f"observations of shape {shape} (set observation_space to use another shape)"
                 raise self._contract_error(rule, f"shape {row.shape} for {agent!r}")
             if not all_finite(row):
                 invalid = row[~(np.abs(row) <= FLOAT32_MAX)][0]
-                raise self._contract_error("finite observations in float32", f"{invalid} for {agent!r}")
+                raise self._contract_error(
+                    "finite observations within the float32 range", f"{invalid} for {agent!r}"
+                )
             self.observations[0, index] = row
             self.present[0, index] = True
 
@@ -169,12 +174,14 @@ class SequentialEnvironment:
         for agent, reward in rewards.items():
             number = _to_float_array(reward)
             if number.size != 1 or not all_finite(number):
-                raise self._contract_error("a finite number as each reward", f"{reward!r} for {agent!r}")
+                raise self._contract_error(
+                    "a finite number as the reward of each agent", f"{reward!r} for {agent!r}"
+                )
             returned[self._index_of(agent, "rewards")] = number.item()
         for index in np.flatnonzero(returned * ~active)[:1]:
             warn_once(
-                f"{type(self._env).__name__}.step pays {self.agent_ids[index]!r} in a step in which it "
-                "does not act: no agent learns from that reward"
+                f"{type(self._env).__name__}.step returned a reward for {self.agent_ids[index]!r} in a step "
+                "in which that agent did not act. The reward is not used for training"
             )
         credited = self._credit(returned)
         self._raw_return += returned.sum()
@@ -210,7 +217,7 @@ class SequentialEnvironment:
 
     def _index_of(self, agent: str, label: str) -> int:
         if agent not in self._index:
-            raise self._contract_error(f"{label} only for env.agent_ids", f"one for {agent!r}")
+            raise self._contract_error(f"{label} only for env.agent_ids", f"the key {agent!r}")
         return self._index[agent]
 
     def _contract_error(self, rule: str, actual: str) -> ConfigurationError:

@@ -71,8 +71,8 @@ class Constraints:
         binding = [group for group in section.groups or () if not group.lent]
         if binding and section.num_groups > 1:
             raise ConfigurationError(
-                "environment.constraints: give num_groups (equal racks) or groups (explicit), not both,"
-                f" got num_groups {section.num_groups} and {len(binding)} groups"
+                "environment.constraints: set either num_groups (equal racks) or groups (explicit), not both."
+                f" Here num_groups is {section.num_groups} and groups lists {len(binding)}"
             )
         membership, capacity, names = _rack_groups(config, pool)
         if binding:
@@ -97,7 +97,10 @@ def pool_capacities(config: EnvironmentConfig) -> np.ndarray:
 
 
 def _rack_groups(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.ndarray, list[str]]:
-    """Return membership (K, N), capacity (K, R) and names of consecutive groups of (nearly) equal size."""
+    """Split the agents into racks of nearly equal size; return membership, capacity and names.
+
+    Membership is (K, N) and capacity is (K, R). Each rack contains consecutive agents.
+    """
     count = config.constraints.num_groups
     agents = config.num_agents
     if count == 1:

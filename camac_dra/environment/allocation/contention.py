@@ -64,7 +64,7 @@ class ContentionModel:
     def order(
         self, offered: np.ndarray | None, weights: np.ndarray, rng: np.random.Generator
     ) -> np.ndarray | None:
-        """Return the service order (B, N): a lottery for a random mechanism, otherwise ``offered``."""
+        """Return the service order (B, N): random for a lottery mechanism, otherwise ``offered``."""
         return lottery(rng, weights.shape, weights) if self._is_random else offered
 
     def resolve(

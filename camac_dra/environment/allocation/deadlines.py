@@ -4,7 +4,8 @@ Each agent's queue is served oldest first, so it always holds the most recent ar
 follows from its length and the recent arrivals, and need not be stored. A deadline therefore acts as a limit
 on the queue length, which varies by step and does not depend on the agents' actions.
 
-Axes: B environments, N agents, R resources, K capacity groups, P steps of patience, X load levels, L ranks.
+Axes: B environments, N agents, R resources, K capacity groups, P steps to the deadline, X load levels,
+L ranks.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def deferrable_backlog(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
 
 
 def slacks(patience: np.ndarray | None) -> np.ndarray:
-    """Return the slack thresholds (C,) at which agents observe their queues; larger ones are sparser."""
+    """Return the slack thresholds (C,) that bin an observed queue; the bins widen as the slack grows."""
     steps = [0, 1, 2, 3]
     while patience is not None and steps[-1] < patience.max():
         steps.append(2 * steps[-2])

@@ -84,10 +84,10 @@ def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) ->
 
 
 def _single_group_level(requests: FloatArray, capacity: FloatArray) -> FloatArray:
-    """Return the level (B, 1, R) where min(request, level) sum to the one group's capacity.
+    """Return the water level (B, 1, R) at which a single group's grants, min(request, level), fill it.
 
-    That sum is the least, over j, of (the j smallest requests) + (N - j) * level, so the level is a maximum
-    over j.
+    The total grant is the minimum, over j, of (the j smallest requests) + (N - j) * level,
+    so the level is a maximum over j.
     """
     ordered = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     ordered.sort(axis=2)
@@ -97,7 +97,7 @@ def _single_group_level(requests: FloatArray, capacity: FloatArray) -> FloatArra
 def _single_group_weighted_level(
     requests: FloatArray, capacity: FloatArray, weights: FloatArray
 ) -> FloatArray:
-    """Return the level (B, 1, R) where min(request, weight * level) sum to the one group's capacity."""
+    """Return the water level (B, 1, R) at which the grants min(request, weight * level) fill the group."""
     amounts = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     tiled_weights = np.broadcast_to(weights.transpose(0, 2, 1), amounts.shape)  # (B, R, N)
     by_level = np.argsort(amounts / tiled_weights, axis=2)  # (B, R, N)
@@ -108,7 +108,10 @@ def _single_group_weighted_level(
 
 
 def _water_level(capacity: FloatArray, ordered: FloatArray, remaining: FloatArray) -> FloatArray:
-    """Return the maximum of (capacity - sum of earlier requests) / remaining over `ordered` (B, R, N)."""
+    """Return the water level for the sorted requests `ordered` (B, R, N).
+
+    It is the maximum over agents of (capacity - sum of earlier requests) / remaining.
+    """
     room = np.zeros_like(ordered)  # (B, R, N)
     np.cumsum(ordered[:, :, :-1], axis=2, out=room[:, :, 1:])
     np.subtract(capacity.transpose(0, 2, 1), room, out=room)
@@ -170,7 +173,7 @@ def _fill(
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Filling:
-    """The state of a progressive filling: the agents still growing, and the amounts of the frozen ones.
+    """The state of progressive filling: the agents whose grants still grow, and the frozen grants.
 
     A group's level is the level at which it would be full if all its growing members kept growing. Freezing
     an agent at or below that level never lowers it, so it is a lower bound on its members' final levels. Each

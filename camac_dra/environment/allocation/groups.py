@@ -78,7 +78,7 @@ class Groups:
         num_agents: int,
         access: FloatArray | None,
     ) -> Groups:
-        """Build the index from its pairs (P,), which are ordered by group and then by agent."""
+        """Build the index from P (group, agent) pairs, sorted by group and then by agent."""
         per_agent = np.bincount(pair_agents, minlength=num_agents)  # (N,)
         starts = np.concatenate(([0], np.cumsum(np.bincount(pair_groups, minlength=num_groups))))  # (K + 1,)
         matrix = sparse.csr_array(
@@ -185,7 +185,7 @@ def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
     matrix = check_array(name, value, AllocationError).copy()
     if matrix.ndim != 2 or 0 in matrix.shape:
         raise AllocationError(f"{name} must be a non-empty matrix {shape}, got shape {matrix.shape}")
-    rule = "0 or 1 everywhere (shares of a capacity are given as weights)"
+    rule = "0 or 1 in every entry (use weights for fractional shares)"
     check_each(name, matrix, (matrix == 0.0) | (matrix == 1.0), rule, AllocationError)
     return matrix
 
@@ -193,7 +193,7 @@ def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
 def _groups_by_slot(
     pair_groups: IndexArray, pair_agents: IndexArray, per_agent: NDArray[Any]
 ) -> tuple[tuple[IndexArray | slice, IndexArray], ...]:
-    """Return, for each g from 0, the agents with more than g groups and the g-th of each."""
+    """Return one pair of index arrays per slot g: the agents that have a g-th group, and that group."""
     groups = pair_groups[np.argsort(pair_agents, kind="stable")]  # (P,) by agent
     first = np.cumsum(per_agent) - per_agent  # (N,)
     columns: list[tuple[IndexArray | slice, IndexArray]] = []

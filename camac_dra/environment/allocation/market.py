@@ -117,14 +117,16 @@ class Clearing:
             level = _class_price_levels(total, available, prices, self.groups)
         load = self.groups.load(demand_at(total, level))  # (B, K, R)
         fits = np.minimum(available / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
-        level, fits = (self.classes.min_or_default(part, 1.0) for part in (level, self.groups.min_or_default(fits, 1.0)))
+        level, fits = (
+            self.classes.min_or_default(part, 1.0) for part in (level, self.groups.min_or_default(fits, 1.0))
+        )
         return demand_at(demand, level) * fits, level
 
 
 def _class_price_levels(
     total: FloatArray, available: FloatArray, prices: FloatArray, groups: Groups
 ) -> FloatArray:
-    """Return the price level (B, C, R) of each class, which pays the sum of its groups' prices.
+    """Return the price level (B, C, R) of each class of agents: the sum of the prices of its groups.
 
     Each group in turn finds its clearing price while the other prices stay fixed. This is coordinate descent
     on the dual of the allocation problem.
@@ -179,7 +181,8 @@ def clear_market(
 ) -> tuple[FloatArray, FloatArray]:
     """Clear the market; return the quantities (B, N, R) and the premium per unit (B, N or 1, R).
 
-    The quantities fit every capacity. The premium is paid on top of the tariff, and is in mean weights.
+    The quantities fit every capacity. The premium is paid on top of the tariff, in units of the mean agent
+    weight.
 
     Args:
         demand: (B, N, P, R) each agent's demand at each of ``prices``, non-increasing.
@@ -193,7 +196,7 @@ def clear_market(
 
 
 def price_at(level: FloatArray) -> FloatArray:
-    """Return the premium above the tariff, in mean weights, at a level from `clearing_level`."""
+    """Convert a level from `clearing_level` to the premium above the tariff, in units of the mean weight."""
     return np.interp(level, np.arange(len(PRICES)), PRICES)
 
 

@@ -102,7 +102,7 @@ class _Programme:
         return matrix * per_capacity[:, :, None] * per_capacity[:, None, :]
 
     def solve(self) -> FloatArray:
-        """Return the shares (P, N) that solve all problems; meaningless where an agent is not live."""
+        """Return the optimal shares (P, N) of all problems; entries of excluded agents are undefined."""
         point = self.start()
         shares = point.share  # (P, N)
         exact = np.zeros(len(self.live), dtype=np.bool_)  # (P,)

@@ -125,4 +125,8 @@ def _is_action(space: Any, numbers: np.ndarray) -> bool:
     """Return whether ``numbers`` (D,) is a valid action of a space, possibly after clipping."""
     if numbers.size != math.prod(space.shape):
         return False
-    return bool(np.isfinite(numbers).all()) if isinstance(space, spaces.Box) else is_valid_discrete(space, numbers)
+    return (
+        bool(np.isfinite(numbers).all())
+        if isinstance(space, spaces.Box)
+        else is_valid_discrete(space, numbers)
+    )

@@ -49,21 +49,21 @@ def possible_agents(env: Any) -> list[Hashable]:
     kind = type(env).__name__
     if hasattr(env, "agent_iter") and hasattr(env, "last"):
         raise ConfigurationError(
-            f"the environment must be a ParallelEnv, got {kind}, an AECEnv, whose agents take turns: wrap it "
-            "with pettingzoo.utils.conversions.aec_to_parallel (turn_based_aec_to_parallel for games of "
-            "turns), or name its parallel_env"
+            f"the environment must be a ParallelEnv, but {kind} is an AECEnv, whose agents take turns. Use "
+            "its parallel_env factory, or wrap it with pettingzoo.utils.conversions.aec_to_parallel "
+            "(turn_based_aec_to_parallel for turn-based games)"
         )
     missing = [name for name in _METHODS if not callable(getattr(env, name, None))]
     names = list(getattr(env, "possible_agents", ()))
     if missing or not names:
         raise ConfigurationError(
-            f"the environment must be a ParallelEnv that names its possible_agents (all agents that may ever "
-            f"appear), got {kind} without {', '.join(missing) or 'possible_agents'}"
+            "the environment must be a ParallelEnv that lists all its agents in possible_agents, but "
+            f"{kind} has no {', '.join(missing) or 'possible_agents'}"
         )
     texts = [str(name) for name in names]
     if len(set(texts)) < len(texts):
         raise ConfigurationError(
-            f"possible_agents must name each agent once, got {max(texts, key=texts.count)!r} again in {kind}"
+            f"{kind}.possible_agents contains {max(texts, key=texts.count)!r} more than once"
         )
     return names
 
@@ -71,8 +71,8 @@ def possible_agents(env: Any) -> list[Hashable]:
 def remove_redundant_wrappers(env: Any) -> None:
     """Remove redundant work from an AEC environment converted to parallel, such as those of mpe2.
 
-    Its wrappers repeat checks that are made here, and it computes an unused observation on every turn.
-    Removing both cuts the step time to 60 %.
+    PettingZoo's wrappers repeat checks that are made here, and the converter computes an unused observation
+    on every turn. Removing both cuts the step time to 60 %.
     """
     if type(env).__name__ == "aec_to_parallel_wrapper":
         while type(env.aec_env).__name__ in _CHECKING_WRAPPERS:
@@ -144,7 +144,7 @@ class CheckedEnvironment:
             self.observations, self.infos = self._call("reset", seed=seed)
             present = self._listed_agents()
             if not present:
-                raise ConfigurationError("there must be at least one agent after reset(), got none")
+                raise ConfigurationError("env.agents is empty, but an episode needs at least one agent")
             self._read_observations(present, [])
         except ConfigurationError as error:
             raise self._add_step_and_seed(error) from error.__cause__
@@ -186,11 +186,13 @@ class CheckedEnvironment:
         except Exception as error:  # third-party code may raise anything
             last = traceback.extract_tb(error.__traceback__)[-1]
             raise ConfigurationError(
-                f"{self._describe_contract(method)}, but raised {type(error).__name__}: {error} "
+                f"{type(self.env).__name__}.{method}() raised {type(error).__name__}: {error} "
                 f"({last.filename}, line {last.lineno})"
             ) from error
         if not isinstance(result, (tuple, list)):
-            raise ConfigurationError(f"{self._describe_contract(method)}, got one {type(result).__name__}")
+            raise ConfigurationError(
+                f"{self._describe_contract(method)}, got a single {type(result).__name__}"
+            )
         if len(result) != len(expected):
             raise ConfigurationError(f"{self._describe_contract(method)}, got {len(result)} values")
         for part in result:
@@ -200,7 +202,7 @@ class CheckedEnvironment:
 
     def _describe_contract(self, method: str) -> str:
         *first, last = _RESULT_FIELDS[method]
-        return f"{method}() of {type(self.env).__name__} must return {', '.join(first)} and {last}"
+        return f"{type(self.env).__name__}.{method}() must return {', '.join(first)} and {last}"
 
     def _listed_agents(self) -> list[Hashable]:
         """Return ``env.agents`` in the order of ``possible_agents``."""
@@ -211,11 +213,13 @@ class CheckedEnvironment:
             listed = set(agents)
         except TypeError:
             raise ConfigurationError(
-                f"agents must list the present agents, got {describe_value(agents)}"
+                f"env.agents must be a list of the present agents, got {describe_value(agents)}"
             ) from None
         for name in agents:
             if name not in self._index:
-                raise ConfigurationError(f"agents must be among {self._describe_agents()}, got {name!r}")
+                raise ConfigurationError(
+                    f"env.agents contains {name!r}, which is not in {self._describe_agents()}"
+                )
         return [name for name in self._index if name in listed]
 
     # Rewards
@@ -235,7 +239,7 @@ class CheckedEnvironment:
             self._check_other_rewards(rewards)
         if num_rewarded < len(self.present):
             name = self._first_missing(rewards)
-            self._warn("no reward", f"{name!r} acted but has no entry in the rewards, which counts as 0")
+            self._warn("no reward", f"{name!r} acted but has no entry in the rewards; its reward is set to 0")
         return earned
 
     def _parse_reward(self, name: Hashable, reward: Any) -> float:
@@ -246,10 +250,10 @@ class CheckedEnvironment:
             number = np.nan
         if not -FLOAT32_MAX <= number <= FLOAT32_MAX:
             raise ConfigurationError(
-                f"the reward of {name!r} must be one number, finite in float32, got {describe_value(reward)}"
+                f"the reward of {name!r} must be one finite float32 number, got {describe_value(reward)}"
             )
         if isinstance(reward, str):
-            self._warn("text", f"the reward of {name!r} is text, which is read as a number")
+            self._warn("text", f"the reward of {name!r} is a string; it is converted to a number")
         return number
 
     def _check_other_rewards(self, rewards: ByAgent) -> None:
@@ -263,9 +267,9 @@ class CheckedEnvironment:
                 continue
             self._warn(
                 "absent",
-                f"{name!r} gets a reward in a step in which it does not act, after it left or before it "
-                "came. Such rewards are not counted, in training or in the comparison: keep the agent in "
-                "agents until it is paid",
+                f"{name!r} gets a reward while it is absent (after leaving or before joining). Such rewards "
+                "are not counted in training or evaluation. Keep the agent in env.agents until it has "
+                "received its reward",
             )
 
     # Terminations and truncations
@@ -326,7 +330,7 @@ class CheckedEnvironment:
             except ConfigurationError:
                 if name in acting or name in cut:
                     raise
-                self._warn("unused", f"the observation of {name!r}, which is absent, does not fit its space")
+                self._warn("unused", f"the observation of absent agent {name!r} does not match its space")
         if not all_finite(self.rows):
             self._check_finite(acting + cut + self.present)
 
@@ -334,12 +338,14 @@ class CheckedEnvironment:
         for name in acting:
             if name not in self.observations:
                 raise ConfigurationError(
-                    f"observations must have an entry for each agent that acts next, got none for {name!r} "
-                    f"among the keys {describe_value(list(self.observations))}"
+                    f"there is no observation for {name!r}, which acts next (the observations have the keys "
+                    f"{describe_value(list(self.observations))})"
                 )
         for name in cut:
             if name not in self.observations:
-                self._warn("cut", f"{name!r} is truncated without a last observation: the one before is used")
+                self._warn(
+                    "cut", f"{name!r} was truncated without a final observation; its previous one is used"
+                )
 
     def _read_mask(self, index: int, observation: Any, info: Any) -> None:
         if self.masks is not None:
@@ -356,7 +362,7 @@ class CheckedEnvironment:
             if name in participants:
                 raise non_finite_error(name, row)
             row[...] = 0.0
-            self._warn("cleared", f"the observation of {name!r}, which is absent, is not finite: 0 is used")
+            self._warn("cleared", f"the observation of absent agent {name!r} is not finite; it is set to 0")
 
     # Messages
 
@@ -364,12 +370,12 @@ class CheckedEnvironment:
         """Report an unknown key: raise if a present agent lacks an entry, otherwise warn."""
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
-                f"the keys of {label} must be among {self._describe_agents()}, got {key!r}, and no entry for "
-                f"{self._first_missing(entries)!r}"
+                f"the {label} have no entry for {self._first_missing(entries)!r}, and their key {key!r} is "
+                f"not in {self._describe_agents()}"
             )
         self._warn(
             label,
-            f"{label} under {key!r} are ignored, since it is not among {self._describe_agents()}",
+            f"the key {key!r} in the {label} is ignored, because it is not in {self._describe_agents()}",
         )
 
     def _first_missing(self, entries: ByAgent) -> Hashable:
@@ -385,7 +391,7 @@ class CheckedEnvironment:
             warn_once(f"{SETTING}: {message}")
 
     def _add_step_and_seed(self, error: ConfigurationError) -> ConfigurationError:
-        """Return the error with the step and the seed that reproduce it."""
+        """Return a copy of the error that also names the step and the episode's seed."""
         when = f"in step {self.steps}" if self.steps else "in reset(), step 0"
         return ConfigurationError(f"{SETTING}: {error}, {when} of the episode with seed {self.seed}")
 
@@ -396,7 +402,7 @@ def _check_mapping(label: str, part: Any) -> ByAgent:
         return part
     if label == "infos" and not isinstance(part, np.ndarray) and not part:
         return {}
-    raise ConfigurationError(f"{label} must be a dict by agent, got {describe_value(part)}")
+    raise ConfigurationError(f"{label} must be a dict keyed by agent, got {describe_value(part)}")
 
 
 def _contains_mask(container: Any) -> bool:

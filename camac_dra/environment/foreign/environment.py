@@ -239,8 +239,8 @@ class ForeignVectorEnvironment:
         """
         if len(state["seeds"]) != self.num_envs:
             raise CheckpointError(
-                f"the state must be of {self.num_envs} copies like this environment,"
-                f" got {len(state['seeds'])}"
+                f"the state was saved with num_envs={len(state['seeds'])}, but this environment has "
+                f"num_envs={self.num_envs}"
             )
         self._rng.bit_generator.state = json.loads(state["rng"])
         if _NO_SEED in state["seeds"]:
@@ -254,8 +254,8 @@ class ForeignVectorEnvironment:
         )
         if not same_length or not np.array_equal(self.observations, state["observations"]):
             raise EpisodesLostError(
-                "the environment must do the same under the same seed and actions for its running episodes to"
-                " be restored, got other observations: let it draw only from the seed that reset() is given"
+                "replaying the saved seeds and actions gave different observations, so the episodes cannot "
+                "be restored. Make the environment derive all its randomness from the seed passed to reset()"
             )
 
     def close(self) -> None:
@@ -265,7 +265,7 @@ class ForeignVectorEnvironment:
 
     def _check_running(self) -> None:
         if self.copies[0].seed is None:
-            raise ActionError("step needs running episodes, got none: call reset() first")
+            raise ActionError("no episode is running. Call reset() first")
 
     def _begin_episode(self, env_index: int, seed: int | None = None) -> None:
         """Start an episode in one environment, drawing a seed if none is given."""
@@ -327,8 +327,8 @@ class ForeignVectorEnvironment:
         if not valid.all():
             where = np.argwhere(~valid)[0]
             raise ActionError(
-                f"the action of {self.agent_ids[where[1]]!r} in copy {where[0]} must be from {np.min(low)} to"
-                f" {np.max(high)}, got {submitted[tuple(where)]}"
+                f"the action of {self.agent_ids[where[1]]!r} in environment {where[0]} must be from "
+                f"{np.min(low)} to {np.max(high)}, got {submitted[tuple(where)]}"
             )
         return numbers if isinstance(space, spaces.Box) else numbers.astype(space.dtype)
 
@@ -337,10 +337,10 @@ class ForeignVectorEnvironment:
         try:
             actions = dict(actions)
         except (TypeError, ValueError):
-            raise ActionError(f"actions must be a dict by agent, got {actions!r}") from None
+            raise ActionError(f"actions must be a dict keyed by agent, got {actions!r}") from None
         for name in actions:
             if name not in self._index:
-                raise ActionError(f"actions must be for possible_agents, got one for {name!r}")
+                raise ActionError(f"actions has the key {name!r}, which is not in possible_agents")
         fitted = {name: actions[name] for name in present if name in actions}
         for name, action in fitted.items():
             if action is None:  # as for a missing action, the environment decides what that means
@@ -348,7 +348,7 @@ class ForeignVectorEnvironment:
             space = self.spaces.own_actions[self._index[name]]
             fitted[name], clipped = fit_action(name, space, action)
             if clipped:
-                warn_once(f"environment.baselines: actions outside {space} are clipped to it")
+                warn_once(f"environment.baselines: actions outside {space} are clipped to its bounds")
         return fitted
 
 
@@ -414,6 +414,6 @@ class ForeignFactory:
         except Exception as error:  # third-party code may raise anything
             arguments = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
             raise ConfigurationError(
-                f"{SETTING}: {self.path}({arguments}) must return an environment, but raised "
-                f"{type(error).__name__}: {error}; its arguments are environment.factory_options"
+                f"{SETTING}: {self.path}({arguments}) raised {type(error).__name__}: {error}. Check the "
+                "arguments in environment.factory_options"
             ) from error

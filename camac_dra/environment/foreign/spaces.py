@@ -15,11 +15,18 @@ from gymnasium.spaces.utils import flatdim
 
 from camac_dra.environment.finite import all_finite
 from camac_dra.environment.foreign.actions import common_box, to_space
-from camac_dra.environment.foreign.values import flattened, non_finite_error, get_observation_part, reshape_observation
+from camac_dra.environment.foreign.values import (
+    flattened,
+    get_observation_part,
+    non_finite_error,
+    reshape_observation,
+)
 from camac_dra.utils.errors import ConfigurationError
 
 Space = spaces.Space[Any]
-OBSERVATION, MASK = "observation", "action_mask"  # keys of PettingZoo's observations with masks
+# The keys of a PettingZoo observation that includes an action mask.
+OBSERVATION = "observation"
+MASK = "action_mask"
 
 
 class CommonSpaces:
@@ -73,7 +80,7 @@ class CommonSpaces:
         self._set_actions(names, list(actions))
 
     def mask_of(self, index: int, observation: Any, info: Any) -> np.ndarray:
-        """Return the action mask of agent ``number`` from its observation and info, as a row of ``masks``.
+        """Return the action mask of agent ``index`` from its observation and info, as a row of ``masks``.
 
         Raises:
             ConfigurationError: a mask does not fit the agent's actions.
@@ -83,13 +90,13 @@ class CommonSpaces:
         if possible is None:
             return self.masks[index]
         mask = np.ones((self.masks.shape[1] // self._max_choices, self._max_choices), bool)  # (D, W)
-        for row, component in zip(mask, possible, strict=False):  # it may have fewer components than others
+        for row, component in zip(mask, possible, strict=False):  # agents may differ in components
             row[: len(component)] = component
             row[len(component) :] = False
         return mask.ravel()
 
     def write(self, row: np.ndarray, index: int, value: Any) -> None:
-        """Write the observation of agent ``number`` into its float32 row (*observation.shape).
+        """Write the observation of agent ``index`` into its float32 row (*observation.shape).
 
         Raises:
             ConfigurationError: the observation does not fit the agent's space, or is not finite.
@@ -112,7 +119,7 @@ class CommonSpaces:
             row[...] = reshape_observation(name, row.shape, value)
 
     def own_action(self, index: int, action: np.ndarray) -> Any:
-        """Convert an action from the common space to the space of agent ``number``."""
+        """Convert an action from the common space to the space of agent ``index``."""
         return self.own_batch(index, np.asarray(action)[None])[0]
 
     def own_batch(self, index: int, actions: np.ndarray) -> list[Any]:
@@ -130,8 +137,8 @@ class CommonSpaces:
         for name, space in zip(names, agent_spaces, strict=True):
             if not space.is_np_flattenable:
                 raise ConfigurationError(
-                    f"the observation space of {name!r} must have a fixed size, as Box, Discrete, Dict and "
-                    f"Tuple have, got {space}"
+                    f"the observation space of {name!r} must have a fixed size, got {space}. Use Box, "
+                    "Discrete, or a Dict or Tuple of fixed-size spaces"
                 )
         self._to_flatten: list[Space] | None = None
         first = agent_spaces[0]
@@ -161,8 +168,8 @@ class CommonSpaces:
                 )
             if type(space) is not type(agent_spaces[0]):
                 raise ConfigurationError(
-                    f"all agents must have action spaces of one kind, got {agent_spaces[0]} for "
-                    f"{names[0]!r} and {space} for {name!r}: let a wrapper give them one kind"
+                    f"all action spaces must be of the same type, got {agent_spaces[0]} for {names[0]!r} and "
+                    f"{space} for {name!r}. Wrap the environment to convert them to one type"
                 )
         if isinstance(agent_spaces[0], spaces.Discrete):
             self._set_discrete(agent_spaces)
@@ -173,7 +180,8 @@ class CommonSpaces:
 
     def _set_discrete(self, agent_spaces: list[Any]) -> None:
         counts = [int(space.n) for space in agent_spaces]
-        self.action, self._max_choices = spaces.Discrete(max(counts)), max(counts)
+        self._max_choices = max(counts)
+        self.action = spaces.Discrete(self._max_choices)
         self.masks = np.arange(max(counts)) < np.array(counts)[:, None]
 
     def _set_multi_discrete(self, agent_spaces: list[Any]) -> None:
@@ -182,7 +190,8 @@ class CommonSpaces:
             np.pad(space.nvec.ravel(), (0, longest - space.nvec.size), constant_values=1)
             for space in agent_spaces
         ]
-        self.action, self._max_choices = spaces.MultiDiscrete(np.max(counts, axis=0)), int(np.max(counts))
+        self._max_choices = int(np.max(counts))
+        self.action = spaces.MultiDiscrete(np.max(counts, axis=0))
         self.masks = np.ones((len(agent_spaces), longest * self._max_choices), bool)
 
     def _set_continuous(self, names: Sequence[Hashable], agent_spaces: list[Any]) -> None:
@@ -192,8 +201,8 @@ class CommonSpaces:
         for name, space in zip(names, agent_spaces, strict=True):
             if not space.is_bounded():
                 raise ConfigurationError(
-                    f"where action spaces differ, each must be a Box with finite bounds, got {space} for "
-                    f"{name!r}"
+                    "if the agents' action spaces differ, each must be a Box with finite bounds, got "
+                    f"{space} for {name!r}"
                 )
         longest = max(space.low.size for space in agent_spaces)
         self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)
@@ -213,7 +222,7 @@ def action_bounds(space: spaces.Space[Any]) -> tuple[Any, Any]:
 def possible_actions(name: Hashable, space: Space, *sources: Any) -> list[np.ndarray] | None:
     """Return a boolean mask (n,) for each component of an agent's action, or None if there is no mask.
 
-    ``told`` holds the agent's observation and info. Each may be a mapping with an ``action_mask`` in the
+    ``sources`` holds the agent's observation and info. Each may be a mapping with an ``action_mask`` in the
     format of ``space.sample(mask)``: one entry per action for Discrete, a tuple of such masks for
     MultiDiscrete. An action is valid only if every mask allows it. An all-false mask, which agents have while
     waiting for their turn, allows all actions.
@@ -233,8 +242,8 @@ def possible_actions(name: Hashable, space: Space, *sources: Any) -> list[np.nda
         shapes = [part.shape for part in parts]
         if not sizes or shapes != [(size,) for size in sizes]:
             raise ConfigurationError(
-                f"an {MASK!r} must have an entry for each action of a Discrete space, or be a tuple of such "
-                f"masks for a MultiDiscrete one, got shapes {shapes} and {space} for {name!r}"
+                f"the {MASK!r} of {name!r} has shapes {shapes}, which do not match {space}. A Discrete space "
+                "needs one entry per action, and a MultiDiscrete space needs a tuple of such masks"
             )
         possible = [allowed & part.astype(bool) for allowed, part in zip(possible, parts, strict=True)]
     return [part if part.any() else ~part for part in possible]
@@ -255,7 +264,7 @@ def _strip_masks(
         parts = dict(space.spaces) if isinstance(space, spaces.Dict) else {}
         if set(parts) != {OBSERVATION, MASK}:
             raise ConfigurationError(
-                f"where observations come with an {MASK!r}, those of all agents must be a Dict of "
+                f"if any agent observes an {MASK!r}, every agent's observation space must be a Dict of "
                 f"{OBSERVATION!r} and {MASK!r}, got {space} for {name!r}"
             )
         possible_actions(name, action, {MASK: parts[MASK].sample()})  # raises on a mismatch

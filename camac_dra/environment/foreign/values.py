@@ -53,7 +53,7 @@ def reshape_observation(agent: Hashable, shape: tuple[int, ...], observation: An
     if numbers is not None and numbers.shape == shape:
         return numbers
     if numbers is None or numbers.squeeze().shape != tuple(length for length in shape if length != 1):
-        raise _observation_error(agent, "", f"be numbers of shape {shape}", observation)
+        raise _observation_error(agent, "", f"be a numeric array of shape {shape}", observation)
     return numbers.reshape(shape)
 
 
@@ -66,7 +66,7 @@ def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> 
     if isinstance(space, _ARRAYS):
         numbers = to_real_array(observation)
         if numbers is None or (numbers.shape != space.shape and numbers.size != spaces.flatdim(space)):
-            raise _observation_error(agent, path, f"be numbers of shape {space.shape}", observation)
+            raise _observation_error(agent, path, f"be a numeric array of shape {space.shape}", observation)
         return numbers.ravel()
     if isinstance(space, _CHOICES):
         return _one_hot(agent, space, observation, path)
@@ -76,7 +76,9 @@ def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> 
         parts = space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces)
         return np.concatenate(
             [
-                flattened(agent, subspace, get_observation_part(agent, observation, key, path), f"{path}[{key!r}]")
+                flattened(
+                    agent, subspace, get_observation_part(agent, observation, key, path), f"{path}[{key!r}]"
+                )
                 for key, subspace in parts
             ]
         )
@@ -113,7 +115,7 @@ def get_observation_part(agent: Hashable, observation: Any, key: Any, path: str 
     """Return an entry of an observation of a Dict or Tuple space.
 
     Raises:
-        ConfigurationError: it has no such entry.
+        ConfigurationError: the observation has no such entry.
     """
     try:
         return observation[key]
@@ -137,7 +139,8 @@ def non_finite_error(agent: Hashable, row: np.ndarray) -> ConfigurationError:
     """Return the error for an agent's float32 observation that holds NaN or infinity."""
     position = np.argwhere(~np.isfinite(row))[0].tolist()
     return ConfigurationError(
-        f"the observation of {agent!r} must be finite in float32, got {row[tuple(position)]} at {position}"
+        f"the observation of {agent!r} must be finite in float32, got {row[tuple(position)]} at index "
+        f"{position}"
     )
 
 

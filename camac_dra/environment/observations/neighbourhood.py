@@ -24,7 +24,7 @@ def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
 
 
 class Mailbox:
-    """Holds the last row that each agent received from each neighbour.
+    """Holds the latest message (a row of features) that each agent received from each neighbour.
 
     Rows arrive with a delay, and a lost row leaves the previous one in place. A neighbour's row is zero until
     the first one of the episode arrives.
@@ -60,7 +60,7 @@ class Mailbox:
 
     @property
     def immediate(self) -> bool:
-        """Whether every row arrives in the step it was sent."""
+        """Whether every message arrives in the step in which it was sent."""
         return len(self._sent) == 1 and self.loss == 0.0
 
     def begin(self) -> None:
@@ -178,7 +178,7 @@ class NeighbourDemand:
         self._classify()
 
     def _list_pairs(self) -> None:
-        """List the (receiver, sender) pairs, unless a mailbox or the sums by weight class are used."""
+        """List the (receiver, sender) pairs, if the sums are computed edge by edge."""
         topology = self._topology
         self._pairs = None
         many = len(topology.agents) > _LISTED_AGENTS

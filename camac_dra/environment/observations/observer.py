@@ -334,7 +334,7 @@ class FullObserver:
         self.shape: tuple[int, ...] = (max(self.used, min_size),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Reset the rows; this observer has no messages in flight."""
+        """Reset the observation rows for new episodes."""
         self._own.begin(weights, self._own.size, preferences=preferences)
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:

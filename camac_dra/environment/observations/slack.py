@@ -1,8 +1,9 @@
 """Observations for agents that bid by slack: their own queue, the public prices, and the pool's backlog.
 
 Slack is the number of steps that work can still wait. An observation is a table (C + S, R), flattened: a row
-for each `Column`, then the share of the queue with a slack of 0, 1, ..., S - 1. Prices and costs are in mean
-weights. Nothing in it depends on the episode's length, so it serves an endless deployment too.
+for each `Column`, then the share of the queue with a slack of 0, 1, ..., S - 1. Prices and costs are
+in units of the mean agent weight. No feature depends on the episode length, so the same observation works in
+an endless deployment.
 
 Axes: B parallel environments, N agents, R resources, C columns, S slacks, D steps of a day.
 """
@@ -26,13 +27,13 @@ _DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
 _MIN_DAY = 4  # steps
 _PROFILE_DAYS = 4.0  # days over which the daily price profile is averaged
 _LOOKAHEADS = np.array([0.0, 0.2, 0.35, 0.65, 1.0])  # shares of the longest slack
-_HORIZONS = np.array([0.25, 0.5, 0.75, 1.0])  # shares of the longest patience
+_HORIZONS = np.array([0.25, 0.5, 0.75, 1.0])  # shares of the longest deadline
 _TYPICAL_LOAD = 0.7
 _LOAD_GAIN = 3.0
 
 
 class Column(IntEnum):
-    """The rows of an observation that precede the queue."""
+    """The features of a slack observation that precede the queue; each value is a row index."""
 
     PRICE_KNOWN = 0  # 0 if the plant has no current price
     PATIENCE = 1  # in steps
@@ -80,7 +81,7 @@ class SlackObserver:
         patience = getattr(dynamics, "patience", None)
         if patience is None:
             raise ConfigurationError(
-                "environment.observation_type: 'slack' needs environment.patience, such as 12h, got null"
+                "environment.observation_type: 'slack' needs deadlines. Set environment.patience, such as 12h"
             )
         self._constraints = constraints
         self._dynamics = dynamics

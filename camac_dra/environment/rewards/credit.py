@@ -106,7 +106,7 @@ def sample_others_gain(
 
 
 def _counterfactual_requests(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Yield chunks of agents (C,), and requests (C * B, N, R) with each one's request zeroed in turn."""
+    """Yield batches of C agents, with C copies of the requests (C * B, N, R), each omitting one agent."""
     agents = requests.shape[1]
     chunk = max(1, _CHUNK_CELLS // requests.size)
     for first in range(0, agents, chunk):
@@ -151,7 +151,7 @@ def _closed_form(
 
 
 def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) -> np.ndarray:
-    """Return the increase (B, N, R) in the share granted to each agent's group without its request."""
+    """Return the rise (B, N, R) in a group's granted fraction if one member's request is removed."""
     contention_model = step.contention_model
     groups = step.contention_model.groups
     without = requests * groups.min_or_default(
@@ -164,7 +164,9 @@ def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) ->
 
 
 def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -> np.ndarray:
-    """Return ``sum over j and r of saved_jr min(more_ir, kink_jr)`` (B, N) for every agent i.
+    """Return the loss (B, N) that the other agents avoid without each agent i, by comparing all pairs.
+
+    This is ``sum over j and r of saved_jr min(more_ir, kink_jr)``.
 
     All arguments are (B, N, R).
     """
@@ -178,7 +180,9 @@ def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -
 def _saved_by_sorting(
     saved: np.ndarray, kink: np.ndarray, increase: np.ndarray, groups: Groups
 ) -> np.ndarray:
-    """Return ``sum over j of the same group of saved_j min(more_i, kink_j)`` (B, N, R) for every agent i.
+    """Return the loss (B, N, R) that each agent i's group avoids without that agent, by sorting.
+
+    This is ``sum over j of the same group of saved_j min(more_i, kink_j)``.
 
     All arguments are (B, N, R). Only agents that lose something matter: their kinks are sorted once, and
     binary search then answers all sums.

@@ -19,7 +19,9 @@ _ROUNDING = 1e-9
 def service_ratios(
     served: np.ndarray, demanded: np.ndarray, unit: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return each agent's served / demanded (B, N), 1 without demand, and whether it had demand (B, N) bool.
+    """Return each agent's ratio of served to demanded (B, N), and a mask (B, N) of agents with demand.
+
+    The ratio is 1 for an agent without demand.
 
     Resources are added in their units of value (R,), see `Constraints`.
     """
@@ -30,7 +32,9 @@ def service_ratios(
 
 
 def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
-    """Return Jain's index (B,) of the counted ``ratios`` (B, N): 1 if all are equal, 1/n if one has all.
+    """Return Jain's fairness index (B,) of the ``ratios`` (B, N), over the agents that are counted.
+
+    It is 1 if all n ratios are equal, and 1/n if only one is nonzero.
 
     The index is also 1 if no agent is counted or all ratios are zero. See Jain, Chiu and Hawe (1984).
     """

@@ -1,4 +1,4 @@
-"""Each agent's value of a step: the value of served demand, minus its price and the holding and loss costs.
+"""The per-agent objective: the value of served demand, minus its price and the holding and loss costs.
 
 Axes, always in this order: B environments, N agents, R resources.
 """

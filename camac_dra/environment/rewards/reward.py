@@ -91,9 +91,9 @@ def call_reward_fn(
         except Exception as error:  # user code may raise anything
             name = getattr(reward_fn, "__qualname__", type(reward_fn).__qualname__)
             raise ConfigurationError(
-                f"environment.reward_fn: {name}(agent_id, allocation, resources) must return a number,"
-                f" but raised {type(error).__name__}: {error}; it was called for {agent_id!r} with the"
-                f" allocation {allocation.tolist()}"
+                f"environment.reward_fn: {name}(agent_id, allocation, resources) raised "
+                f"{type(error).__name__}: {error}; it was called for {agent_id!r} with the allocation "
+                f"{allocation.tolist()}"
             ) from error
         rewards[row] = _mean(returned)
         if not math.isfinite(rewards[row]):
@@ -157,7 +157,7 @@ class Preferences:
         return len(OBJECTIVES) if self.shown else 0
 
     def fix(self, weights: Mapping[str, float] | Sequence[float] | None) -> None:
-        """See `VectorEnvironment.set_preference`."""
+        """Fix the objective weights from the next reset on; see `VectorEnvironment.set_preference`."""
         if not self.shown:
             raise ConfigurationError(
                 "preference: requires environment.objective_weights 'sampled', so that agents observe it. "

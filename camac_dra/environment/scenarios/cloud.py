@@ -31,17 +31,19 @@ from camac_dra.environment.scenarios.cloud_workload import (
     TypicalPods,
     Workload,
     count_true,
-    shuffled_indices,
     max_usable_gpus,
     pod_requests,
     sample_indices,
+    shuffled_indices,
 )
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import Count, File, NonNegative, Positive, Probability, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-CORES, CARDS = 128.0, 8.0  # size of the largest host in the published cluster; scales the scores
+# The size of the largest host in the published cluster, which scales the scores.
+CORES = 128.0
+CARDS = 8.0
 GPUS = np.array([0.0, 0.0, 1.0])  # mask over (cores, GiB, GPUs): only GPUs count
 FEATURES = (  # state of the host after placing the pod
     "usable",  # change in the GPUs usable by typical pods, plus the pod's own GPUs
@@ -81,7 +83,7 @@ class FirstFit(_ScoringScheduler):
     """Picks the first host with room."""
 
     name = "first_fit"
-    description = "the first host in line that has room"
+    description = "the first host that has room"
 
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return the same score for every host."""
@@ -92,7 +94,7 @@ class BestFit(_ScoringScheduler):
     """Picks the host with the least remaining capacity, weighting cores and GPUs equally."""
 
     name = "best_fit"
-    description = "the host that has least left afterwards"
+    description = "the host with the least capacity left after placing the pod"
 
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return one minus the mean remaining share of cores and GPUs."""
@@ -112,7 +114,8 @@ class DotProduct(_ScoringScheduler):
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
         """Return one minus half the dot product of demand and free resources."""
         assert offer.capacity is not None
-        cores, gpus = offer.capacity[..., 0] / CORES, offer.capacity[..., 2] / CARDS  # (B, 1) of the pod
+        cores = offer.capacity[..., 0] / CORES  # (B, 1) the pod's demand
+        gpus = offer.capacity[..., 2] / CARDS  # (B, 1)
         return (
             1.0
             - (
@@ -127,10 +130,10 @@ class FragmentationGradient(_ScoringScheduler):
     """Fragmentation gradient descent (Weng et al. 2023): picks the host whose fragmentation grows least."""
 
     name = "fgd"
-    description = "the host on which fragments that the usual pods cannot use grow least"
+    description = "the host whose GPU fragmentation increases least"
 
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return the published score."""
+        """Return the paper's score: the sigmoid of the decrease in fragmentation."""
         return 1.0 / (1.0 + np.exp(-host_features[..., USABLE]))
 
 
@@ -138,37 +141,40 @@ class Cloud(Dynamics):
     """Cluster of N hosts. One pod arrives per step until the pods request a share ``demand`` of the GPUs."""
 
     class Settings(Section):
-        """What ``environment.dynamics.options`` may say."""
+        """The options of the cloud scenario, set under ``environment.dynamics.options``."""
 
         hosts: File = Field(
             "builtin:cloud/hosts.csv",
-            description="path of the hosts: cpu_milli, memory_mib, gpu, model, and count where rows stand "
-            "for several; episodes draw as many of them as there are agents",
+            description="Read the hosts from this CSV file, with the columns cpu_milli, memory_mib, gpu and "
+            "model. An optional count column repeats a row. Each episode samples one host per agent.",
         )
         pods: File = Field(
             "builtin:cloud/pods.csv",
-            description="path of the pods: cpu_milli, memory_mib, num_gpu, gpu_milli (of each card, below "
-            "1000 part of one); optional are gpu_spec (models, as T4|P100), count, creation_time and "
-            "deletion_time",
+            description="Read the pods from this CSV file, with the columns cpu_milli, memory_mib, num_gpu "
+            "and gpu_milli (thousandths of each card). The optional columns are gpu_spec (accepted models, "
+            "such as T4|P100), count, creation_time and deletion_time.",
         )
         variety: NonNegative = Field(
             0.0,
-            description="how much the mix of pods differs between episodes: standard deviation of the "
-            "logarithm of how often each kind comes; without effect on a trace that is played as it was",
+            description="Vary the mix of pods between episodes. The value is the standard deviation of each "
+            "pod type's log frequency. It has no effect if stay is 'trace'.",
         )
         demand: Positive = Field(
-            1.0, description="GPUs that all pods of an episode ask for, as a share of those there are"
+            1.0, description="Set the total GPU demand of an episode, as a fraction of the cluster's GPUs."
         )
         card: Literal["fullest", "random"] = Field(
-            "fullest", description="which of its cards that have room a host shares with a pod"
+            "fullest", description="Place a pod on the host's fullest card that has room, or on a random one."
         )
         stay: Positive | Literal["trace"] | None = Field(
             None,
-            description="how long pods stay, in arrivals of others: so many on average, or as in the trace, "
-            "whose order is then kept; demand has no part in it then. null: to the end",
+            description="Set the mean lifetime of a pod in steps (one pod arrives per step), or use 'trace' "
+            "for the recorded order and lifetimes. Either way, the demand option is ignored. If null, pods "
+            "run until the episode ends.",
         )
-        failures: Probability = Field(0.0, description="probability per step that a host fails, and its pods")
-        repair: Count = Field(50, description="steps that a host is away after a failure")
+        failures: Probability = Field(
+            0.0, description="Set the probability per step that a host fails, which kills its pods."
+        )
+        repair: Count = Field(50, description="Set the number of steps that a host is down after a failure.")
 
     heuristics: ClassVar[tuple[type[Heuristic], ...]] = (FirstFit, BestFit, DotProduct, FragmentationGradient)
 
@@ -180,7 +186,9 @@ class Cloud(Dynamics):
         options = self.settings
         self._workload = Workload.read(options.hosts, options.pods)
         if options.stay == "trace" and self._workload.stay is None:
-            raise TraceError(f"{options.pods}: must have creation_time and deletion_time with stay 'trace'")
+            raise TraceError(
+                f"{options.pods}: stay 'trace' needs the columns creation_time and deletion_time"
+            )
         self._typical = TypicalPods(self._workload)
         self._default_tables = self._typical.tables(np.ones((1, len(self._workload.pods))))
         self._pods: np.ndarray  # (B, T + 1, 5) in arrival order; zeros for steps without a pod
@@ -189,7 +197,9 @@ class Cloud(Dynamics):
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Sample empty hosts and the sequence of arriving pods."""
-        (num_envs, agents, _), workload, options = self.cells, self._workload, self.settings
+        num_envs, agents, _ = self.cells
+        workload = self._workload
+        options = self.settings
         chosen = shuffled_indices(rng, num_envs, len(workload.hosts), agents)  # (B, N)
         cpu, memory, num_cards, model = workload.hosts[chosen].transpose(2, 0, 1)  # (B, N) each
         cards = PARTS * (np.arange(workload.hosts[:, 2].max())[:, None] < num_cards[:, None])  # (B, G, N)
@@ -216,12 +226,13 @@ class Cloud(Dynamics):
             }
         self._downtime = np.zeros((num_envs, agents), int)
         rows = self._typical.rows(world, np.arange(num_envs)[:, None], model, cpu)
-        usable, pods = self._typical.gpus(world, rows, cards), np.zeros((num_envs, 2))  # arrived, placed
+        usable = self._typical.gpus(world, rows, cards)
+        pods = np.zeros((num_envs, 2))  # arrived, placed
         self._start = {**world, "usable": usable, "gpus": cards.sum(axis=(1, 2)), "pods": pods}
         return self._start
 
     def _lifetimes(self, rng: np.random.Generator, sequence: np.ndarray) -> np.ndarray:
-        """Return the lifetimes of the pods in ``line`` (B, T + 1), measured in arrivals."""
+        """Return the lifetimes of the pods in ``sequence`` (B, T + 1), measured in arrivals."""
         stay = self.settings.stay
         if stay is None:
             return np.full(sequence.shape, sequence.shape[1])
@@ -230,7 +241,7 @@ class Cloud(Dynamics):
         return rng.geometric(1.0 / max(stay, 1.0), sequence.shape)
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
-        """Return the pod that arrives (B, 5), which hosts are up and which fail after this step (B, N)."""
+        """Return the arriving pod (B, 5), and masks (B, N) of the hosts that are up and about to fail."""
         options = self.settings
         events = {"pod": self._pods[:, time], "time": np.array(time)}
         if options.card == "random":
@@ -242,16 +253,18 @@ class Cloud(Dynamics):
         return events
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """Offer the whole pod to every host with room. Hosts cannot decline: the lowest level is a bid."""
+        """Offer the whole pod to every host with room. Hosts cannot decline: even action 0 is a bid."""
         cpu, memory, num_cards, part, models = draw["pod"].T[..., None]  # (B, 1) each
-        cards, cpu_left = world["cards"], world["cpu"] - cpu  # (B, G, N), (B, N)
+        cards = world["cards"]  # (B, G, N)
+        cpu_left = world["cpu"] - cpu  # (B, N)
         has_room = cards >= part[..., None]  # (B, G, N)
         fits = (cpu_left >= 0) & (world["memory"] >= memory) & (count_true(has_room) >= num_cards)
         fits &= (models >> world["model"] & 1) > 0
         present = draw.get("up")
         if present is not None:
             fits &= present
-        bundle, menu = pod_requests(draw["pod"])[:, None], None  # (B, 1, R)
+        bundle = pod_requests(draw["pod"])[:, None]  # (B, 1, R)
+        menu = None
         if self.problem.action_type == "discrete":
             bids = np.arange(1, self.problem.action_size + 1)[:, None] / self.problem.action_size  # (L, 1)
             menu = np.broadcast_to(bundle[:, :, None] * bids, (*fits.shape, *bids.shape[:1], 3))
@@ -262,15 +275,15 @@ class Cloud(Dynamics):
         self, world: World, pod: np.ndarray, cpu_left: np.ndarray, has_room: np.ndarray
     ) -> np.ndarray:
         """Return the host features (B, N, X); see `FEATURES`."""
-        cards, usual, (num_cards, part) = world["cards"], self._typical, pod.T[[NUMBER, PART], :, None]
-        rows = usual.rows(world, np.arange(len(cpu_left))[:, None], world["model"], cpu_left)  # (B, N)
+        cards = world["cards"]
+        typical = self._typical
+        num_cards, part = pod.T[[NUMBER, PART], :, None]
+        rows = typical.rows(world, np.arange(len(cpu_left))[:, None], world["model"], cpu_left)  # (B, N)
         fullest = np.where(has_room, cards, PARTS).min(axis=1)  # (B, N)
-        usable = usual.gpus_after(world, rows, cards, num_cards, fullest, part)
-        idle, gpus, cores = (
-            cards.sum(axis=1) / PARTS,
-            num_cards * part / PARTS,
-            cpu_left / 1000.0,
-        )  # (B, N), (B, 1)
+        usable = typical.gpus_after(world, rows, cards, num_cards, fullest, part)
+        idle = cards.sum(axis=1) / PARTS  # (B, N)
+        gpus = num_cards * part / PARTS  # (B, 1)
+        cores = cpu_left / 1000.0  # (B, N)
         host_features = np.zeros((*cpu_left.shape, self.num_features))
         host_features[..., USABLE] = usable + gpus - world["usable"]
         host_features[..., CORES_LEFT] = cores / CORES
@@ -289,7 +302,8 @@ class Cloud(Dynamics):
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
         """Place the pod on the winning host. The loss of an unplaced pod is split equally among all hosts."""
         env_index, host = np.nonzero(grants[..., 0] > 0.0)  # (W,) at most one winner per environment
-        pod, lot = draw["pod"][env_index], draw.get("lot")  # (W, 5), (B, G)
+        pod = draw["pod"][env_index]  # (W, 5)
+        lot = draw.get("lot")  # (B, G)
         taken = _card_shares(
             world["cards"][env_index, :, host], pod, None if lot is None else lot[env_index]
         )  # (W, G)
@@ -337,7 +351,8 @@ class Cloud(Dynamics):
         world = {**world, "host": world["host"].copy(), "held": world["held"].copy()}
         world["host"][env_index, time] = host
         world["held"][env_index, time] = taken
-        hosts, ended = world["host"], world["until"] <= time + 1  # (B, T + 1)
+        hosts = world["host"]  # (B, T + 1)
+        ended = world["until"] <= time + 1  # (B, T + 1)
         killed = np.zeros((*world["cpu"].shape, 3))
         gone = ended
         if "fails" in draw:
@@ -357,7 +372,9 @@ class Cloud(Dynamics):
         """
         if self.settings.stay is not None or self.settings.failures:
             return None
-        pods, world, grants = np.stack([draw["pod"] for draw in draws], axis=1), self._start, []  # (B, T, 5)
+        pods = np.stack([draw["pod"] for draw in draws], axis=1)  # (B, T, 5)
+        world = self._start
+        grants = []
         for draw in draws:
             offer = self.offer(world, draw)
             score = np.where(offer.most[..., 0] > 0.0, FragmentationGradient().points(offer), -1.0)  # (B, N)

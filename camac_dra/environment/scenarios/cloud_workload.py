@@ -32,7 +32,7 @@ class Workload:
 
     @classmethod
     def read(cls, hosts: str, pods: str) -> Workload:
-        """Read both files.
+        """Read the host file and the pod file.
 
         Raises:
             TraceError: a column is missing, or a value is invalid. The message names the file and line.
@@ -41,9 +41,9 @@ class Workload:
         model = trace.text("model")
         names = list(model.categories)
         cpu = _read_integers(trace, "cpu_milli")
-        trace.refuse(cpu < 1000, "cpu_milli", "must be thousandths of a core, at least one core")
+        trace.refuse(cpu < 1000, "cpu_milli", "must be at least 1000 (one core, in millicores)")
         memory = _read_integers(trace, "memory_mib")
-        trace.refuse(memory < 1024, "memory_mib", "must be in MiB, at least 1024")
+        trace.refuse(memory < 1024, "memory_mib", "must be at least 1024 (the unit is MiB)")
         rows = np.stack([cpu, memory, _read_integers(trace, "gpu"), model.codes], axis=1)
         pod_rows, stay = _read_pods(pods, names)
         if (
@@ -59,10 +59,10 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
     trace = Trace(path, ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"), ("gpu_spec", "count", *times))
     num_cards = _read_integers(trace, "num_gpu")
     milli = _read_integers(trace, "gpu_milli")
-    trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000, a whole card")
-    trace.refuse((num_cards > 1) & (milli < 1000), "gpu_milli", "must be 1000 where num_gpu is above 1")
-    trace.refuse((num_cards > 0) & (milli == 0), "gpu_milli", "must be above 0 where num_gpu is")
-    part = np.where(num_cards > 0, -(-milli * PARTS // 1000), 0)  # round up to hundredths of a card
+    trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000 (a whole card)")
+    trace.refuse((num_cards > 1) & (milli < 1000), "gpu_milli", "must be 1000 if num_gpu is above 1")
+    trace.refuse((num_cards > 0) & (milli == 0), "gpu_milli", "must be positive if num_gpu is positive")
+    part = np.where(num_cards > 0, (milli * PARTS + 999) // 1000, 0)  # round up to hundredths of a card
     accepted = np.full(len(num_cards), 2 ** len(models) - 1)
     if "gpu_spec" in trace.columns:
         accepted = _accepted_models(trace, models)
@@ -72,7 +72,7 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
     )
     if missing := [name for name in times if name not in trace.columns]:
         if len(missing) == 1:
-            trace.warn(f"the times of pods are ignored, since there is no column {missing[0]}.")
+            trace.warn(f"pod lifetimes are ignored, because the column {missing[0]} is missing.")
         return _repeat_by_count(trace, rows), None
     if "count" in trace.columns:
         trace.warn("count is ignored: with creation_time and deletion_time, each row is one pod.")
@@ -98,7 +98,7 @@ def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
             trace.warn(f"gpu_spec {name!r} is read as the hosts' model {model!r}.", rows)
         else:  # a subset of the hosts may lack a model
             bit_of[name] = 0
-            trace.warn(f"gpu_spec {name!r} fits no host.{did_you_mean(name, models)}", rows)
+            trace.warn(f"gpu_spec {name!r} matches no host's model.{did_you_mean(name, models)}", rows)
     bits = [sum({bit_of[name] for name in names or models}) for names in named]
     return np.array(bits)[specs.codes]
 
@@ -124,7 +124,7 @@ def pod_requests(pod: np.ndarray) -> np.ndarray:
 
 def shuffled_indices(rng: np.random.Generator, num_envs: int, rows: int, length: int) -> np.ndarray:
     """Return shuffled row indices (B, length). Every row appears once before any row repeats."""
-    rounds = -(-length // rows)
+    rounds = (length + rows - 1) // rows
     permutations = [np.argsort(rng.random((num_envs, rows)), axis=1) for _ in range(rounds)]
     return np.concatenate(permutations, axis=1)[:, :length]
 
@@ -174,7 +174,7 @@ def count_true(mask: np.ndarray) -> np.ndarray:
 
 
 class TypicalPods:
-    """Computes a host's GPU capacity usable by typical pods: idle GPUs minus the fragments of Weng et al.
+    """Computes how much of a host's idle GPU capacity typical pods can use, following Weng et al.
 
     A pod kind can use the cards that have room for it, provided the host has enough such cards and enough
     cores. The frequency-weighted sum over kinds has two terms: a sum over cards for pods that need at most
@@ -182,12 +182,13 @@ class TypicalPods:
     """
 
     def __init__(self, workload: Workload) -> None:
-        """Group the pods into kinds."""
+        """Group pods with identical CPU, GPU and model requirements into kinds."""
         self._pods = workload.pods
         requests = workload.pods[:, [CPU, PART, NUMBER, MODELS]]
         kinds, kind = np.unique(requests, axis=0, return_inverse=True)
         # Sort in descending order, so that the larger of two equally frequent kinds counts as typical first.
-        kinds, self._kind = kinds[::-1], len(kinds) - 1 - kind
+        kinds = kinds[::-1]
+        self._kind = len(kinds) - 1 - kind
         self._levels = np.unique(kinds[:, 0])  # (L - 1,) milli-cores that some kind needs
         self._level = np.searchsorted(self._levels, kinds[:, 0]) + 1  # (C,)
         self._part = kinds[:, 1]
@@ -257,7 +258,7 @@ class TypicalPods:
         fullest: np.ndarray,
         part: np.ndarray,
     ) -> np.ndarray:
-        """Return the usable GPUs after taking ``part`` from the ``number`` fullest cards with room."""
+        """Return the usable GPUs after taking ``part`` from the ``num_cards`` fullest cards with room."""
         single = tables["single"].ravel()
         at = rows * (PARTS + 1)
         total = single.take(at[:, None] + cards).sum(axis=1)

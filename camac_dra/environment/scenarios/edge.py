@@ -35,8 +35,9 @@ from camac_dra.utils.time_limit import StepBudget
 
 AREA_PER_SERVER = 14_000.0  # square metres for each server, in a city twice as wide as it is deep
 VELOCITY_CORRELATION = 0.95  # autocorrelation of a user's velocity between slots (Gauss-Markov mobility)
-DEMAND_CORRELATION, DEMAND_STD = 0.95, 0.5  # autocorrelation and standard deviation of a user's log demand
-CAPACITY_SPREAD = 0.5  # servers have from 1 - UNEVEN to 1 + UNEVEN of the nominal capacity
+DEMAND_CORRELATION = 0.95  # autocorrelation of a user's log demand
+DEMAND_STD = 0.5  # standard deviation of a user's log demand
+CAPACITY_SPREAD = 0.5  # a server's capacity differs from the nominal one by up to this fraction
 CITY_SPACING = 1e7  # metres between the cities of parallel environments; larger than any city
 EARTH_RADIUS = 6_371_000.0  # metres
 
@@ -70,11 +71,11 @@ class LeastLoaded(_ServerRule):
     """Picks the server with the lowest load, relative to its capacity, in the previous slot.
 
     If all users did this in every slot, they would keep herding onto the same server. A user therefore stays
-    while its server has room, and otherwise moves with probability `MOVE`, tuned on training episodes.
+    while its server has room, and otherwise moves with `MOVE_PROBABILITY`, tuned on training episodes.
     """
 
     name = "least_loaded"
-    description = "stays while there is room, else moves (15 in 100 do) to the least loaded server in reach"
+    description = "users of an overloaded server move to the least loaded one in range with probability 0.15"
     MOVE_PROBABILITY = 0.15
 
     def score(self, state: EnvironmentState) -> np.ndarray:
@@ -95,10 +96,10 @@ class PowerOfTwo(LeastLoaded):
     """Picks the less loaded of two random servers in range (Mitzenmacher 2001)."""
 
     name = "power_of_two"
-    description = "the same with the less loaded of two servers drawn at random"
+    description = "like least_loaded, but users choose between two random servers"
 
     def candidate_loads(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
-        """Return the loads of two servers."""
+        """Return the loads of two random servers in range, and infinity for all others."""
         ticket = np.where(possible, self._rng.random(load.shape), 1.0)
         return np.where(ticket <= np.sort(ticket, axis=2)[..., 1:2], load, np.inf)
 
@@ -111,28 +112,36 @@ class Edge(Dynamics):
     """
 
     class Settings(Section):
-        """What ``environment.dynamics.options`` may say."""
+        """The options of the edge scenario, set under ``environment.dynamics.options``."""
 
-        load: Positive = Field(0.8, description="mean demand as a share of what all servers can do")
-        reach: Positive = Field(200.0, description="metres; the nearest server is always in reach")
+        load: Positive = Field(
+            0.8, description="Set the mean demand, as a fraction of total server capacity."
+        )
+        reach: Positive = Field(
+            200.0, description="Set the radio range in metres. The nearest server is always in range."
+        )
         upload_cost: NonNegative = Field(
-            0.3, description="cost of sending from the edge of the reach, as a share of a task's worth"
+            0.3, description="Set the cost of an upload at maximum range, as a fraction of the task's value."
         )
         speed: NonNegative = Field(
-            2.0, description="metres per slot that users move in each direction, standard deviation"
+            2.0,
+            description="Set the standard deviation of a user's velocity on each axis, in metres per slot.",
         )
         sites: Place | None = Field(
-            None, description="CSV with LATITUDE and LONGITUDE of every server; null: drawn anew per episode"
+            None,
+            description="Read the server positions from this CSV file, with the columns LATITUDE and "
+            "LONGITUDE. If null, they are sampled for each episode.",
         )
         users: Place | None = Field(
             None,
-            description="CSV with Latitude and Longitude where users start, on the same map; null: drawn",
+            description="Read the users' starting positions from this CSV file, with the columns Latitude "
+            "and Longitude. This requires sites. If null, the positions are sampled.",
         )
 
         def contradictions(self) -> Iterator[tuple[str, str]]:
             """Report ``users`` given without ``sites``."""
             if self.users is not None and self.sites is None:
-                yield "sites", "is needed with users, got null"
+                yield "sites", "is required when users is set"
 
     heuristics = (Nearest, LeastLoaded, PowerOfTwo)
     num_features = 8
@@ -149,8 +158,8 @@ class Edge(Dynamics):
             )
         if np.ptp(constraints.unit) > 0.0:
             raise ConfigurationError(
-                "environment.resource_limits: must be the same for all servers, since a task is worth the "
-                f"same on each, got {problem.resource_limits}"
+                "environment.resource_limits: must be the same for all servers, because a task has the same "
+                f"value on every server, got {problem.resource_limits}"
             )
         self._size = np.sqrt(self.num_resources * AREA_PER_SERVER / 2.0) * np.array([2.0, 1.0])  # metres
         # Place the cities side by side, so that one query finds the nearest servers in all environments.
@@ -162,12 +171,12 @@ class Edge(Dynamics):
             for name, count in (("sites", self.num_resources), ("users", self.num_agents)):
                 if len(self._map.get(name, range(count))) != count:
                     raise ConfigurationError(
-                        f"environment.dynamics.options.{name}: must be {count}, as many as the problem has, "
-                        f"got {len(self._map[name])}"
+                        f"environment.dynamics.options.{name}: the file has {len(self._map[name])} "
+                        f"positions, but the problem has {count} {name}"
                     )
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Build a city."""
+        """Place the servers and users, and sample the servers' capacities."""
         batch_size, agents, resources = self.cells
         self.sites = self._initial_positions("sites", rng, resources)  # (B, R, 2)
         self._tree = KDTree((self.sites + self._offsets).reshape(-1, 2))
@@ -236,7 +245,8 @@ class Edge(Dynamics):
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
         """Serve the granted work. Unfinished work is lost, and attributed to the requested server."""
-        demand, done = draw["demand"], grants.sum(axis=2)  # (B, N)
+        demand = draw["demand"]  # (B, N)
+        done = grants.sum(axis=2)  # (B, N)
         requested = done > 0.0
         part = np.divide(demand, done, out=np.zeros_like(done), where=requested)
         demanded = grants * part[..., None]
@@ -270,7 +280,7 @@ class Edge(Dynamics):
         return Plan(grants, bound)
 
     def _initial_positions(self, name: str, rng: np.random.Generator, count: int) -> np.ndarray:
-        """Return positions (B, number, 2) in metres, from the map or sampled uniformly over the city."""
+        """Return positions (B, count, 2) in metres, from the map or sampled uniformly over the city."""
         if name in self._map:
             return np.tile(self._map[name], (self.num_envs, 1, 1))
         return rng.random((self.num_envs, count, 2)) * self._size

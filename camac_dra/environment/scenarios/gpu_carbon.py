@@ -33,19 +33,25 @@ _TONNES_PER_WATT_HOUR = 1e-6  # at 1 kg of CO2 per kWh
 
 
 class GpuCarbonSettings(Section):
-    """The carbon period and the pool of demand days."""
+    """The options of the GPU carbon scenario: the period of carbon data and the demand days to use."""
 
-    year: Literal[2019, 2021] = setting(2021, "year of the carbon trace")
-    first_day: Annotated[int, Field(ge=0, lt=_DAYS)] = setting(0, "start of the period, in days after 1 May")
-    days: Annotated[int, Field(ge=1, le=_DAYS)] = setting(31, "length of the period")
-    demand_days: Literal["even", "odd"] = setting("even", "the half of the demand's days to draw from")
-    watts: Positive = setting(400.0, "power of a busy GPU; only reports use it")
-    episode_length: Count | None = setting(None, "under `evaluation`: steps of a held-out episode")
+    year: Literal[2019, 2021] = setting(2021, "Choose the year of the carbon trace.")
+    first_day: Annotated[int, Field(ge=0, lt=_DAYS)] = setting(
+        0, "Start the period this many days after 1 May."
+    )
+    days: Annotated[int, Field(ge=1, le=_DAYS)] = setting(31, "Set the length of the period in days.")
+    demand_days: Literal["even", "odd"] = setting(
+        "even", "Sample demand from the even or the odd days of the trace."
+    )
+    watts: Positive = setting(400.0, "Set the power draw of a busy GPU in watts. Only reports use it.")
+    episode_length: Count | None = setting(
+        None, "Set the number of steps in a held-out episode. Use it only under `evaluation`."
+    )
 
 
 @cache
 def demand_by_day() -> tuple[list[str], np.ndarray]:
-    """Return the agents' names, as ``init`` gives them, and the GPU-hours that arrived (D, 24, N)."""
+    """Return the agent names (as the ``init`` command writes them) and hourly GPU demand (D, 24, N)."""
     rows = pd.read_csv(_DATA / "gpu_teams" / "demand.csv", parse_dates=["time"])
     rows["agent"] = rows["team"] + " / " + rows["jobs"]
     table = rows.pivot_table("gpus", "time", "agent").asfreq("h").fillna(0.0)
@@ -61,7 +67,7 @@ def hourly_carbon(year: int) -> np.ndarray:
 
 
 class GpuCarbon(Queues):
-    """Hourly GPU demand under California's marginal carbon; episodes start at midnight."""
+    """Hourly GPU demand, priced at California's marginal emission rate; episodes start at midnight."""
 
     settings: GpuCarbonSettings
 
@@ -81,15 +87,16 @@ class GpuCarbon(Queues):
         problem.must_have("with dynamics.kind 'gpu_carbon'", num_resources=1)
         names, days = demand_by_day()
         for name in problem.agent_ids:
-            check_one_of("environment.agent_names: each", name, names, ConfigurationError)
+            check_one_of("environment.agent_names: each name", name, names, ConfigurationError)
         columns = [names.index(name) for name in problem.agent_ids]
         self._days = days[int(settings.demand_days == "odd") :: 2, :, columns]  # (D, 24, N)
         self._carbon = hourly_carbon(settings.year)[settings.first_day * _HOURS :][: settings.days * _HOURS]
         self.trace_length = len(self._carbon)
         if self.episode_length > self.trace_length:
             raise ConfigurationError(
-                "environment.dynamics.options: first_day and days must leave room for an episode of "
-                f"{self.episode_length} hours before September, got {self.trace_length} hours"
+                "environment.dynamics.options: first_day and days select only "
+                f"{self.trace_length} hours, but an episode needs {self.episode_length}. The carbon data end "
+                "on 31 August"
             )
         self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR, "kg/kWh")
         self.assumptions = (self._describe_data(), self._describe_assumptions())
@@ -97,14 +104,14 @@ class GpuCarbon(Queues):
         self._sampled_days = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Draw each episode's first day of carbon, and its days of demand."""
+        """Sample each episode's start day in the carbon trace, and its demand days."""
         spare_days = (len(self._carbon) - self.episode_length) // _HOURS
         self._starts = _HOURS * rng.integers(spare_days + 1, size=self.num_envs)
         self._sampled_days = rng.integers(len(self._days), size=self._sampled_days.shape)
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
-        """Return the arrivals and the carbon of hour ``time``."""
+        """Return the arrivals and the emission rate in hour ``time``."""
         day, hour = divmod(time, _HOURS)
         carbon = self._carbon.take(self._starts + time, mode="clip")  # (B,)
         return Draw(self._days[self._sampled_days[:, day], hour, :, None], carbon[:, None])
@@ -115,19 +122,18 @@ class GpuCarbon(Queues):
         return math.sin(angle), math.cos(angle)
 
     def _describe_data(self) -> str:
-        """Return the sentence about the recorded data."""
+        """Return the report sentence that describes the recorded data."""
         teams = len({name.partition(" / ")[0] for name in self.problem.agent_ids})
         weeks, rest = divmod(self.episode_length, 7 * _HOURS)
-        span = f"{self.episode_length} hours draw" if rest else f"{weeks} weeks draw"
-        span = "week draws" if (weeks, rest) == (1, 0) else span
+        span = f"{self.episode_length}-hour" if rest else f"{weeks}-week"
         days = "held-out" if self.settings.demand_days == "odd" else "training"
         return (
-            f"Real: the GPU demand of {teams} team{'s' * (teams > 1)} and California's marginal carbon of "
-            f"{self.settings.year}, from different places; the {span} on {days} days of demand."
+            f"Real: the GPU demand of {teams} team{'s' * (teams > 1)} and California's marginal carbon in "
+            f"{self.settings.year}, from separate sources; {span} episodes sample {days} days of demand."
         )
 
     def _describe_assumptions(self) -> str:
-        """Return the sentence about the assumptions that are not backed by data."""
+        """Return the report sentence that lists the assumptions not backed by data."""
         deadlines = "jobs have no deadlines"
         if self.patience is not None:
             sizes = np.array([name.partition(" / ")[2] for name in self.problem.agent_ids])

@@ -35,7 +35,8 @@ CHANNELS = np.arange(11, 27)
 AIRTIME_SHARES = (0.25, 0.5)  # shares of a channel's airtime that a node may request
 WIFI = (2412.0, 2437.0, 2462.0)  # MHz, channels 1, 6 and 11, which most access points use
 STEPS_PER_DAY = 96  # steps of 15 minutes
-TRAFFIC_CORRELATION, TRAFFIC_STD = 0.8, 0.5  # autocorrelation and standard deviation of a node's log traffic
+TRAFFIC_CORRELATION = 0.8  # autocorrelation of a node's log traffic
+TRAFFIC_STD = 0.5  # standard deviation of a node's log traffic
 MIN_DELIVERY_RATIO = 0.5  # routing ignores links with a lower mean delivery ratio
 
 
@@ -59,10 +60,10 @@ class RoundRobin(_ChannelRule):
     """Channel hopping as in TSCH: every node cycles through all channels from its own offset."""
 
     name = "round_robin"
-    description = "hops to the next channel in every step, evenly spread"
+    description = "nodes are spread evenly over the channels and hop to the next one in every step"
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Return the step's channels."""
+        """Return each node's channel in this step of the hopping sequence."""
         batch_size, nodes, channels = state.pending.shape
         return np.tile((state.time + np.arange(nodes)) % channels + 1, (batch_size, 1))
 
@@ -71,10 +72,10 @@ class BestChannel(_ChannelRule):
     """Picks the channel with the highest delivery ratio, regardless of its load."""
 
     name = "best_channel"
-    description = "the channel on which the node's link loses least"
+    description = "each node uses the channel with its lowest packet loss"
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Return the same channels in every step."""
+        """Return each node's best channel, which is the same in every step."""
         return state.draw["delivery"].argmax(axis=2) + 1  # type: ignore[no-any-return]
 
 
@@ -82,7 +83,7 @@ class SlottedAloha(_ChannelRule):
     """Sends on a random channel, with a transmission probability tuned on training episodes."""
 
     name = "slotted_aloha"
-    description = "sends on a random channel, or keeps silent, at the best rate"
+    description = "each node sends on a random channel, with a tuned transmission probability"
     RATE = 1.0
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
@@ -99,7 +100,7 @@ class MaxWeight(Heuristic):
     """
 
     name = "max_weight"
-    description = "one planner gives time to the longest queues first, on their best channels"
+    description = "a central scheduler gives airtime to the longest queues first, on their best channels"
     central = True
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
@@ -131,17 +132,24 @@ class Iot(Dynamics):
     """
 
     class Settings(Section):
-        """What ``environment.dynamics.options`` may say; amounts are in units of a node's mean demand."""
+        """The options of the IoT scenario, set under ``environment.dynamics.options``."""
 
-        load: Positive = Field(0.7, description="mean demand as a share of all channels' time")
-        buffer: Positive = Field(8.0, description="steps of mean demand that may wait at a node")
-        battery: Positive = Field(30.0, description="steps of mean demand that a full battery can send")
+        load: Positive = Field(0.7, description="Set the mean demand, as a fraction of the total airtime.")
+        buffer: Positive = Field(
+            8.0, description="Set the size of a node's buffer, in multiples of its mean demand per step."
+        )
+        battery: Positive = Field(
+            30.0, description="Set how many steps of a node's mean demand a full battery can transmit."
+        )
         sun: Positive = Field(
-            1.5, description="charge that solar cells bring in a day, over what sending everything once takes"
+            1.5,
+            description="Set the daily solar charge, as a multiple of the charge needed to send a day's "
+            "packets once.",
         )
         links: Place | None = Field(
             None,
-            description="CSV with src, dst, channel (11 to 26) and pdr, such as a K7 trace; null: drawn",
+            description="Read the links from this CSV file, such as a K7 trace, with the columns src, dst, "
+            "channel (11 to 26) and pdr (packet delivery ratio). If null, the links are sampled.",
         )
 
     heuristics = (RoundRobin, BestChannel, SlottedAloha, MaxWeight)
@@ -153,7 +161,10 @@ class Iot(Dynamics):
         super().__init__(problem, constraints, num_envs)
         channels = self.num_resources
         self.num_choices = 1 + len(AIRTIME_SHARES) * channels
-        reason = f"for silence and {len(AIRTIME_SHARES)} parts of each of at most {len(CHANNELS)} channels"
+        reason = (
+            f"(there are at most {len(CHANNELS)} channels, each with {len(AIRTIME_SHARES)} actions, plus one "
+            "action to stay silent)"
+        )
         problem.must_have(reason, action_size=self.num_choices, num_resources=min(channels, len(CHANNELS)))
         silent = np.zeros((1, channels))
         limit = constraints.capacity[0, 0]
@@ -214,11 +225,10 @@ class Iot(Dynamics):
         limit = self.constraints.capacity[0, 0]
         out = np.zeros((*world["queue"].shape, self.num_choices, self.num_features))
         airtime = np.minimum(state.offer.most[..., :1], self._menu.sum(axis=1)) / limit  # (B, N, L)
-        load, on_channel_before = state.last_load, state.last_request > 0.0  # (B, 1, R), (B, N, R)
+        load = state.last_load  # (B, 1, R)
+        was_used = state.last_request > 0.0  # (B, N, R)
         others = load - state.last_request / limit  # (B, N, R)
-        for column, values in enumerate(
-            (draw["delivery"], load, on_channel_before, on_channel_before * load, others), 1
-        ):
+        for column, values in enumerate((draw["delivery"], load, was_used, was_used * load, others), 1):
             out[:, :, 1:, column] = np.tile(values, len(AIRTIME_SHARES))
         out[..., 0] = airtime
         out[..., 5] += airtime
@@ -276,13 +286,14 @@ class Iot(Dynamics):
     def schedule(
         self, packet_values: np.ndarray, draws: Sequence[dict[str, np.ndarray]]
     ) -> tuple[np.ndarray, float]:
-        """Return the optimal grants (T, N, R) and their value, given packet values ``worth`` (N,).
+        """Return the optimal grants (T, N, R) and their value, given ``packet_values`` (N,).
 
         Raises:
             OracleError: the solver failed.
         """
         delivery, new, sun = (np.stack([draw[name] for draw in draws]) for name in ("delivery", "new", "sun"))
-        (steps, nodes, channels), cells = delivery.shape, new.size
+        steps, nodes, channels = delivery.shape
+        cells = new.size
         settings = self.settings
         mean = self._mean
         limit = self.constraints.capacity[0, 0]
@@ -321,7 +332,7 @@ class Iot(Dynamics):
 
 
 def draw_links(rng: np.random.Generator, count: int) -> np.ndarray:
-    """Sample link delivery ratios (number, 16) that resemble the Grenoble measurements.
+    """Sample link delivery ratios (count, 16) that resemble the Grenoble measurements.
 
     Each link has a random signal strength, which varies across channels due to fading. Packets are lost below
     -87 dBm and almost never above it, except that WiFi interference makes some links lose a share of them.

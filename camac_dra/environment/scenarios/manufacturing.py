@@ -38,26 +38,32 @@ FULL_GRANT = 1.0 - 1e-9  # share of a machine that an order needs in order to st
 
 
 class Settings(Section):
-    """Which orders there are, what they are judged by, and how often machines fail."""
+    """The options of the job shop: its orders, its objective and its machine failures."""
 
     orders: Place | None = Field(
         None,
-        description="path of a CSV, or builtin:NAME: instance, order, machine, time, with a row for each "
-        "operation in the order of the route; null: routes and times are drawn",
+        description="Read the orders from this CSV file or builtin:NAME, with the columns instance, order, "
+        "machine and time, and one row per operation in route order. If null, routes and times are sampled.",
     )
-    instances: list[Text] | None = Field(None, description="those of the file to play, in order; null: all")
-    minimise: Literal["makespan", "tardiness"] = Field("makespan", description="what the shop is judged by")
-    due: Positive = Field(1.5, description="when orders are due, in multiples of their operations' time")
+    instances: list[Text] | None = Field(
+        None, description="Run these instances from the file, in this order. If null, all instances are run."
+    )
+    minimise: Literal["makespan", "tardiness"] = Field(
+        "makespan", description="Choose the objective to minimise."
+    )
+    due: Positive = Field(
+        1.5, description="Set each order's due date, as a multiple of its total processing time."
+    )
     time_between_failures: Positive | None = Field(
-        None, description="mean time between two failures of a machine; null: none fails"
+        None, description="Set a machine's mean time between failures. If null, machines never fail."
     )
-    time_to_repair: Positive = Field(50.0, description="mean time that a failure interrupts an operation")
+    time_to_repair: Positive = Field(50.0, description="Set the mean time to repair a failed machine.")
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Report duplicate instance names."""
         names = self.instances or []
         if duplicates := [name for name in names if names.count(name) > 1]:
-            yield "instances", f"must be different, got {duplicates[0]!r} {names.count(duplicates[0])} times"
+            yield "instances", f"contains {duplicates[0]!r} {names.count(duplicates[0])} times. List it once"
 
 
 class DispatchingRule(Heuristic):
@@ -100,7 +106,7 @@ class FirstInFirstOut(DispatchingRule):
     """First in, first out (FIFO)."""
 
     name = "fifo"
-    description = "the order that came to the machine first"
+    description = "the order that reached the machine first"
     priority = staticmethod(lambda floor: -floor["ready"])
 
 
@@ -116,7 +122,7 @@ class TardinessCost(DispatchingRule):
     """Apparent tardiness cost (ATC) of Vepsalainen and Morton (1987), computed in log space."""
 
     name = "atc"
-    description = "the shortest operation first, the less so the more slack its order has"
+    description = "the shortest operation first, with lower priority for orders that have more slack"
 
     @staticmethod
     def priority(floor: World) -> np.ndarray:
@@ -142,14 +148,14 @@ class Manufacturing(Dynamics):
         if (constraints.capacity != 1.0).any():
             limits = ", ".join(f"{name}: {limit:g}" for name, limit in problem.capacities.items())
             raise ConfigurationError(
-                "environment.resource_limits: must be 1 for every machine, which works on one order at a "
-                f"time, and num_resources must be the number of machines; got {limits}"
+                f"environment.resource_limits: must be 1 for every machine, got {limits}. A machine works on "
+                "one order at a time; set num_resources to the number of machines"
             )
         self.num_features += self.settings.minimise == "tardiness"
         path = self.settings.orders
         names = self.settings.instances
         if path is None and names:
-            warn_once("environment.dynamics.options.instances: has no effect without a file of orders")
+            warn_once("environment.dynamics.options.instances: has no effect unless orders is set")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
         self._initial_floor: World  # the initial floor
         self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
@@ -177,16 +183,19 @@ class Manufacturing(Dynamics):
         return floor
 
     def initial_floor(self, times: np.ndarray, route: np.ndarray) -> World:
-        """Return the initial floor for the operations' zero-padded durations and machines (B, N, L).
+        """Return the initial shop state, given the operations' zero-padded durations and machines (B, N, L).
 
         In addition to the entries of `shop_floor`, it holds the ``due`` dates (B, N), a lower bound ``best``
         on the makespan (B,), the ``mean`` operation time (B,), the ``rate`` at which `settle` charges delays
         (B, N), and ``near``, the proximity of the machines after the next one on each route (B, N, M).
         """
         floor = shop_floor.initial_floor(times, route, self.num_resources)
-        num_operations, total_work = (times > 0.0).sum(axis=2), floor["left"]  # (B, N)
-        total, exists = num_operations.sum(axis=1), num_operations > 0  # (B,), (B, N)
-        mean, best = times.sum(axis=(1, 2)) / total, shop_floor.remaining_time_bound(floor)  # (B,)
+        num_operations = (times > 0.0).sum(axis=2)  # (B, N)
+        total_work = floor["left"]  # (B, N)
+        total = num_operations.sum(axis=1)  # (B,)
+        exists = num_operations > 0  # (B, N)
+        mean = times.sum(axis=(1, 2)) / total  # (B,)
+        best = shop_floor.remaining_time_bound(floor)  # (B,)
         share = exists / exists.sum(axis=1, keepdims=True)
         near = np.zeros(self._at_next_machine(floor, exists).shape)
         env_index, order, operation = np.nonzero(times[..., 1:])
@@ -268,7 +277,7 @@ class Manufacturing(Dynamics):
         return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
 
     def _at_next_machine(self, world: World, mask: np.ndarray) -> np.ndarray:
-        """Return the one-hot next machine (B, N, M) of the orders in the mask ``which`` (B, N)."""
+        """Return the one-hot next machine (B, N, M) of the orders in ``mask`` (B, N)."""
         out = np.zeros(mask.size * self.num_resources)
         out[np.arange(0, out.size, self.num_resources).reshape(mask.shape) + world["machine"]] = mask
         return out.reshape(*mask.shape, -1)
@@ -287,7 +296,8 @@ class Manufacturing(Dynamics):
     def _features(self, world: World, left: np.ndarray, arrived: np.ndarray) -> np.ndarray:
         """Return the order features (B, N, X).
 
-        Times are in mean operation times; machine loads are relative to `shop_floor.remaining_time_bound`. In order:
+        Times are in mean operation times, and machine loads are relative to
+        `shop_floor.remaining_time_bound`. The features are, in order:
 
         - the duration of the next operation;
         - the time until the order reaches its next machine, and whether it is still on its way;

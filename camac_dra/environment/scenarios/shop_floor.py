@@ -44,7 +44,10 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
     available = list(instance.unique())
     for name in names or ():
         check_one_of(
-            f"environment.dynamics.options.instances: those of {path}", name, available, ConfigurationError
+            f"environment.dynamics.options.instances: each name (an instance in {path})",
+            name,
+            available,
+            ConfigurationError,
         )
     instance_index = pd.Index(names or available).get_indexer(instance)  # (J,)
     chosen = instance_index >= 0
@@ -64,8 +67,8 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
         too_large = instance_index[excess.argmax()]
         num_orders = order_index[instance_index == too_large].max() + 1
         raise ConfigurationError(
-            f"environment.num_agents: must be at least {num_orders}, the orders of "
-            f"{(names or available)[too_large]} in {path}, got {problem.num_agents}"
+            f"environment.num_agents: must be at least {num_orders}, the number of orders in instance "
+            f"{(names or available)[too_large]!r} of {path}, got {problem.num_agents}"
         )
     tables = {}
     for name, column in values.items():
@@ -77,7 +80,7 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
 
 
 def initial_floor(times: np.ndarray, route: np.ndarray, num_machines: int) -> World:
-    """Return the initial floor for ``times`` and ``route`` (B, N, L)."""
+    """Return the initial shop state for the operations' ``times`` and ``route`` (B, N, L)."""
     num_envs, orders, _ = times.shape
     load = np.zeros((num_envs, num_machines))
     np.add.at(load, (np.arange(num_envs)[:, None, None], route), times)
@@ -123,7 +126,7 @@ def pad_operations(table: np.ndarray) -> np.ndarray:
 
 
 def entries(table: np.ndarray, index: np.ndarray) -> np.ndarray:
-    """Gather each order's entry (B, N) at ``place`` from a table (B, N, L + 1) or shared table (B, M)."""
+    """Gather each order's entry (B, N) at ``index`` from a table (B, N, L + 1) or shared table (B, M)."""
     first = np.arange(0, table.size, table.shape[-1]).reshape(len(table), -1)
     return table.ravel().take(first + index)  # several times as fast as take_along_axis
 
@@ -159,7 +162,7 @@ def _next_event_time(floor: World) -> np.ndarray:
 
 
 def _after_failures(floor: World) -> World:
-    """Return the floor with newly failed machines under repair and their operations interrupted."""
+    """Return the shop state with newly failed machines under repair and their operations interrupted."""
     clock = floor["clock"][:, None]
     now = floor["failures"] <= clock[..., None]  # (B, M, F)
     pause = (floor["repairs"] * now).sum(axis=2)  # (B, M)

@@ -42,7 +42,7 @@ class OrderWhatWasSold(Heuristic):
     """Every stage orders the demand that it saw in the previous period, passing demand upstream."""
 
     name = "what_was_sold"
-    description = "every stage orders what it was asked for in the last period"
+    description = "every stage orders the demand that it saw in the last period"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, 1)."""
@@ -57,14 +57,14 @@ class BaseStock(Heuristic):
     """
 
     name = "base_stock"
-    description = "every stage orders up to a level, the best one in simulations"
+    description = "every stage orders up to a base-stock level tuned by simulation"
 
     def __init__(self, levels: Sequence[float] | None = None) -> None:
         """Order up to ``levels`` (N,), starting with the retailer. If None, the levels are optimised."""
         self._fixed_levels = levels
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Find the levels."""
+        """Set the base-stock levels, optimising them unless they were given."""
         chain: SupplyChain = self.field(env)
         self.levels = (
             self.compute_levels(chain) if self._fixed_levels is None else np.array(self._fixed_levels)
@@ -103,7 +103,7 @@ class RunOut(BaseStock):
     """Base-stock policy that stops ordering once goods would arrive too late to be sold."""
 
     name = "run_out"
-    description = "base stock, but nothing is ordered that comes too late to be sold"
+    description = "base stock, but without orders that would arrive too late to be sold"
 
     def orders(self, chain: SupplyChain, world: World, levels: np.ndarray) -> np.ndarray:
         """Return the order quantities (B, N)."""
@@ -119,10 +119,10 @@ class Newsvendor(BaseStock):
     """
 
     name = "newsvendor"
-    description = "every stage orders up to a level, by the newsvendor formula"
+    description = "every stage orders up to a base-stock level from the newsvendor formula"
 
     def compute_levels(self, chain: SupplyChain) -> np.ndarray:
-        """Return the levels (N,)."""
+        """Return the base-stock levels (N,) from the newsvendor formula."""
         settings = chain.settings
         holding = np.array(chain.settings.holding_cost)
         missing = settings.shortage_cost + settings.lost_sales * (settings.price - settings.material_cost)
@@ -144,7 +144,7 @@ class RollingOrderPlan(Heuristic):
     """Replans in every period assuming mean demand, and executes the first step of the plan."""
 
     name = "rolling_plan"
-    description = "one planner, who expects mean demand until the end, in every period anew"
+    description = "a central planner replans in every period, assuming mean demand until the end"
     central = True
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
@@ -161,21 +161,36 @@ class SupplyChain(Dynamics):
     """N serial stages and one product; see the module docstring."""
 
     class Settings(Section):
-        """Amounts are in units of the product, costs in money. Lists begin with the stage that sells."""
+        """The options of the supply chain. Lists have one entry per stage, starting with the retailer.
 
-        demand: Positive = Field(20.0, description="customers' mean demand per period")
+        Amounts are in units of the product, and costs are in money.
+        """
+
+        demand: Positive = Field(20.0, description="Set the mean customer demand per period.")
         demand_deviation: NonNegative | None = Field(
-            None, description="of normal demand; null: it is Poisson"
+            None,
+            description="Sample demand from a normal distribution with this standard deviation. If null, "
+            "demand is Poisson distributed.",
         )
-        lost_sales: bool = Field(True, description="what is missing is lost; false: it is owed")
-        stock: list[NonNegative] = Field([100.0, 100.0, 200.0], description="at the start")
-        lead_time: list[CountOrZero] = Field([3, 5, 10], description="periods from the supplier to the stage")
-        capacity: list[Positive] = Field([100.0, 90.0, 80.0], description="most that is sent in a period")
-        holding_cost: list[NonNegative] = Field([0.15, 0.1, 0.05], description="per unit and period")
-        shortage_cost: NonNegative = Field(0.1, description="per unit that is missing and period")
-        price: NonNegative = Field(2.0, description="that customers pay for a unit")
-        material_cost: NonNegative = Field(0.5, description="per unit")
-        discount: Annotated[float, Field(gt=0, le=1)] = Field(0.97, description="of money, per period")
+        lost_sales: bool = Field(True, description="Treat unmet demand as lost. If false, it is backordered.")
+        stock: list[NonNegative] = Field([100.0, 100.0, 200.0], description="Set each stage's initial stock.")
+        lead_time: list[CountOrZero] = Field(
+            [3, 5, 10], description="Set the number of periods that a shipment takes to reach each stage."
+        )
+        capacity: list[Positive] = Field(
+            [100.0, 90.0, 80.0], description="Set the maximum shipment to each stage per period."
+        )
+        holding_cost: list[NonNegative] = Field(
+            [0.15, 0.1, 0.05], description="Set each stage's cost of holding one unit for one period."
+        )
+        shortage_cost: NonNegative = Field(
+            0.1, description="Set the cost of one unit of unmet demand per period."
+        )
+        price: NonNegative = Field(2.0, description="Set the price that customers pay for one unit.")
+        material_cost: NonNegative = Field(0.5, description="Set the cost of raw material per unit.")
+        discount: Annotated[float, Field(gt=0, le=1)] = Field(
+            0.97, description="Discount revenue and costs by this factor per period."
+        )
 
     heuristics = (OrderWhatWasSold, Newsvendor, BaseStock, RunOut, RollingOrderPlan)
     num_features = 6
@@ -191,7 +206,8 @@ class SupplyChain(Dynamics):
                 raise ConfigurationError(f"environment.dynamics.options.{name}: {rule}")
         kind = "with kind 'supply_chain'"
         problem.must_have(kind, num_resources=1, holding_cost=1.0, loss_cost=0.0, weights=None)
-        self._stages, self._lead = np.arange(stages), np.array(settings.lead_time)  # (N,)
+        self._stages = np.arange(stages)  # (N,)
+        self._lead = np.array(settings.lead_time)  # (N,)
         self.risk_period = np.cumsum(self._lead + 1)  # (N,) periods of demand that an order has to cover
         deviation = settings.demand_deviation
         self._deviation = np.sqrt(settings.demand) if deviation is None else deviation
@@ -311,10 +327,8 @@ class SupplyChain(Dynamics):
         settings = self.settings
         steps = len(demand)
         discounts = settings.discount ** (world["period"][env_index] + np.arange(steps))
-        stock, incoming = (
-            world["stock"][env_index][:, None],
-            world["transit"][env_index].cumsum(axis=1),
-        )  # (N, 1), (N, M)
+        stock = world["stock"][env_index][:, None]  # (N, 1)
+        incoming = world["transit"][env_index].cumsum(axis=1)  # (N, M)
         # Stocks (N, T) after and before goods arrive, assuming no sales and no orders.
         after = stock + incoming[:, np.minimum(np.arange(steps), incoming.shape[1] - 1)]
         before = np.concatenate([stock, after[:, :-1]], axis=1)
@@ -328,7 +342,7 @@ class SupplyChain(Dynamics):
         return solution.x.reshape(-1, steps)[1:].T, -solution.fun - fixed
 
     def _build_lp(self, discounts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the LP's constraint matrix and objective coefficients for discount factors ``worth`` (T,).
+        """Return the LP's constraint matrix and objective coefficients for the ``discounts`` (T,).
 
         The variables are the sales and the shipments to each stage in each period: (N + 1) T columns. A flow
         reduces its source's stock from that period on, and adds to its destination's stock on arrival. Sales
@@ -356,18 +370,19 @@ class SupplyChain(Dynamics):
         return self._unit * self.settings.discount ** world["period"]
 
     def _features(self, world: World, max_order: np.ndarray) -> np.ndarray:
-        """Return the stage features (B, N, 6), given the maximum orders ``most`` (B, N).
+        """Return the stage features (B, N, 6), given each stage's ``max_order`` (B, N).
 
         In order:
 
         - the order that covers demand over the risk period (or the rest of the episode) plus one standard
-          deviation, as the logit of its share of ``most``;
+          deviation, as the logit of its share of ``max_order``;
         - in units of five periods: the risk period minus the inventory cover (see `position`), the remaining
           time minus that cover, and the remaining time minus the risk period;
         - the risk period relative to the longest one;
         - whether the stage is the retailer.
         """
-        demand, left = self.settings.demand, self.episode_length - world["period"][:, None]  # (B, 1)
+        demand = self.settings.demand
+        left = self.episode_length - world["period"][:, None]  # (B, 1)
         cover = self.position(world) / demand  # (B, N) periods
         ahead = np.minimum(self.risk_period, left)
         order = (ahead - cover) * demand + self._deviation * np.sqrt(ahead)

@@ -123,14 +123,14 @@ def test_fgd_placement_matches_the_published_algorithm() -> None:
     assert placed > 120
 
 
-def test_baselines_are_the_standard_schedulers() -> None:
+def test_baselines_include_the_standard_schedulers() -> None:
     assert [*heuristics_of(problem())] == ["random", "first_fit", "best_fit", "dot_product", "fgd"]
 
 
 # Worked examples --------------------------------------------------------------------------------------
 
 
-def test_pods_share_the_fullest_card_and_no_pod_is_split(files: Any) -> None:
+def test_pod_is_placed_whole_on_the_fullest_card_with_room(files: Any) -> None:
     options = files("4000,8192,2,T4\n", f"{PODS}\n1000,1024,1,600\n1000,1024,1,600\n1000,1024,1,400\n")
     env = VectorEnvironment(problem(options, num_agents=1, max_episode_length=4), seed=0)
     env.reset()
@@ -216,7 +216,7 @@ def test_demand_and_host_resources_are_conserved(options: dict[str, Any]) -> Non
 
 
 @pytest.mark.slow
-def test_bound_is_exact_on_a_small_case_and_fgd_comes_close() -> None:
+def test_packing_bound_is_tight() -> None:
     pods = np.array([[1, 1, 1, part, 1] for part in (81, 81, 30, 30, 30)])
     assert max_usable_gpus(2, pods) == pytest.approx(1.71)  # 0.81, and 0.3 three times
     comparison = compare([heuristics_of(problem())["fgd"]()], problem(), 3, seed=0)
@@ -232,18 +232,22 @@ def test_bound_is_exact_on_a_small_case_and_fgd_comes_close() -> None:
         (
             "96,1024,8,T4\n",
             f"{PODS}\n1,1,0,0\n",
-            "hosts.csv, line 2: cpu_milli must be thousandths of a core",
+            r"hosts.csv, line 2: cpu_milli must be at least 1000 \(one core, in millicores\)",
         ),
         (
             "9600,1024,8,T4\n",
             "cpu_milli,memory_mib,num_gpu\n1,1,0\n",
             "pods.csv, line 1: must have the column gpu_",
         ),
-        ("9600,1024,8,T4\n", f"{PODS}\n1,1,1,1500\n", "line 2: gpu_milli must be at most 1000, a whole card"),
+        (
+            "9600,1024,8,T4\n",
+            f"{PODS}\n1,1,1,1500\n",
+            r"line 2: gpu_milli must be at most 1000 \(a whole card\)",
+        ),
         (
             "9600,1024,8,T4\n",
             f"{PODS}\n1,1,1,900\n1,1,2,500\n",
-            "line 3: gpu_milli must be 1000 where num_gpu",
+            "line 3: gpu_milli must be 1000 if num_gpu",
         ),
         (
             "9600,1024,8,T4\n",
@@ -259,6 +263,6 @@ def test_invalid_files_are_rejected_with_the_line_number(
         VectorEnvironment(problem(files(hosts, pods)))
 
 
-def test_trace_stays_require_creation_and_deletion_times() -> None:
-    with pytest.raises(TraceError, match=r"pods\.csv: must have creation_time and deletion_time with stay"):
+def test_recorded_lifetimes_require_creation_and_deletion_times() -> None:
+    with pytest.raises(TraceError, match=r"pods\.csv: stay 'trace' needs the columns creation_time and del"):
         VectorEnvironment(problem({"stay": "trace"}))

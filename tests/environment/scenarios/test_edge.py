@@ -150,8 +150,12 @@ def test_positions_are_read_from_map_files(tmp_path: Path) -> None:
 
 def test_inconsistent_settings_and_maps_are_rejected(tmp_path: Path) -> None:
     for options, settings, message in (
-        (write_map(tmp_path, 5), {}, r"options\.users: must be 6, as many as the problem has, got 5"),
-        ({"users": "users.csv"}, {}, r"options\.sites: is needed with users, got null"),
+        (
+            write_map(tmp_path, 5),
+            {},
+            r"options\.users: the file has 5 positions, but the problem has 6 users",
+        ),
+        ({"users": "users.csv"}, {}, r"options\.sites: is required when users is set"),
         ({}, {"action_size": 4}, r"action_size: must be at most the number of servers, .* \(3\), got 4"),
         ({}, {"resource_limits": {"a": 1.0, "b": 2.0}}, "must be the same for all servers"),
     ):

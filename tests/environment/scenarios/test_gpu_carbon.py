@@ -46,7 +46,7 @@ def test_held_out_period_starts_at_local_midnight_on_june_first(root) -> None:
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"environment.dynamics.options.first_day": 120}, "room for an episode of 168 hours"),
+        ({"environment.dynamics.options.first_day": 120}, "only 72 hours, but an episode needs 168"),
         ({"environment.dynamics.options.year": 2020}, "year"),
     ],
 )

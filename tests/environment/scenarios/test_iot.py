@@ -157,7 +157,7 @@ def test_links_are_read_from_a_trace(tmp_path: Path) -> None:
 
 
 def test_wrong_action_size_or_channel_count_is_rejected() -> None:
-    with pytest.raises(ConfigurationError, match=r"action_size: must be 5 for silence and 2 parts .* got 6"):
+    with pytest.raises(ConfigurationError, match=r"action_size: must be 5 .* each with 2 actions, .* got 6"):
         VectorEnvironment(problem(action_size=6))
     with pytest.raises(ConfigurationError, match=r"num_resources: must be 16.* got 17"):
         VectorEnvironment(problem(num_resources=17, action_size=35))

@@ -207,7 +207,7 @@ class Fixed(Manufacturing):
         return self.initial_floor(times, route)
 
 
-def test_every_demanded_operation_starts_or_waits() -> None:
+def test_every_ready_operation_either_starts_or_waits() -> None:
     env = VectorEnvironment(problem(6, 4, 40, time_between_failures=300.0), 8, seed=3, autoreset=False)
     env.reset()
     rng = np.random.default_rng(0)
@@ -229,7 +229,7 @@ def test_every_demanded_operation_starts_or_waits() -> None:
         assert episode["lost_share"] == pytest.approx(episode["gap"])
 
 
-def test_lost_share_equals_relative_tardiness() -> None:
+def test_lost_share_metric_equals_relative_tardiness() -> None:
     config = problem(6, 4, minimise="tardiness", due=1.0)
     for rule in heuristics_of(config).values():
         if rule in Manufacturing.heuristics:
@@ -245,7 +245,11 @@ def test_invalid_order_files_are_rejected(tmp_path: Path) -> None:
         ("a saw 3", {}, r"orders.csv, line 2: machine must be a resource, got 'saw'"),
         ("a machine_0 3\na machine_1 0", {}, r"line 3: time must be above 0, got '0'"),
         (TWO_ORDERS, {"instances": ["min"]}, r"instances: .* got 'min'. Did you mean 'mine'\?"),
-        (TWO_ORDERS + "c machine_0 1", {}, r"num_agents: must be at least 3, the orders of mine"),
+        (
+            TWO_ORDERS + "c machine_0 1",
+            {},
+            r"num_agents: must be at least 3, the number of orders in instance 'mine'",
+        ),
     ):
         with pytest.raises((TraceError, ConfigurationError), match=message):
             shop(tmp_path, rows, **options)

@@ -26,7 +26,7 @@ STAY = 0.994
 
 
 class FirstCome(Heuristic):
-    """Serves stations in arrival order, each at its maximum rate, until capacity runs out. Ties share."""
+    """Serves stations in arrival order at their maximum rates; stations that tie share the capacity."""
 
     name = "first_come"
     description = "the session that arrived first goes first"
@@ -47,7 +47,7 @@ class EarliestDeadline(FirstCome):
     """Serves the session with the earliest announced departure first."""
 
     name = "earliest_deadline"
-    description = "the session that announced to leave first goes first"
+    description = "the session with the earliest announced departure goes first"
     order = "deadline"
 
 
@@ -71,7 +71,7 @@ class EqualShare(Heuristic):
     """Charges all sessions at the same rate, except those that need less."""
 
     name = "equal_share"
-    description = "the same rate for all, unless they need less"
+    description = "all sessions charge at the same rate, except those that need less"
     central = True
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
@@ -88,7 +88,7 @@ class OwnPlan(Heuristic):
     """
 
     name = "own_plan"
-    description = "each station by itself charges in the slots that its own plan chooses, in every step anew"
+    description = "each station replans independently in every step and charges in its most profitable slots"
 
     def __init__(self, stay: float = STAY) -> None:
         """Expect sessions to stay for another step with probability ``stay``."""
@@ -113,7 +113,7 @@ class RollingPlan(Heuristic):
 
     name = "rolling_plan"
     description = (
-        "a linear programme over the announced departures and the price forecasts, in every step anew"
+        "a linear programme over the announced departures and the price forecasts, solved in every step"
     )
     central = True
 
@@ -126,7 +126,7 @@ class RollingPlan(Heuristic):
         """Return an error message if the problem has more than one resource, else None."""
         if problem.num_resources == 1:
             return None
-        return f"plans one resource: environment.num_resources must be 1, got {problem.num_resources}"
+        return f"supports only one resource, but environment.num_resources is {problem.num_resources}"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, 1) that fit the capacity of every group."""

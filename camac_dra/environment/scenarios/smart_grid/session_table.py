@@ -43,9 +43,9 @@ class SessionTable:
     stations: list[str]  # one per agent
 
     def kept(self) -> np.ndarray:
-        """Return the share (D,) of the announced stay that 70 % of sessions reached in the prior two weeks.
+        """Return, per day (D,), the fraction of the announced stay that 70 % of recent sessions reached.
 
-        The share is 1 for days with too few recent sessions.
+        Recent sessions are those of the previous two weeks. The fraction is 1 if there are too few of them.
         """
         has_estimate = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
         share = (self.last - self.arrival)[has_estimate] / (self.announced - self.arrival)[has_estimate]
@@ -101,7 +101,7 @@ def read_sessions(
     days = np.maximum((departure - arrival).dt.total_seconds() / 86_400.0, 1.0)
     for name, capacity in zip(amounts, capacities.values(), strict=True):
         requested = trace.numbers(name)
-        rule = f"must be in unit-hours, as kWh of kW; all stations together have {24.0 * capacity:g} a day"
+        rule = f"must be in unit-hours (such as kWh) and at most the site's {24.0 * capacity:g} per day"
         trace.refuse(requested > 24.0 * capacity * days, name, rule)
         rows[name] = requested * (60.0 / config.slot_minutes)
     first = pd.Timestamp(config.start or day.min())
@@ -110,8 +110,8 @@ def read_sessions(
     rows = _resolve_overlaps(rows)
     if rows.empty:
         raise TraceError(
-            f"{config.sessions}: must have a session of at least one slot ({config.slot_minutes:g} minutes) "
-            f"from {config.start or 'its first day'} to {config.end or 'its last day'}, got none"
+            f"{config.sessions}: no session from {config.start or 'the first day'} to "
+            f"{config.end or 'the last day'} covers a whole slot ({config.slot_minutes:g} minutes)"
         )
     episode, midnights = pd.factorize(rows["midnight"])
     arrays = {name: rows[name].to_numpy() for name in ("agent", "arrival", "first", "last", "announced")}
@@ -133,12 +133,14 @@ def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[s
 
 
 def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
-    """Warn of selected stations without sessions, and of sessions at other stations."""
+    """Warn about selected stations without sessions, and about sessions at unselected stations."""
     idle = [name for name in selected if name not in station.categories]
     others = [name for name in station.categories if name not in selected]
     if idle:
         hint = did_you_mean(idle[0], others)
-        trace.warn(f"there is no session at {format_some_names(idle)} of environment.agent_names.{hint}")
+        trace.warn(
+            f"environment.agent_names lists stations without sessions: {format_some_names(idle)}.{hint}"
+        )
     if others:
         left_out = station.isin(others)
         count = f"{left_out.sum():,} of {len(station):,} sessions"
@@ -152,7 +154,7 @@ def _check_timezone(timezone: str | None) -> None:
         ZoneInfo(timezone or "UTC")
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise ConfigurationError(
-            "environment.dynamics.sessions.timezone: must be a time zone that this machine knows, such as "
+            "environment.dynamics.sessions.timezone: must be an installed IANA time zone, such as "
             f"America/Los_Angeles, got {timezone!r}"
         ) from error
 
@@ -185,7 +187,7 @@ def read_prices(
     if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
         trace.warn(f"{format_some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
     times = trace.times("time", config.timezone)
-    trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be after that of the line above")
+    trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be later than the time in the previous line")
     prices = pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times))
     slot = pd.Timedelta(minutes=config.slot_minutes)
     begins = midnights.repeat(episode_length) + np.tile(np.arange(episode_length), len(midnights)) * slot
@@ -193,7 +195,7 @@ def read_prices(
     newest = prices.reindex(begins, method="ffill", tolerance=interval - pd.Timedelta(1, "us"))
     if newest["price"].isna().any():
         raise TraceError(
-            f"{config.price}: must have a price for every slot of every day that is played, got none for "
-            f"{begins[newest['price'].isna()][0].isoformat()}"
+            f"{config.price}: there is no price for {begins[newest['price'].isna()][0].isoformat()}. Prices "
+            "must cover every slot of every simulated day"
         )
     return newest.to_numpy().reshape(len(midnights), episode_length, -1), np.array(leads, float)

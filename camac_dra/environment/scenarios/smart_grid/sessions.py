@@ -81,11 +81,11 @@ class SessionsDynamics(Queues):
     Settings = SessionsConfig
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the files.
+        """Read the session and price files.
 
         Raises:
             TraceError: a file is missing or malformed, or prices do not cover the days.
-            ConfigurationError: the number of agents is not that of the stations, or the time zone is unknown.
+            ConfigurationError: the numbers of agents and stations differ, or the time zone is unknown.
         """
         super().__init__(problem, constraints, num_envs)
         config = self.settings
@@ -95,7 +95,7 @@ class SessionsDynamics(Queues):
         if len(table.stations) != self.num_agents:
             raise ConfigurationError(
                 f"environment.num_agents: must be {len(table.stations)}, the number of stations in "
-                f"{config.sessions}, got {self.num_agents}; agent_names may name some of them"
+                f"{config.sessions}, got {self.num_agents}. Set agent_names to select a subset of stations"
             )
         prices, leads = read_prices(config, table.midnights, self.episode_length)
         # (D, H + 1, 1 + F), price and forecasts in each step; the last step is repeated
@@ -140,7 +140,8 @@ class SessionsDynamics(Queues):
 
     def draw(self, rng: np.random.Generator, time: int) -> SessionsDraw:
         """Return the events of step ``time``."""
-        session, table = self._occupant[time], self.table  # (B, N)
+        session = self._occupant[time]  # (B, N)
+        table = self.table
         present = session >= 0
         prices = self._prices[self.price_days, time] + self.tariff(time + self._price_offsets)  # (B, 1 + F)
         return SessionsDraw(
@@ -160,7 +161,7 @@ class SessionsDynamics(Queues):
         )
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Let agents request their sessions' remaining demand, or choose a plan that makes the request."""
+        """Let agents request their sessions' remaining demand, or pick a configured charging plan."""
         assert isinstance(draw, SessionsDraw)
         offer = super().offer(world, draw)
         plan = self.settings.plan
@@ -199,7 +200,8 @@ class SessionsDynamics(Queues):
         unit in the best later step.
         """
         assert draw.announced is not None
-        hours, known = self.slot_hours / _UNIT_HOURS, np.isfinite(draw.announced)  # (B, N)
+        hours = self.slot_hours / _UNIT_HOURS
+        known = np.isfinite(draw.announced)  # (B, N)
         left = np.where(known, draw.announced, 0.0)
         return [
             np.where(np.isfinite(draw.arrived), draw.time - draw.arrived, 0.0) * hours,
