@@ -32,18 +32,23 @@ def generate_pages() -> dict[Path, str]:
     pages = {}
     for title, packages in PAGES.items():
         parts = ["<!-- Generated from the docstrings by `make docs`. Do not edit. -->"]
+        documented: dict[str, Any] = {}
         for package in packages:
-            parts.extend(_document_package(f"camac_dra.{package}"))
+            parts.extend(_document_package(f"camac_dra.{package}", documented))
         pages[FOLDER / f"{title}.md"] = "\n\n".join(filter(None, parts)) + "\n"
     return pages
 
 
-def _document_package(package: str) -> Iterator[str]:
+def _document_package(package: str, documented: dict[str, Any]) -> Iterator[str]:
+    """Document the public names that are not in ``documented`` yet, and add them to it."""
     module = import_module(package)
     yield f"# {package}"
     yield _format_docstring(module).partition("\n\n")[0]
     for name in module.__all__:
         member = getattr(module, name)
+        if name in documented and documented[name] is member:
+            continue
+        documented[name] = member
         yield f"## {name}"
         if isinstance(member, Mapping):
             yield f"A mapping with the keys {', '.join(f'`{key}`' for key in member)}."
