@@ -19,7 +19,10 @@ _MAX_PEAK_MULTIPLE = 1e4  # multiple of peak demand at which the search gives up
 
 @dataclass(frozen=True)
 class Need:
-    """The capacities that a sharing rule requires for two targets; None if no capacity meets the target."""
+    """The capacities that a sharing rule requires to meet the overall target and the weekly targets.
+
+    A field is None if no capacity meets its target.
+    """
 
     needed: float | None  # meets the on-time target overall
     enough: float | None  # meets it in every week, with no team waiting noticeably longer than today

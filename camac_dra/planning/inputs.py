@@ -281,7 +281,7 @@ def _power_scales(demand: Demand) -> np.ndarray:
 
 
 def _build_work(resource_demand: np.ndarray, workload: Known, quotas: np.ndarray | None, week: int) -> Work:
-    """Return the workload of the agents with nonzero demand in ``wanted`` (T, N).
+    """Return the workload of the agents with nonzero demand in ``resource_demand`` (T, N).
 
     If ``quotas`` is None, each team's quota is its peak demand.
     """

@@ -65,7 +65,7 @@ class PausableWork:
         return share_in_time(self.work, self.rule(rule), capacities)
 
     def standard(self, in_time: float) -> ServiceLevel:
-        """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
+        """Return the service level: ``in_time`` per cent on time, and no wait much longer than today."""
         return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: ServiceLevel) -> Need:
@@ -141,7 +141,7 @@ class WholeJobs:
         return self.outcome(rule, capacities).total_in_time
 
     def standard(self, in_time: float) -> ServiceLevel:
-        """Return the service level: ``in_time`` per cent on time, with waits hardly longer than today's."""
+        """Return the service level: ``in_time`` per cent on time, and no wait much longer than today."""
         return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: ServiceLevel) -> Need:

@@ -70,7 +70,7 @@ class Queues(Dynamics):
 
     @cached_property
     def patience(self) -> np.ndarray | None:
-        """Deadline (N,) of demand in steps, including the arrival step; None if there are no deadlines.
+        """Each agent's deadline (N,) in steps, including the arrival step; None if there are no deadlines.
 
         Raises:
             ConfigurationError: a deadline is under one step, or cannot be converted to steps.
