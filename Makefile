@@ -1,16 +1,16 @@
 # `make` alone lists the commands. Needs make and Python 3.11 or newer, nothing else; everything is installed into
-# VENV (.venv unless told otherwise), once, and again only when the requirements change.
+# VENV (.venv by default), and reinstalled only when the requirements change.
 
 VENV ?= .venv
 SERVERS ?= $(VENV)/servers
 ARGS ?=
 CONFIG ?=
 TESTS ?= tests
-# cpu or gpu; auto takes the GPU build of torch only where there is an NVIDIA driver.
+# cpu or gpu; auto installs the GPU build of torch only if there is an NVIDIA driver.
 TORCH_BUILD ?= auto
 # Many tests wait for other processes, so the whole suite runs in three processes.
 BESIDE ?= $(if $(filter tests,$(TESTS)),-n 3 --dist loadfile --durations=25)
-# Tests that are named in TESTS run whatever their tier.
+# Tests named in TESTS run regardless of their tier.
 fast_tier := $(if $(filter tests,$(TESTS)),-m "smoke or not slow")
 
 # The first interpreter that is new enough; `make PYTHON=/path/to/python3.12 run` chooses another one.
@@ -53,10 +53,10 @@ $(installed_dev): requirements-dev.txt $(installed)
 	@$(pip) -r requirements-dev.txt
 	@touch $@
 
-install: $(installed)  ## install what the project runs on into .venv; TORCH_BUILD=cpu or gpu chooses the build of torch
-install-dev: $(installed_dev)  ## install that and what tests and linters need
+install: $(installed)  ## install the runtime dependencies into .venv; TORCH_BUILD=cpu or gpu selects the torch build
+install-dev: $(installed_dev)  ## also install the test and lint dependencies
 
-install-servers: debian-servers conda-servers  ## as root, install what tests need besides; put SERVERS/bin on PATH
+install-servers: debian-servers conda-servers  ## as root, install the servers that tests need; put SERVERS/bin on PATH
 debian-servers:
 	@apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends \
 		iproute2 procps openssh-client openssh-server rsync redis-server slurm-wlm munge > /dev/null
@@ -66,7 +66,7 @@ conda-servers:
 run: $(installed)  ## train agents on real GPU demand and let them learn as Ray actors; CONFIG=market, edge or my.yaml trains and compares, with ARGS="--environment.num_agents 20"
 	@$(bin)/python -m camac_dra.run $(if $(CONFIG)$(ARGS),--config "$(or $(CONFIG),market)" $(ARGS))
 
-doctor: $(installed)  ## say what on this machine would fail, and how to fix it
+doctor: $(installed)  ## check this machine for problems and suggest fixes
 	@$(bin)/python -m camac_dra.run doctor
 
 test: $(installed_dev)  ## run the fast tests; TESTS=tests/utils runs all tests there, ARGS=-x is passed to pytest
@@ -84,7 +84,7 @@ check: test test-slow lint-and-cluster  ## run all tests, and check format, lint
 lint-and-cluster: $(installed_dev)
 	@$(MAKE) --no-print-directory --keep-going --jobs 2 --output-sync lint test-cluster
 
-lint: $(installed_dev)  ## check format, lint, types and layers; all four run, whichever fails
+lint: $(installed_dev)  ## check format, lint, types and layers; all four run even if one fails
 	@failed=0; \
 	$(bin)/ruff format --check $(code) || failed=1; \
 	$(bin)/ruff check $(code) || failed=1; \
@@ -95,25 +95,25 @@ lint: $(installed_dev)  ## check format, lint, types and layers; all four run, w
 layers: $(installed_dev)  ## check that imports run one way
 	@$(bin)/lint-imports --no-cache
 
-format: $(installed_dev)  ## format the code and fix what the linter can fix
+format: $(installed_dev)  ## format the code and apply the linter's automatic fixes
 	@$(bin)/ruff check --fix-only $(code)
 	@$(bin)/ruff format $(code)
 
-bench: $(installed_dev)  ## run the benchmarks in their quick form
+bench: $(installed_dev)  ## run a short version of each benchmark
 	@for f in experiments/benchmarks/[a-z]*.py experiments/benchmarks/scenarios/*.py; do echo "== $$f"; $(bin)/python $$f --quick || exit 1; done
 
-measurements: $(installed_dev)  ## as root, make every figure in the docs anew, into runs/measurements; resumes if stopped
+measurements: $(installed_dev)  ## as root, rerun every measurement in the docs, into runs/measurements; resumes if stopped
 	@PATH="$$PATH:$(abspath $(SERVERS))/bin" $(MAKE) --no-print-directory \
 		-f experiments/benchmarks/measurements.mk PYTHON=$(bin)/python
 
-configs: $(installed)  ## write docs/settings.md and the JSON schema for editors anew from the typed schema
+configs: $(installed)  ## regenerate docs/settings.md and the editors' JSON schema from the typed schema
 	@$(bin)/python -m camac_dra.utils settings --output docs/settings.md
 	@$(bin)/python -m camac_dra.utils schema --output rllib_configs/schema.json
 
 docs: $(installed_dev)  ## regenerate the API reference in docs/api from the docstrings
 	@$(bin)/python docs/generate_api.py
 
-clean:  ## remove caches and build outputs; runs and .venv stay
+clean:  ## remove caches and build outputs; keep runs and .venv
 	@rm -rf build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage htmlcov
 	@find . -name __pycache__ -type d -not -path './$(VENV)/*' -prune -exec rm -rf {} +
 

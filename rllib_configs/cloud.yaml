@@ -15,7 +15,7 @@ environment:
     cpu: 2800  # cores
     memory: 12900  # GiB
     gpu: 163
-  max_episode_length: 270  # pods, enough to ask for all GPUs
+  max_episode_length: 270  # pods, enough to request all GPUs
   dynamics:
     kind: cloud
     options:
@@ -29,15 +29,15 @@ environment:
   max_multiple: null
 
 model:
-  type: evolution  # a bad placement only costs much later, so whole episodes are scored
-  hidden_sizes: []  # a bid is a weighted sum of what a host sees
+  type: evolution  # the cost of a bad placement comes much later, so whole episodes are scored
+  hidden_sizes: []  # a bid is a weighted sum of a host's features
   learning_rate: 0.1
 
 training:
   num_episodes: 7680
   num_envs: 256
   spread: 0.2
-  normalize_observations: false  # they are of order one
+  normalize_observations: false  # already on a unit scale
   evaluation_interval: 10
   evaluation_episodes: 40
 
@@ -47,8 +47,8 @@ sizes:
       num_agents: 1213
       resource_limits: {cpu: 107018, memory: 492020, gpu: 6212}
       max_episode_length: 8800
-  # Hosts learn the value of winning a pod: nearly as good, in a quarter of the time. The spread is that
-  # of evolution, back at its default.
+  # Hosts learn the value of winning a pod: nearly as good, in a quarter of the time. `spread` applies only
+  # to evolution, so it is reset to its default.
   auction:
     model: {type: auction, hidden_sizes: [32], learning_rate: 0.001, gamma: 1.0}
     training: {num_episodes: 1280, num_envs: 128, gae_lambda: 1.0, spread: 0.1}

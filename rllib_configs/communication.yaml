@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# The default problem with agents that see themselves only, and learn what to tell each other: eight numbers to each
+# The default problem with agents that observe only themselves, and learn to send messages: eight numbers to each
 # neighbour per decision. Other settings keep their defaults (docs/settings.md).
 
 model:

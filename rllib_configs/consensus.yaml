@@ -3,7 +3,7 @@
 # and requests an amount that fits. Other settings keep their defaults (docs/settings.md).
 
 environment:
-  action_type: multi_discrete  # patience and priority differ from resource to resource
+  action_type: multi_discrete  # patience and priority differ between resources
 
 coordination:
   protocol: distributed_consensus

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # The most commonly changed settings, at their defaults. Your own file needs only the ones that differ.
-# docs/settings.md has every setting, with its default and the values it takes.
+# docs/settings.md has every setting, with its default and its allowed values.
 
 about:
   problem: Ten teams share a cluster; demand and prices change with the hour, and queues are short.
@@ -16,7 +16,7 @@ environment:  # the agents and the resources that they share
     bandwidth: 10000.0
   max_episode_length: 200  # steps
 
-  # Where demand comes from: synthetic, replay (a trace of your own) or sessions (jobs with deadlines). For a trace:
+  # Where demand comes from: synthetic, replay (your own trace) or sessions (jobs with deadlines). For a trace:
   #   dynamics: {kind: replay, replay: {demand: my.csv}}
   dynamics:
     kind: synthetic
@@ -32,7 +32,7 @@ environment:  # the agents and the resources that they share
   action_type: discrete  # one level for all resources; multi_discrete: one for each; continuous: any amount
 
 model:
-  # Learned by PPO: actor_critic, attention, gnn, communication, or the path of a class of your own.
+  # Learned by PPO: actor_critic, attention, gnn, communication, or the path of your own class.
   # Others: policy_gradient, dqn, sac; and market, the best one here: see market.yaml.
   type: actor_critic
   hidden_sizes: [128, 128]  # units per layer
@@ -43,15 +43,15 @@ training:
   num_episodes: 1600
   time_limit: null  # seconds; null: none
   seed: 0
-  num_workers: 0  # processes that sample; 0: the main process does
-  num_gpus: 0  # to learn on; 0: the processor
+  num_workers: 0  # sampling processes; 0: sample in the main process
+  num_gpus: 0  # for learning; 0: use the CPU
   batch_size: 2048  # agent-steps per update
   evaluation_interval: 20  # iterations
-  evaluation_episodes: 20  # which training never sees
+  evaluation_episodes: 20  # held out from training
   output_dir: runs
   name: null  # of the run's folder; null: date, time and seed
 
 coordination:
   # How agents agree on their requests: distributed_consensus, gossip or centralized; none: they do not.
   protocol: none
-  message_timeout: 5.0  # seconds that a decision may take where agents are deployed
+  message_timeout: 5.0  # seconds allowed per decision in a deployment

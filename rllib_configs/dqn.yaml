@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# The default problem by Q-learning with replay (Mnih et al. 2015; double, dueling). What is left out has the defaults of
-# this algorithm; other settings keep their defaults (docs/settings.md).
+# The default problem with Q-learning and replay (Mnih et al. 2015; double, dueling). Other settings keep this
+# algorithm's defaults or the general ones (docs/settings.md).
 
 model:
   type: dqn

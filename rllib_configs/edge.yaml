@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# Edge computing: in every second each user sends its tasks to one of the servers in reach. Scenario, data and
+# Edge computing: every second, each user sends its tasks to one of the servers in range. Scenario, data and
 # results: docs/scenarios/edge.md. This is a small part of a city; --size full is Melbourne's centre.
 
 about:
@@ -12,7 +12,7 @@ environment:
   agent_prefix: user
   num_resources: 32  # servers
   resource_limits:
-    server_0: 1000.0  # ms of processor time in a second; the others have the same on average
+    server_0: 1000.0  # ms of CPU time per second; the others have the same on average
   max_episode_length: 100  # seconds
   dynamics:
     kind: edge
@@ -24,7 +24,7 @@ environment:
   holding_cost: 0.0  # there are no queues: tasks not finished within the second are dropped
   loss_cost: 0.0
   observation_type: field
-  action_size: 6  # the nearest servers, of which a user chooses one
+  action_size: 6  # a user chooses one of this many nearest servers
 
 model:
   type: choice

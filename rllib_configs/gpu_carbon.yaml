@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # The main job: 16 real GPU teams move their large jobs to the hours with the least carbon. Agents train on May,
-# then work through twelve weeks of summer. docs/learning.md has the results and the assumptions.
+# then run through twelve weeks of summer. docs/learning.md has the results and the assumptions.
 
 environment:
   # An agent is one team's jobs of one size. Two teams have jobs of one size only.
@@ -10,7 +10,7 @@ environment:
     vcSoL / small, vcTJs / large, vcTJs / small, vccaA / large, vccaA / small, vcdI0 / large, vcdI0 / small,
     vcgkz / large, vcgkz / small, vchbv / large, vchbv / small, vcira / large, vcpDC / large, vcpDC / small,
     vcvlY / large, vcvlY / small]
-  # ASSUMED: large jobs must run within 12 hours, small ones at once.
+  # ASSUMED: large jobs must run within 12 hours, small ones immediately.
   patience: {
     vc3sl / large: 12, vc3sl / small: 1, vc6YE / large: 12, vc6YE / small: 1, vc8Sj / large: 12,
     vc8Sj / small: 1, vcJLV / large: 12, vcJLV / small: 1, vcJkd / small: 1, vcLJZ / large: 12,
@@ -32,9 +32,9 @@ environment:
   dynamics:
     kind: gpu_carbon
     options:
-      year: 2021  # of the carbon; or 2019
+      year: 2021  # of the carbon data; or 2019
       watts: 400  # ASSUMED, for a busy GPU
-      evaluation:  # twelve weeks from 1 June, with days of demand that training never sees
+      evaluation:  # twelve weeks from 1 June, with held-out days of demand
         first_day: 31
         days: 84
         episode_length: 2016

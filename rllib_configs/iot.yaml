@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# Radio channels: in every quarter of an hour each node of a sensor network chooses a channel and how much of its time
+# Radio channels: every 15 minutes, each node of a sensor network chooses a channel and how much of its time
 # to ask for. Scenario, data and results: docs/scenarios/iot.md. --size full is the testbed.
 
 about:
@@ -12,13 +12,13 @@ environment:
   agent_prefix: node
   num_resources: 4
   resource_limits:
-    channel_0: 1000.0  # packets in a quarter of an hour, as on the others
+    channel_0: 1000.0  # packets per 15 minutes, the same on every channel
   max_episode_length: 96  # a day
   dynamics:
     kind: iot
     options:
       load: 0.7  # mean demand as a share of all channels' time
-      battery: 30.0  # quarters of an hour that a full battery lasts
+      battery: 30.0  # battery life, in 15-minute steps
   contention: 1.0  # channel time lost to collisions, per unit of overload
   holding_cost: 0.0
   loss_cost: 0.0
@@ -39,4 +39,4 @@ training:
 sizes:
   full:
     environment: {num_agents: 50, num_resources: 16, action_size: 33}
-    training: {evaluation_episodes: 10, evaluation_time_limit: 900.0}  # the best schedule takes most of it
+    training: {evaluation_episodes: 10, evaluation_time_limit: 900.0}  # mostly spent on finding the best schedule

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# A job shop: 15 orders go through 10 machines, each on a route of its own, and bid for the next machine on it.
+# A job shop: 15 orders go through 10 machines, each on its own route, and bid for the next machine on it.
 # Routes and times are redrawn in every episode; the trained policy is evaluated on published instances with known
 # optima. Scenario, baselines and results: docs/scenarios/manufacturing.md.
 
@@ -23,7 +23,7 @@ environment:
     machine_7: 1
     machine_8: 1
     machine_9: 1
-  max_episode_length: 150  # decisions; there are at most as many as operations, and some more where machines fail
+  max_episode_length: 150  # decisions; at most one per operation, plus a few if machines fail
   dynamics:
     kind: manufacturing
     options:
@@ -43,14 +43,14 @@ environment:
 
 model:
   type: evolution  # the makespan is known only at the end, so whole episodes are scored
-  hidden_sizes: []  # a bid is a weighted sum of what an order sees
+  hidden_sizes: []  # a bid is a weighted sum of an order's features
   learning_rate: 0.1
 
 training:
   num_episodes: 20480
   num_envs: 256
   spread: 0.2
-  normalize_observations: false  # they are of order one
+  normalize_observations: false  # already on a unit scale
   evaluation_interval: 10
   evaluation_episodes: 20
 

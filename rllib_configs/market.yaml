@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# The default problem with agents that learn what waiting is worth, and trade: docs/market.md. Other settings keep their
+# The default problem with agents that learn the value of waiting, and trade: docs/market.md. Other settings keep their
 # defaults (docs/settings.md).
 
 model:
@@ -11,4 +11,4 @@ training:
   num_episodes: 800
 
 coordination:
-  protocol: distributed_consensus  # how agents hear each other's bids once they are deployed
+  protocol: distributed_consensus  # how deployed agents exchange their bids

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# The default problem with continuous requests, by soft actor-critic (Haarnoja et al. 2018). What is left out has the
-# defaults of this algorithm; other settings keep their defaults (docs/settings.md).
+# The default problem with continuous requests and soft actor-critic (Haarnoja et al. 2018). Other settings keep this
+# algorithm's defaults or the general ones (docs/settings.md).
 
 model:
   type: sac

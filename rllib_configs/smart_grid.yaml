@@ -1,8 +1,8 @@
 # yaml-language-server: $schema=schema.json
-# Charging stations share a site's power: a transformer, and two panels behind it. Real charging sessions of Caltech and
+# Charging stations share a site's power: a transformer, and two panels behind it. Real charging sessions from Caltech and
 # the real marginal emission rate of their grid: trained on May to August 2019, tested on the same months of 2021. The
 # scenario and its results: docs/scenarios/smart_grid.md. Here power is short; --size full is the site as
-# it was built, --size tariff has time-of-use prices beside the emissions.
+# it was built, --size tariff has time-of-use prices as well as emissions.
 
 about:
   problem: Charging stations share a site's power and wait for cleaner hours, while cars may leave any time.
@@ -43,10 +43,10 @@ environment:
       # and observes its plan for the current slot. Its action is the assumed probability that the car stays for
       # another slot: the lower that is, the less charging is deferred.
       plan:
-        stay: 0.994  # how often sessions of 2019 did stay
+        stay: 0.994  # the observed probability in 2019
         worth: 16.0
-        # A narrow band around that. With a wide one (0.985 to 0.997) rewards hardly tell energy given up from
-        # emissions saved, and every seed settles somewhere else between 99.2 and 99.9 % of the energy.
+        # A narrow band around that. With a wide one (0.985 to 0.997) lost energy and saved emissions nearly
+        # cancel in the reward, and each seed settles at a different point between 99.2 and 99.9 % of the energy.
         choices: [0.9935, 0.994, 0.9945, 0.995]
       shuffle_prices: true
       service_order: experience
@@ -56,11 +56,11 @@ environment:
         capacity_range: [0.35, 0.35]  # fewer cars came: 14 kW, and 5.8 kW for each panel
   contention: 0.0
   # When power is short, the session with the least slack goes first. Announced departures are corrected by how long sessions of
-  # the last two weeks stayed: in 2019 longer than announced, in 2021 less.
+  # the last two weeks stayed: longer than announced in 2019, shorter in 2021.
   mechanism: first_come
   backlog_limit: null
-  # The holding cost per slot is roughly the expected loss from a sudden departure. A large cost of the
-  # loss itself has the same mean, but a variance that drowns out the savings from waiting for cleaner hours.
+  # The holding cost per slot is roughly the expected loss from a sudden departure. A large penalty on
+  # the loss itself has the same mean, but a variance that drowns out the savings from waiting for cleaner hours.
   holding_cost: 0.04
   loss_cost: 1.0
   credit: individual
@@ -91,6 +91,6 @@ sizes:
     environment:
       resource_limits: {power: 150.0}
       dynamics: {sessions: {evaluation: {capacity_range: [1.0, 1.0]}}}
-  tariff:  # of Southern California Edison for charging, June 2019, in dollars: one counts as much as a kg of CO2
+  tariff:  # Southern California Edison's charging tariff, June 2019, in dollars; a dollar counts as a kg of CO2
     environment:
       dynamics: {sessions: {tariff: {0: 0.13, 16: 0.5, 21: 0.13}}}

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# Three stages of a supply chain order from each other, and the last one has the product made: or-gym's published problem
+# Three stages of a supply chain order from each other, and the last one from the factory: or-gym's published problem
 # InvManagement-v1, in which unmet demand is lost. See docs/scenarios/supply_chain.md.
 
 about:
@@ -10,28 +10,28 @@ about:
 environment:
   agent_names: [retailer, distributor, manufacturer]
   num_resources: 1
-  resource_limits: {transport: 270}  # units that all suppliers together can send in a period: as many as they can make
+  resource_limits: {transport: 270}  # units that all suppliers together can send per period: their total production capacity
   max_episode_length: 30  # periods
   dynamics:
     kind: supply_chain
     options:
       lost_sales: true
       demand: 20  # customers' mean demand per period, Poisson
-      # The stages from the customers upwards.
+      # One entry per stage, from the retailer upstream.
       stock: [100, 100, 200]  # at the start
       lead_time: [3, 5, 10]  # periods
-      capacity: [100, 90, 80]  # most that the supplier sends in a period
+      capacity: [100, 90, 80]  # the supplier's maximum shipment per period
       holding_cost: [0.15, 0.10, 0.05]  # per unit and period
       shortage_cost: 0.10
       price: 2.00
       material_cost: 0.50
       discount: 0.97
-  # Profit is what counts: costs are in money already.
+  # The objective is profit: costs are already in money.
   holding_cost: 1.0
   loss_cost: 0.0
   contention: 0.0
   observation_type: field
-  action_type: continuous  # a share of what the supplier has
+  action_type: continuous  # a share of the supplier's stock
   max_multiple: null
 
 model:
@@ -43,7 +43,7 @@ training:
   num_episodes: 102400
   num_envs: 512
   spread: 0.1
-  normalize_observations: false  # they are of order one
+  normalize_observations: false  # already on a unit scale
   evaluation_interval: 20
   evaluation_episodes: 64
 

@@ -1,5 +1,5 @@
-# The command behind each measured figure in the docs; `make measurements` runs them all.
-# At the end, it lists the targets that were missed, parts that were not run, and trainings that were cut short.
+# The command behind each measurement in the docs; `make measurements` runs them all.
+# At the end, it lists missed targets, skipped parts, and training runs that were cut short.
 # A measurement is done once its NAME.txt is in OUT, so a second call resumes. Delete the file to repeat it.
 
 PYTHON ?= python
