@@ -83,8 +83,7 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
     if seconds is not None and readings and not _is_multiple(seconds, grid.seconds):
         raise TraceError(
             f"--step: must be a multiple of the time between readings ({_format_duration(grid.seconds)}), "
-            "got "
-            f"{_format_duration(seconds)}"
+            f"got {_format_duration(seconds)}"
         )
     if seconds is not None and seconds > 2.0 * _session_step(grid, rows, roles.when.unit):
         notes.append("Steps are longer than many sessions, so peak power is understated.")
@@ -143,8 +142,7 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     if demand.first_month is not None:
         raise TraceError(
             f"--step: cannot be set to {_format_duration(seconds)}, because the table has monthly steps. "
-            "Omit the "
-            "option"
+            "Omit the option"
         )
     if demand.step_seconds is None or demand.step_seconds == seconds:
         return replace(demand, step_seconds=seconds)
@@ -158,8 +156,7 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     if steps < MIN_STEPS:
         raise TraceError(
             f"--step: a length of {_format_duration(seconds)} leaves too few steps ({steps}); at least "
-            f"{MIN_STEPS} "
-            "are needed"
+            f"{MIN_STEPS} are needed"
         )
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
         raise TraceError(
@@ -169,8 +166,7 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     if rest:
         notes.append(
             f"The last {rest:,} of the table's own steps do not fill a whole step of "
-            f"{_format_duration(seconds)}: "
-            "left out."
+            f"{_format_duration(seconds)}: left out."
         )
     gaps = demand.gaps & demand.has_gaps
     known = (~gaps[: steps * parts]).reshape(steps, parts).sum(axis=1)  # (T,)

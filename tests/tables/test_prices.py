@@ -217,7 +217,7 @@ def test_price_column_is_chosen_for_each_resource(
     [
         (
             dated(range(96), "2024-06-01"),
-            "2024-06-01 00:00 to 2024-06-04 23:00.* 2024-03-01 00:00 to 2024-03-04 23:00",
+            "2024-06-01 00:00 to 2024-06-04 23:00.*2024-03-01 00:00 to 2024-03-04 23:00",
         ),
         (dated([0, -1] * 48), "all prices are zero or negative"),
         (["hour,north,south", "0,1,2", "12,3,4"], "'north' or 'south'. Select one with --price_column"),

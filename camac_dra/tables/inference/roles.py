@@ -4,7 +4,7 @@ If another choice is nearly as good, it is recorded as an alternative, so that t
 
 Demand is a difference if the table has free units and a capacity, or meter readings at the start and end of
 a session (OCPP). If the heading next to a capacity does not say whether units are free or in use, both
-readings are offered. In a log without amounts, each row counts as 1. So does a job whose only amount is a
+choices are offered. In a log without amounts, each row counts as 1. So does a job whose only amount is a
 statistic, such as its average memory, which is offered as the alternative.
 
 Shapes: J rows.
