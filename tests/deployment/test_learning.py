@@ -259,7 +259,7 @@ def test_price_aware_baselines_run_work_immediately_without_a_price(
 
 
 @pytest.mark.slow
-def test_due_work_runs_even_if_the_price_exceeds_the_lateness_penalty(trained: Path) -> None:
+def test_work_at_its_deadline_runs_even_at_a_very_high_price(trained: Path) -> None:
     class Expensive(MeasuredPlant):
         def measure(self) -> Measurement:
             return Measurement(np.ones((3, 1)), price=np.array([50.0]))

@@ -39,7 +39,9 @@ class TestAgainstEvaluation:
         ],
         ids=["ring", "all", "late", "later", "nearest"],
     )
-    def test_decisions_are_bit_identical(self, problem: dict[str, Any], per_actor: int) -> None:
+    def test_host_requests_are_bit_identical_to_evaluation(
+        self, problem: dict[str, Any], per_actor: int
+    ) -> None:
         config = communication_config(**problem)
         policy = communication_policy(config)
         env = VectorEnvironment(config.environment, 1, autoreset=True)

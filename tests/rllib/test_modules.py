@@ -31,7 +31,7 @@ def build_module(
 
 
 @pytest.mark.parametrize(
-    ("name", "space", "size", "possible_ones"),
+    ("name", "space", "size", "valid_actions"),
     [
         ("PPO", spaces.Discrete(4), 4, {(1,), (3,)}),
         ("DQN", spaces.Discrete(4), 4, {(1,), (3,)}),

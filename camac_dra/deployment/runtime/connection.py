@@ -106,8 +106,7 @@ def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: boo
         remedy = 'add --price FILE, or have the plant report one (for HTTP, as "price" in the response)'
         if environment.observation_type == "slack" and not baseline:
             raise ConfigurationError(
-                "--plant: reports no price, but these agents were trained to respond to prices. To fix "
-                f"this, {remedy}"
+                f"--plant: reports no price, but these agents were trained to respond to prices; {remedy}"
             )
         _log.warning("This problem has a price trace, but the plant reports no price: %s", remedy)
 
