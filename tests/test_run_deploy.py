@@ -183,8 +183,8 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
         (["--steps", "0"], "--steps: must be at least 1, got 0"),
         (["--protocol", "gosip"], "coordination.protocol"),
         (["--interval", "inf"], "--interval must be a finite number of seconds of at least 0, got inf"),
-        (["--plant", "no.such.thing"], "--plant: must be the dotted path of a function"),
-        (["--plant", f"{PLANTS}.no_such_plant"], "--plant: must be the dotted path of a function"),
+        (["--plant", "no.such.thing"], "--plant: cannot import .* Pass the dotted path"),
+        (["--plant", f"{PLANTS}.no_such_plant"], "--plant: cannot import .* Pass the dotted path"),
         (
             ["--plant", f"{PLANTS}.returns_none"],
             r"returns_none\(environment, seed\) must return a Plant, .* got None",
