@@ -96,7 +96,7 @@ def test_equivalent_layouts_give_the_same_quotas(text: str) -> None:
         ("team,gpus|maps,60%|ads,40%", "line 2: 'maps'.* got '60%'"),
         ("team,quota|maps,12 CPUs|ads,8 CPUs", "got '12 CPUs'"),
         ("team,gpus|maps,unlimited|ads,unlimited", "Each team needs a numeric quota"),
-        ("team,quota|maps,12Gi|ads,8Gi", "'12Gi' is out of scale"),
+        ("team,quota|maps,12Gi|ads,8Gi", "got '12Gi'"),
         ("team;gpus|maps;1.200|ads;8", "thousands"),
         ("team,gpus|a,1|b,1|c,1|d,1|maps,12|ads,8,new", "no row for team 'ads'.* line 7"),
     ],
