@@ -212,7 +212,7 @@ def test_ci_script_runs_every_step_and_fails_if_any_step_fails(
     result = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
     assert (result.returncode == 0) == (failing == "nothing")
     done = {line.strip() for line in result.stdout.splitlines()} & parts
-    assert done == ({"install-dev"} if failing == "install-dev" else parts)
+    assert done == ({"install-dev", "install-servers"} if failing == "install-dev" else parts)
 
 
 def test_make_check_runs_all_tests_and_linters(root: Path, tmp_path: Path) -> None:
