@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra import __version__
 from camac_dra.utils.machine import commit_of, made_by, provenance
 
 
@@ -64,7 +65,7 @@ def test_installed_packages_know_the_commit_they_were_built_from(root: Path, tmp
         capture_output=True,
         text=True,
     )
-    assert ran.stdout == "camac-dra 0.1.0 (0123456)\n", ran.stderr
+    assert ran.stdout == f"camac-dra {__version__} (0123456)\n", ran.stderr
 
 
 def test_commit_of_detects_the_commit_and_uncommitted_changes(
