@@ -21,9 +21,9 @@ YAML = [
     ("", "the file is empty"),
     ("   \n\t\n", "the file is empty"),
     ("# nothing\n", "only comments"),
-    ("just words", "must hold a mapping of sections at its top level, got 'just words'"),
-    ("- 1\n- 2\n", r"must hold a mapping of sections at its top level, got \[1, 2\]"),
-    ("42", "must hold a mapping of sections at its top level, got 42"),
+    ("just words", "must contain a mapping of sections at its top level, got 'just words'"),
+    ("- 1\n- 2\n", r"must contain a mapping of sections at its top level, got \[1, 2\]"),
+    ("42", "must contain a mapping of sections at its top level, got 42"),
     ("null", "mapping of sections"),
     ("environment: [", "not valid YAML"),
     ("environment: {num_agents: 3", "not valid YAML"),
@@ -31,20 +31,20 @@ YAML = [
     ("environment: 3\n---\nmodel: 3\n", "not valid YAML"),
     ("a: *nobody\n", "not valid YAML: found undefined alias"),
     ("environment: '\x07'", "not valid YAML"),
-    ("a: &a [*a]\n", "nested at most 50"),
-    ("[" * 60 + "]" * 60, "nested at most 50"),
-    ("[" * 5000, "nested at most 50|not valid YAML"),
+    ("a: &a [*a]\n", "nested more than 50"),
+    ("[" * 60 + "]" * 60, "nested more than 50"),
+    ("[" * 5000, "nested more than 50|not valid YAML"),
     (
         "a: &a [1,1,1,1,1,1,1,1]\nb: &b [*a,*a,*a,*a,*a,*a,*a,*a]\nc: &c [*b,*b,*b,*b,*b,*b,*b,*b]\n"
         "d: &d [*c,*c,*c,*c,*c,*c,*c,*c]\ne: &e [*d,*d,*d,*d,*d,*d,*d,*d]\nf: [*e,*e,*e,*e,*e,*e,*e,*e]\n",
-        "at most 200000 entries",
+        "more than 200000 entries",
     ),
     # Keys
     ("? [1, 2]\n: 3\n", "line 1, column 3: not valid YAML: a key must be a name, got a list"),
     ("environment:\n  ? {a: 1}\n  : 3\n", "a key must be a name, got a mapping"),
     ("environment:\n  ? [[1]]\n  : 3\n  ? [[1]]\n  : 3\n", "a key must be a name, got a list"),
     ("environment: {[1]: 2}\n", "a key must be a name, got a list"),
-    ("1: 2\n", "must be a string, got 1: put it in quotes"),
+    ("1: 2\n", "must be a string, got 1. Put it in quotes"),
     ("null: 2\n", "must be a string, got null"),
     ("environment: {true: 2}\n", "must be a string, got true"),
     ("environment: {num_agents: 3, num_agents: 4}\n", "'num_agents' is given twice, first in line 1"),
@@ -64,16 +64,16 @@ YAML = [
     ("environment: !!python/object/apply:os.system ['echo']\n", "could not determine a constructor"),
     ("environment: !mine 3\n", "could not determine a constructor"),
     # Numbers
-    (f"environment: {{num_agents: {NINES}}}\n", "a whole number must be below 2.63, got one of 5000 digits"),
-    (f"environment: {{num_agents: 0x{NINES}}}\n", "a whole number must be below 2.63"),
-    (f"environment: {{contention: {NINES}}}\n", "a whole number must be below 2.63, got one of 5000 digits"),
+    (f"environment: {{num_agents: {NINES}}}\n", "5000 digits is too large. Integers must be below 2.63"),
+    (f"environment: {{num_agents: 0x{NINES}}}\n", "Integers must be below 2.63"),
+    (f"environment: {{contention: {NINES}}}\n", "5000 digits is too large. Integers must be below 2.63"),
     (f"environment: {{contention: {NINES}.5}}\n", "contention: must be a number of at least 0, got inf"),
     ("environment: {num_agents: 1e300}\n", r"num_agents: must be a whole number of at least 1, got 1e\+300"),
     ("environment: {seed: 4294967296}\n", "environment.seed: must be a whole number from 0 to 4294967295"),
     ("environment:\n  num_agents: -3\n", r"must be a whole number of at least 1, got -3 \(line 2\)"),
     ("environment: {num_agents: 0}\n", "num_agents: must be a whole number of at least 1, got 0"),
     ("environment: {num_agents: 2.5}\n", "num_agents: must be a whole number of at least 1, got 2.5"),
-    ("environment: {num_agents: '3'}\n", r"got '3' \(a string: remove the quotes\)"),
+    ("environment: {num_agents: '3'}\n", r"got '3' \(this is a string; remove the quotes\)"),
     ("environment: {num_agents: true}\n", "num_agents: must be a whole number of at least 1, got true"),
     ("environment: {num_agents: [3]}\n", r"num_agents: must be a whole number of at least 1, got \[3\]"),
     ("environment: {contention: .nan}\n", "contention: must be a number of at least 0, got nan"),
@@ -96,7 +96,7 @@ YAML = [
     ("training: {clip_param: 1e300}\n", "training.clip_param: must be a number above 0, got inf"),
     ("model: {gamma: 1.5}\n", "model.gamma: must be a number from 0 to 1, got 1.5"),
     ("model: {learning_rate: 0}\n", "model.learning_rate: must be a number above 0, got 0"),
-    ("model: {type: market, hidden_sizes: []}\n", "model.hidden_sizes: must be a list of at least 1"),
+    ("model: {type: market, hidden_sizes: []}\n", "model.hidden_sizes: must have at least one layer"),
     ("model: {hidden_sizes: 64}\n", "model.hidden_sizes: must be a list"),
     ("model: {hidden_sizes: [64, 0]}\n", "model.hidden_sizes.1: must be a whole number of at least 1, got 0"),
     # Settings that need too much memory or time
@@ -115,7 +115,7 @@ YAML = [
     ),
     (
         "environment: {max_episode_length: 1000000000000}\n",
-        "environment.max_episode_length 10+: .* years until there is",
+        "environment.max_episode_length 10+: .* years to produce a first",
     ),
     ("environment: {message_delay: 1000000000000}\n", "environment.message_delay 10+.0: .*memory"),
     ("model: {hidden_sizes: [10000000, 10000000]}\n", "model.hidden_sizes .*memory"),
@@ -134,9 +134,9 @@ YAML = [
     ("training: {num_workers: 500}\n", "training.num_workers 500: .*memory"),
     ("training: {num_workers: 1000000000}\n", "training.num_workers 1000000000.*memory"),
     ("training: {num_learners: -1}\n", "training.num_learners: must be a whole number of at least 0, got -1"),
-    ("training: {sampler: best}\n", "training.sampler: .* one of array, stock or left out, got 'best'"),
+    ("training: {sampler: best}\n", "training.sampler: .* 'array' or 'stock', got 'best'"),
     ("training: {torch_threads: 10000}\n", "training.torch_threads 10000: .*memory"),
-    ("training: {num_epochs: 1000000000}\n", "training.num_epochs 1000000000: .* years until there is"),
+    ("training: {num_epochs: 1000000000}\n", "training.num_epochs 1000000000: .* years to produce a first"),
     ("training: {evaluation_episodes: 1000000000}\n", "training.evaluation_episodes 1000000000: .*memory"),
     (
         "model: {type: dqn}\ntraining: {replay_buffer_size: 1e12}\n",
@@ -144,36 +144,39 @@ YAML = [
     ),
     (
         "coordination: {protocol: gossip, rounds: 0}\n",
-        "coordination.rounds: .* at least 1 or left out, got 0",
+        "coordination.rounds: .* at least 1, got 0. This setting is now ignored",
     ),
     # Settings that contradict each other, or the problem
     ("environment: {num_resources: 1}\n", "num_resources: must be at least the number of resource_limits"),
     ("environment: {topology: hexagon}\n", "environment.topology: must be one of fully_connected, ring"),
-    ("environment: {topology: graphml}\n", "topology_options.file: is needed with topology 'graphml'"),
+    ("environment: {topology: graphml}\n", "topology_options.file: is required when topology is 'graphml'"),
     (
         "environment: {topology: graphml, topology_options: {file: no.xml}}\n",
-        "must be a file, got 'no.xml', which does not exist",
+        "the file 'no.xml' does not exist",
     ),
     ("environment: {mechanism: propotional}\n", "Did you mean 'proportional'?"),
     ("environment: {weights: [1.0]}\n", r"environment.weights: must have num_agents \(10\) entries, got 1"),
     ("environment: {constraints: {num_groups: 11}}\n", r"must be at most num_agents \(10\), got 11"),
     (
         "environment: {constraints: {groups: [{name: a, agents: [99], limits: {cpu: 1}}]}}\n",
-        "must be an agent, 0 to 9 or agent_0 to agent_9, got 99",
+        r"must be an agent index \(0 to 9\) or id \(agent_0 to agent_9\), got 99",
     ),
     (
         "environment: {constraints: {groups: [{name: a, agents: [agent_99], limits: {cpu: 1}}]}}\n",
-        "must be an agent, 0 to 9 or agent_0 to agent_9, got 'agent_99'",
+        r"must be an agent index \(0 to 9\) or id \(agent_0 to agent_9\), got 'agent_99'",
     ),
-    ("environment: {constraints: {agent_limits: {gpu: 1}}}\n", "must be a resource, one of cpu, memory"),
+    ("environment: {constraints: {agent_limits: {gpu: 1}}}\n", "one of the resources .cpu, memory"),
     ("environment: {reward_fn: nowhere}\n", "reward_fn: must be a dotted path"),
-    ("environment: {reward_fn: no.such.thing}\n", "reward_fn: must be the dotted path of a function"),
+    ("environment: {reward_fn: no.such.thing}\n", "reward_fn: cannot import 'no.such.thing'"),
     (
         "environment: {factory: no.such.maker, max_episode_length: 5}\n",
         "environment.factory: .*no.such.maker",
     ),
     ("environment: {factory: os.getcwd, max_episode_length: 5}\n", "environment.factory: "),
-    ("environment: {dynamics: {kind: replay}}\n", "dynamics.replay: is needed with dynamics.kind 'replay'"),
+    (
+        "environment: {dynamics: {kind: replay}}\n",
+        "dynamics.replay: is required when dynamics.kind is 'replay'",
+    ),
     (
         "environment: {dynamics: {kind: weather}}\n",
         "dynamics.kind: must be one of synthetic, replay, sessions",
@@ -186,16 +189,16 @@ YAML = [
     ("model: {type: os.getcwd}\n", "model.type must be a subclass of BaseModel, got 'os.getcwd'"),
     (
         "environment: {action_size: 4}\nmodel: {action_size: 5}\n",
-        r"model.action_size: 5 contradicts environment.action_size 4: set only one of them \(line 2\)",
+        r"model.action_size: 5 contradicts environment.action_size 4\. Set only one of them \(line 2\)",
     ),
     (
         "model: {type: attention, num_heads: 7}\nenvironment: {observation_type: graph}\n",
         "num_heads: must divide",
     ),
-    ("training: {num_gpus: 1}\n", "training.num_gpus: a GPU is needed"),
+    ("training: {num_gpus: 1}\n", "training.num_gpus: is 1, but torch finds no GPU"),
     (
         "training: {early_stopping: true, evaluation_interval: null}\n",
-        "evaluation_interval: must be a number",
+        "evaluation_interval: is required when early_stopping",
     ),
     ("training: {name: a/b}\n", "training.name: must be the name of a folder"),
     ("training: {name: ''}\n", "training.name: must be a string that is not empty or null, got ''"),
@@ -204,7 +207,7 @@ YAML = [
     ('training: {output_dir: "a\\0b"}\n', "training.output_dir: must be the path of a folder"),
     (
         "coordination: {protocol: gossip, message_loss: 1}\n",
-        "coordination.message_loss: is gone, and must be 0.0 or left out, got 1: .* drops protocol messages",
+        "coordination.message_loss: is gone, so the value 1 .* drops protocol messages.* set it to 0.0",
     ),
     ("coordination: {protocol: telepathy}\n", "protocol: must be one of none, centralized"),
 ]
@@ -213,18 +216,18 @@ JSON = [
     ("", "the file is empty"),
     ("{", "line 1, column 2: not valid JSON"),
     ("{'a': 1}", "not valid JSON: Expecting property name"),
-    ("[1, 2]", "must hold a mapping of sections"),
+    ("[1, 2]", "must contain a mapping of sections"),
     ("null", "mapping of sections"),
-    ('"text"', "must hold a mapping of sections at its top level, got 'text'"),
+    ('"text"', "must contain a mapping of sections at its top level, got 'text'"),
     ('{"environment": {"num_agents": 3, "num_agents": 4}}', "'num_agents' is given twice"),
     ('{"environment": {"num_agents": NaN}}', "num_agents: must be a whole number of at least 1, got nan"),
     ('{"environment": {"contention": 1e999}}', "contention: must be a number of at least 0, got inf"),
     (
         f'{{"environment": {{"num_agents": {NINES}}}}}',
-        "a whole number must be below 2.63, got one of 5000 digits",
+        "5000 digits is too large. Integers must be below 2.63",
     ),
-    ("[" * 100_000, "nested at most 50"),
-    ('{"a": ' * 60 + "1" + "}" * 60, "a: is not a setting|nested at most 50"),
+    ("[" * 100_000, "nested more than 50"),
+    ('{"a": ' * 60 + "1" + "}" * 60, "a: is not a setting|nested more than 50"),
     ('{"environment": {"num_agents": 3}} {}', "not valid JSON: Extra data"),
     ('{"environment": {"agent_prefix": "\\ud800"}}', "agent_prefix: must be"),
 ]
@@ -235,13 +238,13 @@ COMMANDS = [
     (["--config", "nowhere.yaml"], "nowhere.yaml: no such file"),
     (["--config", "x.yml"], "x.yml: no such file. Did you mean 'x.yaml'?"),
     (["--config", "."], "a configuration file must end in .yaml, .yml or .json"),
-    (["--config", "folder.yaml"], "folder.yaml: cannot be read: it is a folder"),
-    (["--config", "latin.yaml"], "latin.yaml, line 2: must be text in UTF-8, got byte 0xe9"),
+    (["--config", "folder.yaml"], "folder.yaml: cannot be read: the path is a folder"),
+    (["--config", "latin.yaml"], "latin.yaml, line 2: is not valid UTF-8 text .byte 0xe9."),
     (
         ["--config", "large.yaml"],
-        "large.yaml: cannot be read: it has 5242880 bytes, but the limit is 4194304",
+        "large.yaml: cannot be read: the file has 5242880 bytes, but the limit is 4194304",
     ),
-    (["--config", "endless.yaml"], "endless.yaml: cannot be read: it is not a regular file"),
+    (["--config", "endless.yaml"], "endless.yaml: cannot be read: the path is not a regular file"),
     (["--config", "a\0b.yaml"], "cannot be read: embedded null byte|no such file"),
     (["validate"], "the following arguments are required: FILE"),
     (
@@ -252,7 +255,7 @@ COMMANDS = [
     (["--environment.num_agents="], "--environment.num_agents: needs a value"),
     (["--environment.num_agents", "many"], r"num_agents: must be .*got 'many' \(command line\)"),
     (["--environment.num_agents", "[3"], "--environment.num_agents.*: not valid YAML"),
-    (["--environment.num_agents", NINES], "a whole number must be below 2.63, got one of 5000 digits"),
+    (["--environment.num_agents", NINES], "5000 digits is too large. Integers must be below 2.63"),
     (["--environment.num_agents", "!!int x"], "'x' is not a valid !!int"),
     (
         ["--environment.num_agents=3", "--environment.num_agents=4"],
@@ -270,8 +273,8 @@ COMMANDS = [
     (["--num_gpus", "1", "--training.num_gpus", "0.5"], "--training.num_gpus: is given twice"),
     (["--num_gpus", "2"], "training.num_gpus: must be .*got 2"),
     (["--num_gpus", "nan"], "training.num_gpus: must be .*got nan"),
-    (["--training.output_dir", "x.yaml/runs"], "cannot be created: Not a directory; choose another location"),
-    (["--training.output_dir", "/proc/runs"], "cannot be created: No such file or directory; choose another"),
+    (["--training.output_dir", "x.yaml/runs"], "cannot be created: Not a directory. Choose another location"),
+    (["--training.output_dir", "/proc/runs"], "cannot be created: No such file or directory. Choose another"),
     (["--training.name", "../up"], "training.name: must be the name of a folder"),
     (["--config", "x.yaml", "--address", "nowhere:1"], "--address: cannot connect to a Ray cluster at"),
     (
@@ -282,8 +285,8 @@ COMMANDS = [
     (["resume", "nowhere"], "nowhere: no such run or checkpoint"),
     (["resume", "."], "is neither a checkpoint"),
     (["resume", "x.yaml"], "x.yaml: is neither a checkpoint"),
-    (["resume", "begun"], "begun: was stopped before its first checkpoint, and must start anew"),
-    (["evaluate", "--checkpoint", "begun"], "begun: was stopped before its first checkpoint"),
+    (["resume", "begun"], "begun: the run stopped before its first checkpoint. Start a new run"),
+    (["evaluate", "--checkpoint", "begun"], "begun: the run stopped before its first checkpoint"),
     (["evaluate"], "--checkpoint: is required unless --policy"),
     (["evaluate", "--checkpoint", "nowhere"], "nowhere: no such run or checkpoint"),
     (["evaluate", "--checkpoint", "", "--episodes", "x"], "--episodes: invalid int value: 'x'"),
@@ -297,17 +300,17 @@ COMMANDS = [
 DEMAND = "timestamp,agent_id,resource_type,amount\n"
 ROW = "0,agent_0,cpu,1\n"
 TRACES = [
-    ("", "must have the columns timestamp, .* got an empty file"),
-    ("\n\n", "must have the columns timestamp, .* got an empty file"),
-    (DEMAND, "must have rows below its header, got none"),
-    ("timestamp,agent_id,resource_type\n0,a,cpu\n", "must have the column amount .*got timestamp, agent_id"),
+    ("", "the file is empty. It needs the columns timestamp,"),
+    ("\n\n", "the file is empty. It needs the columns timestamp,"),
+    (DEMAND, "has no rows below its header"),
+    ("timestamp,agent_id,resource_type\n0,a,cpu\n", "must contain amount .*got timestamp, agent_id"),
     (
         "timestamp,agent,resource_type,amount\n0,a,cpu,1\n",
-        "must have the column agent_id .*Did you mean 'agent'",
+        "must contain agent_id .*Did you mean 'agent'",
     ),
-    ("timestamp,timestamp,agent_id\n", "must have the columns .* once each, got timestamp, timestamp"),
+    ("timestamp,timestamp,agent_id\n", "must contain .* exactly once, got timestamp, timestamp"),
     (DEMAND + "0,agent_0,cpu\n", "line 2: amount must be a finite number, zero or more, got ''"),
-    (DEMAND + "0,agent_0,cpu,1,2\n", "line 2: must have at most 4 cells, as line 1 has, got 5"),
+    (DEMAND + "0,agent_0,cpu,1,2\n", "line 2: has 5 cells, but the header in line 1 has only 4"),
     (DEMAND + "0,agent_0,cpu,-1\n", "line 2: amount must be a finite number, zero or more, got '-1'"),
     (DEMAND + "0,agent_0,cpu,nan\n", "line 2: amount must be a finite number, .* got 'nan'"),
     (DEMAND + "0,agent_0,cpu,lots\n", "line 2: amount must be a finite number, .* got 'lots'"),
@@ -315,10 +318,10 @@ TRACES = [
     (DEMAND + "0,agent_9,cpu,1\n", "line 2: agent_id must be .*got 'agent_9'"),
     (DEMAND + "0,agent_0,gpu,1\n", "line 2: resource_type must be .*got 'gpu'"),
     (DEMAND + ROW + "soon,agent_0,cpu,1\n", "line 3: timestamp must be"),
-    (DEMAND + ROW + ROW, "line 3: timestamp must come once for each agent and resource, got '0'"),
-    (DEMAND + ROW + "1,agent_0,cpu,1\n0.0, agent_0 ,cpu,2\n", "line 4: timestamp must come once"),
+    (DEMAND + ROW + ROW, "line 3: timestamp must not repeat for the same agent and resource, got '0'"),
+    (DEMAND + ROW + "1,agent_0,cpu,1\n0.0, agent_0 ,cpu,2\n", "line 4: timestamp must not repeat"),
     (DEMAND + ROW + "1,agent_0,cpu,1\n5,agent_0,cpu,1\n", "timestamps must be evenly spaced|timestamp"),
-    (DEMAND + '0,"agent_0,cpu,1\n', "line 2: must close its quotation marks"),
+    (DEMAND + '0,"agent_0,cpu,1\n', "line 2: a quotation mark is never closed"),
     (DEMAND + "0,agent_0,cpu,\0\n", "line"),
 ]
 
@@ -416,11 +419,11 @@ def test_bad_traces_are_rejected(
 def test_truncated_or_oversized_gzip_traces_are_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, *, cut: bool
 ) -> None:
-    monkeypatch.setattr("camac_dra.tables.strict_csv.MOST_BYTES", 2**24 + 2**20)
+    monkeypatch.setattr("camac_dra.tables.strict_csv.MAX_BYTES", 2**24 + 2**20)
     block = gzip.compress((DEMAND + ROW).encode() + bytes(2**24))
     (folder / "trace.csv.gz").write_bytes(block[:-1000] if cut else block * 640)  # 10 GB out of 10 MB
     (folder / "replay.yaml").write_text(REPLAY.replace("FILE", "trace.csv.gz"))
-    phrase = "must be a whole .gz file" if cut else "at most 17,825,792 bytes when it is unpacked"
+    phrase = "damaged or incomplete .gz file" if cut else "limit of 17,825,792 bytes when decompressed"
     assert_rejected(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
 
 

@@ -193,16 +193,19 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
         (["--plant", "ftp://there"], r"--plant: must be http:\.\.\., .* or a dotted path, got 'ftp://there'"),
         (
             ["--plant", "http://127.0.0.1:9"],
-            "http://127.0.0.1:9/state: must respond with JSON, got ConnectionRefused",
+            "http://127.0.0.1:9/state: the request failed with ConnectionRefused",
         ),
         (
             ["--plant", "kubernetes:http://"],
             "--plant: the address must look like http://HOST:PORT/PATH, got 'http:'",
         ),
-        (["--plant", "cgroups:/nowhere"], r"--plant: /nowhere/agent_0/cpu\.max must exist: create the group"),
+        (
+            ["--plant", "cgroups:/nowhere"],
+            r"--plant: /nowhere/agent_0/cpu\.max does not exist\. Create the group",
+        ),
         (["--environment.num_resources", "7"], "belongs to another environment: resources: "),
         (["--policy", "greed"], "--policy: must be one of .* got 'greed'. Did you mean 'greedy'?"),
-        (["--address", "localhost:1"], "--address: must be where a Ray cluster answers"),
+        (["--address", "localhost:1"], "--address: cannot connect to a Ray cluster at"),
     ],
 )
 def test_bad_options_are_rejected_without_writing_files(

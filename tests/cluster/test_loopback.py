@@ -106,7 +106,7 @@ def test_trains_on_a_cluster_of_two_nodes(two_nodes: str, tmp_path: Path) -> Non
     (tmp_path / ".ray" / "auth_token").write_text(TOKEN)
     done = _train(tmp_path, *run, **locations)
     assert done.returncode == 0, done.stderr
-    assert "3 cores are needed for sampling, and 2 are free: starting with 2" in done.stderr
+    assert "3 cores are needed for sampling, but only 2 are free. Starting with 2" in done.stderr
     assert "is down" not in done.stderr
     metrics = json.loads((tmp_path / "job" / "metrics.json").read_text())
     assert metrics["status"] == "complete"

@@ -81,7 +81,7 @@ def test_training_uses_all_nodes_and_survives_a_partition_and_node_loss(cluster)
     [
         ("--num_workers 1", "0" * 64, "that RAY_AUTH_TOKEN or ~/.ray/auth_token holds the cluster's token"),
         ("--num_workers 30 --min_workers 30", None, "30 cores needed, "),
-        ("--num_gpus 1", None, "on n3: training.num_gpus: a GPU is needed, but torch sees none"),
+        ("--num_gpus 1", None, "on n3: training.num_gpus: is 1, but torch finds no GPU"),
     ],
     ids=["wrong token", "too few cores", "no real GPU"],
 )
@@ -110,7 +110,7 @@ def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
     options = f"--environment.reward_fn no_cuda.reward --num_gpus 1 {ON_CLUSTER}"
     with Training(cluster, f"--environment.num_agents 2 --num_workers 1 {options}") as training:
         training.sampled_by(1)
-        assert "Learning on a GPU of n3" in training.output()
+        assert "Training on a GPU on n3" in training.output()
         code, output = cluster.run(1, f"{RUN} {TINY} {options} --wait 4")
         assert code == 2, output
         assert (

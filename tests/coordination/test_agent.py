@@ -255,7 +255,7 @@ def test_invalid_arguments_are_rejected(env, bus) -> None:
     Agent("agent_0", env, DQNAgent(size, actions), bus=bus)
     with pytest.raises(AgentError, match=r"'agent_0' is already in use in this environment\. Close the"):
         Agent("agent_0", env, DQNAgent(size, actions), bus=bus)
-    with pytest.raises(ModelError, match=f"must decide on Discrete.{actions}."):
+    with pytest.raises(ModelError, match=f"do not match the action space Discrete.{actions}."):
         Agent("agent_1", env, DQNAgent(size, actions + 1), bus=bus)
     assert list(env.agents) == ["agent_0"]
     model = DQNAgent(size, actions)

@@ -65,7 +65,7 @@ def test_interval_defaults_to_the_training_step_length_for_slack_bidding(tmp_pat
         plant = open_plant(url, section, 0, 0.0, shadow=True)
     assert describe_plant(plant, url, 0.0, shadow=True) == (
         "One decision every 3600 s (--interval SECONDS); the time of day is in Europe/Berlin; "
-        "in the shadow, nothing is written"
+        "shadow mode, so nothing is written to the plant"
     )
 
 
@@ -73,7 +73,7 @@ def test_interval_that_differs_from_training_warns_that_deadlines_scale(tmp_path
     plant = open_plant(OWN, traced(tmp_path, slack=True), 0, 900.0, shadow=False, price_file=price)
     assert plant.env.dynamics.patience.tolist() == [3, 3]
     (warning,) = caplog.messages
-    assert "Deadlines count in decisions, so they are 0.25 times as long" in warning
+    assert "Deadlines are counted in decisions, so they are now 0.25 times as long" in warning
 
 
 def test_missing_trace_warns_that_the_step_length_is_unknown(tmp_path, price, caplog) -> None:

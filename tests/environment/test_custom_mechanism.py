@@ -94,7 +94,7 @@ def test_mechanism_may_modify_its_arguments() -> None:
         (lambda requests, *_: requests[0], r"shaped like the requests, \(1, 3, 5\), got \(3, 5\)"),
         (lambda requests: requests, r"\(requests, capacity, groups\) raised TypeError"),
         ("builtins.min", r"min\(requests, capacity, groups\) raised "),  # it has no signature
-        ("camac_dra.no_such_rule", r"must be the dotted path of a function that can be imported"),
+        ("camac_dra.no_such_rule", r"cannot import .* Pass the dotted path of an importable function"),
         ("fair_shares", r"must be one of proportional, equal, .* got 'fair_shares'"),
     ],
 )

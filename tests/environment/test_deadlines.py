@@ -149,7 +149,7 @@ def test_deadline_durations_are_converted_to_steps(tmp_path: Path) -> None:
     dynamics: Any = VectorEnvironment({**problem, "patience": "12h"}).dynamics
     assert dynamics.patience.tolist() == [12]
     with pytest.raises(
-        ConfigurationError, match=r"patience: must be at least a step \(1 or 1h\), got '30min'"
+        ConfigurationError, match=r"patience: must be at least one step \(1 or 1h\), got '30min'"
     ):
         VectorEnvironment({**problem, "patience": "30min"}).reset()
 
@@ -159,12 +159,12 @@ def test_deadline_durations_are_converted_to_steps(tmp_path: Path) -> None:
     [
         (
             {"patience": "12h"},
-            "patience: must be in steps, because the length of a step is unknown, got '12h'",
+            "patience: must be a number of steps, got '12h'. The length of a step is unknown",
         ),
-        ({"patience": "soon"}, "patience.*must be a time such as 30min, 12h or 2d, or steps, got 'soon'"),
+        ({"patience": "soon"}, "patience.*steps or a duration such as 30min, 12h or 2d, got 'soon'"),
         (
             {"patience": {"agent_0": 3}},
-            "patience: must be one value or list exactly the agents' names, got a mismatch at",
+            "patience: must be a single value or have exactly one entry per agent, but .* is missing",
         ),
         (
             {"patience": 3, "dynamics": {"kind": "iot"}},

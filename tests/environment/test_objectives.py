@@ -316,8 +316,8 @@ def test_preferences_survive_a_snapshot() -> None:
         ({"cost": math.inf}, r"cost: must be a number of at least 0, got inf"),
         ({"cost": True}, r"cost: must be a number of at least 0, got true"),
         ({"servce": 1.0}, r"servce: is not a setting. Did you mean 'service'"),
-        ({}, r"one of service, cost, fairness must be above 0, got 0 for all"),
-        ([0.0, 0.0, 0.0], r"one of service, cost, fairness must be above 0, got 0 for all"),
+        ({}, r"one of service, cost, fairness must be above 0, or nothing would be rewarded"),
+        ([0.0, 0.0, 0.0], r"one of service, cost, fairness must be above 0, or nothing would be rewarded"),
         ([1.0, 2.0], r"must be 3 numbers, got 2"),
     ],
 )
@@ -338,7 +338,10 @@ def test_set_preference_requires_sampled_weights() -> None:
 @pytest.mark.parametrize(
     ("section", "message"),
     [
-        ({"reward_function": "weighted"}, "objective_weights: is needed with reward_function 'weighted'"),
+        (
+            {"reward_function": "weighted"},
+            "objective_weights: is required when reward_function is 'weighted'",
+        ),
     ],
 )
 def test_inconsistent_reward_settings_are_rejected(section: dict[str, Any], message: str) -> None:

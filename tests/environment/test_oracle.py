@@ -305,5 +305,7 @@ def test_failed_or_suboptimal_lp_solution_is_rejected(flaw: str, monkeypatch: py
 
     monkeypatch.setattr("scipy.optimize.linprog", flawed)
     config = problem()
-    with pytest.raises(OracleError, match="out of time" if flaw == "no solution" else "must be certified"):
+    with pytest.raises(
+        OracleError, match="out of time" if flaw == "no solution" else "could not be certified"
+    ):
         solve_oracle(record_episodes(config, 1, SEED))

@@ -220,10 +220,12 @@ def test_numeric_timestamps_have_a_daily_cycle_only_with_day_length(demand: str)
 def test_date_ranges_are_applied_and_validated(tmp_path: Path) -> None:
     path = write(tmp_path / "d.csv", DATES, SHORT)
     assert replay_of(problem(path, 2, {"start": "2019-07-01T13:00Z"})).starts.tolist() == [0]
-    with pytest.raises(TraceError, match=r"at least 3 timestamps .* from start to end, got 2"):
+    with pytest.raises(TraceError, match=r"only 2 timestamps between start and end, .* needs 3"):
         replay_of(problem(path, 3, {"start": "2019-07-01T19:00Z"}))
     for wrong in (3.0, "soon"):
-        with pytest.raises(TraceError, match=rf"must be like the timestamps of .*d\.csv, got {wrong!r} and"):
+        with pytest.raises(
+            TraceError, match=rf"same format as the timestamps in .*d\.csv, got {wrong!r} and"
+        ):
             replay_of(problem(path, 2, {"start": wrong}))
 
 
@@ -244,8 +246,8 @@ def test_date_ranges_are_applied_and_validated(tmp_path: Path) -> None:
         ("20,agent_0,cpu", "amount must be a finite number, zero or more, got ''"),
         ("20,agent_0,cpu,1e400,0", "amount must be a finite number, zero or more, got '1e400'"),
         ("soon,agent_0,cpu,1,0", "timestamp must be a finite number, got 'soon'"),
-        ("25,agent_0,cpu,1,0", r"timestamp must come 10.0 after the last one \(10.0\), .*gaps, got '25'"),
-        ("10,agent_0,cpu,1,0", "timestamp must come once for each agent and resource, got '10'"),
+        ("25,agent_0,cpu,1,0", r"timestamp must be exactly one step \(10.0\) after .* \(10.0\), got '25'"),
+        ("10,agent_0,cpu,1,0", "timestamp must not repeat for the same agent and resource, got '10'"),
     ],
 )
 def test_malformed_rows_are_rejected(tmp_path: Path, row: str, message: str) -> None:
@@ -255,25 +257,25 @@ def test_malformed_rows_are_rejected(tmp_path: Path, row: str, message: str) -> 
 
 
 def test_row_with_too_many_cells_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(TraceError, match=r"line 8: must have at most 5 cells, as line 1 has, got 6"):
+    with pytest.raises(TraceError, match=r"line 8: has 6 cells, but the header in line 1 has only 5"):
         replay_of(problem(write(tmp_path / "demand.csv", [*ROWS, "50,agent_0,cpu,7,0.5,1"])))
 
 
 def test_resources_missing_from_the_trace_are_rejected(demand: str) -> None:
-    with pytest.raises(TraceError, match=r"got none for resource_2, resource_3: take them out"):
+    with pytest.raises(TraceError, match=r"no rows for .*: resource_2, resource_3\. Add rows .* remove"):
         replay_of(problem(demand, num_resources=4))
 
 
 def test_missing_columns_are_rejected(tmp_path: Path) -> None:
     path = write(tmp_path / "demand.csv", ["0,agent_0,cpu,1"], "time,agent,resource_type,amount")
     with pytest.raises(
-        TraceError, match=r"line 1: must have the columns timestamp, agent_id once each, got time"
+        TraceError, match=r"line 1: the header must contain timestamp, agent_id exactly once, got time"
     ):
         replay_of(problem(path))
 
 
 def test_range_bounds_must_match_the_timestamp_type(demand: str) -> None:
-    with pytest.raises(TraceError, match="start and end must be like the timestamps of"):
+    with pytest.raises(TraceError, match="start and end must have the same format as the timestamps in"):
         replay_of(problem(demand, 2, {"end": "2024-01-01T02:00"}))
 
 
@@ -287,15 +289,13 @@ def test_trace_with_a_single_date_is_accepted(tmp_path: Path) -> None:
 
 def test_trace_shorter_than_an_episode_is_rejected(demand: str) -> None:
     assert replay_of(problem(demand, 5)).starts.tolist() == [0]
-    with pytest.raises(
-        TraceError, match=r"at least 6 timestamps \(environment\.max_episode_length\) .* got 5"
-    ):
+    with pytest.raises(TraceError, match=r"only 5 timestamps .* needs 6 \(environment\.max_episode_length\)"):
         replay_of(problem(demand, 6))
 
 
 def test_demand_for_an_inaccessible_resource_is_rejected(demand: str) -> None:
     with pytest.raises(
-        TraceError, match=r"line 3: amount must be 0 where environment\.constraints give the agent no"
+        TraceError, match=r"line 3: amount must be 0, because environment\.constraints deny this agent"
     ):
         replay_of(problem(demand, constraints={"access": {"memory": [0]}}))
 
@@ -303,8 +303,11 @@ def test_demand_for_an_inaccessible_resource_is_rejected(demand: str) -> None:
 @pytest.mark.parametrize(
     ("rows", "message"),
     [
-        (["0,cpu,1", "10,cpu,1", "20,cpu,1", "40,cpu,1"], "must have price of cpu .* got none for 30"),
-        (["0,cpu,1", "0,cpu,2"], "line 3: timestamp must come once for each agent and resource, got '0'"),
+        (["0,cpu,1", "10,cpu,1", "20,cpu,1", "40,cpu,1"], "has no price for cpu at 30"),
+        (
+            ["0,cpu,1", "0,cpu,2"],
+            "line 3: timestamp must not repeat for the same agent and resource, got '0'",
+        ),
         (["0,disk,1"], "line 2: resource_type must be one of cpu, memory"),
         (["0,cpu,-1"], "line 2: price must be a finite number, zero or more, got '-1'"),
     ],

@@ -134,7 +134,7 @@ def test_subset_of_agents_gets_the_same_requests_from_its_plan_choices(tmp_path:
 
 @pytest.mark.parametrize("changes", [{"action_size": 3}, {"action_type": "continuous"}])
 def test_number_of_choices_must_equal_action_size(tmp_path: Path, changes: dict[str, Any]) -> None:
-    with pytest.raises(ConfigurationError, match=r"plan\.choices: must have action_size entries"):
+    with pytest.raises(ConfigurationError, match=r"plan\.choices: needs action_type .* and action_size"):
         validated({"environment": choice_problem(tmp_path) | changes})
 
 

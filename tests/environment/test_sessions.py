@@ -359,7 +359,7 @@ def test_mixed_utc_offsets_require_a_time_zone(tmp_path: Path) -> None:
         "a,2019-03-10T01:00:00-08:00,2019-03-10T04:00:00-07:00,1",
         "b,2019-03-10T12:00:00-07:00,2019-03-10T13:00:00-07:00,1",
     ]
-    message = r"line 3: arrival must have the same offset from UTC in all rows, unless there is a timezone"
+    message = r"line 3: arrival must have the same offset from UTC in all rows unless a timezone is set"
     with pytest.raises(TraceError, match=message):
         clock_change(tmp_path, rows)
 
@@ -530,7 +530,7 @@ def test_error_line_numbers_count_blank_lines(tmp_path: Path) -> None:
 def test_error_names_the_missing_columns(tmp_path: Path) -> None:
     path = write(tmp_path / "s.csv", ["a,1,2"], "station,arrival,departures")
     message = (
-        r"line 1: must have the columns station_id, departure, amount once each, got station, .*\. "
+        r"line 1: the header must contain station_id, departure, amount exactly once, got station, .*\. "
         r"Did you mean 'station'\?"
     )
     with pytest.raises(TraceError, match=message):
@@ -540,10 +540,10 @@ def test_error_names_the_missing_columns(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"", "got an empty file"),
-        (b"station_id,arrival,departure,amount\n", "must have rows below its header, got none"),
-        (b"station_id,arrival,arrival\n", "must have the columns arrival, .* once each"),
-        (b"\xff\xfe\x00", "line 1: must have the columns"),
+        (b"", "the file is empty"),
+        (b"station_id,arrival,departure,amount\n", "has no rows below its header"),
+        (b"station_id,arrival,arrival\n", "the header must contain arrival, .* exactly once"),
+        (b"\xff\xfe\x00", "line 1: the header must contain"),
     ],
 )
 def test_files_without_a_valid_table_are_rejected(tmp_path: Path, content: bytes, message: str) -> None:
@@ -555,12 +555,12 @@ def test_files_without_a_valid_table_are_rejected(tmp_path: Path, content: bytes
 def test_truncated_archive_is_rejected(tmp_path: Path) -> None:
     whole = gzip.compress(("\n".join([HEADER, *SESSIONS * 50])).encode())
     (tmp_path / "s.csv.gz").write_bytes(whole[: len(whole) // 2])
-    with pytest.raises(TraceError, match=r"s\.csv\.gz: must be a whole \.gz file"):
+    with pytest.raises(TraceError, match=r"s\.csv\.gz: is a damaged or incomplete \.gz file"):
         dynamics_of(problem(str(tmp_path / "s.csv.gz")))
 
 
 def test_missing_file_and_unknown_builtin_are_rejected() -> None:
-    with pytest.raises(ConfigurationError, match=r"must be a file, got 'nowhere\.csv', which does not exist"):
+    with pytest.raises(ConfigurationError, match=r"the file 'nowhere\.csv' does not exist"):
         dynamics_of(problem("nowhere.csv"))
     with pytest.raises(TraceError, match=r"Did you mean 'builtin:ev_acn/sessions_2021\.csv\.gz'\?"):
         dynamics_of(problem("builtin:ev_acn/sessions_2018.csv.gz"))
@@ -583,10 +583,10 @@ def test_date_range_without_sessions_is_rejected(sessions: str) -> None:
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"start": "2019-7-1"}, r"start: must be a day as YYYY-MM-DD, got '2019-7-1'"),
+        ({"start": "2019-7-1"}, r"start: must be a date in the form YYYY-MM-DD, got '2019-7-1'"),
         ({"start": "2019-07-02", "end": "2019-07-01"}, r"end: must not be before start \(2019-07-02\)"),
         ({"capacity_range": [2.0, 1.0]}, r"capacity_range: must be \[low, high\] with low <= high"),
-        ({"evaluation": {"end": "soon"}}, r"evaluation\.end: must be a day"),
+        ({"evaluation": {"end": "soon"}}, r"evaluation\.end: must be a date"),
     ],
 )
 def test_contradictory_settings_are_rejected(sessions: str, settings: dict[str, Any], message: str) -> None:

@@ -292,12 +292,12 @@ def test_whole_units_and_agent_names_are_applied_and_validated() -> None:
         assert not (grants[..., 0] == np.rint(grants[..., 0])).all()
         assert (env.state.pending >= 0.0).all()  # even if a fraction was rounded up
     for wrong, message in (
-        ({"agent_names": ["a", "b", "a"]}, "agent_names: must be unique, got 'a' 2 times"),
+        ({"agent_names": ["a", "b", "a"]}, "agent_names: must be unique, but contains 'a' 2 times"),
         (
             {"agent_names": ["a", "b"], "num_agents": 3},
             r"num_agents: must equal the number of agent_names \(2\), got 3",
         ),
-        ({"whole_units": ["tpu"]}, r"whole_units\.0: must be a resource, one of cpu, .* got 'tpu'"),
+        ({"whole_units": ["tpu"]}, r"whole_units\.0: must be one of the resources \(cpu, .* got 'tpu'"),
     ):
         with pytest.raises(ConfigurationError, match=message):
             VectorEnvironment(wrong)

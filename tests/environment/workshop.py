@@ -1,6 +1,6 @@
 """A workshop: each order needs a few machine hours before it is due, and the price of power varies.
 
-Arrays have the axes B parallel copies, N agents, R resources.
+Arrays have the axes B parallel environments, N agents, R resources.
 """
 
 import numpy as np
@@ -12,10 +12,10 @@ from camac_dra.utils.schema.base import Count, Section
 
 
 class LastMinute(Heuristic):
-    """Today's rule, which every table of results compares with the trained agents."""
+    """The current scheduling rule, which result tables list as a baseline."""
 
     name = "last_minute"
-    description = "an order asks for a machine when it cannot wait any longer"
+    description = "an order requests a machine when it cannot wait any longer"
 
     def requests(self, env):
         world = env.state.world
@@ -24,9 +24,9 @@ class LastMinute(Heuristic):
 
 class Workshop(Dynamics):
     class Settings(Section):
-        """The allowed `dynamics.options`; anything else is refused."""
+        """The allowed `dynamics.options`; other keys are rejected."""
 
-        longest: Count = Field(4, description="hours of the longest order")
+        longest: Count = Field(4, description="Set the length of the longest order, in hours.")
 
     heuristics = (LastMinute,)
     num_features = 2
@@ -37,7 +37,7 @@ class Workshop(Dynamics):
         return {"new": hours, "left": hours, "due": hours + rng.integers(0, 6, hours.shape)}
 
     def draw(self, rng, time):
-        """Return what the agents cannot influence in this step: the price of power, (B, 1, 1)."""
+        """Sample this step's exogenous event: the price of power, (B, 1, 1)."""
         return rng.random((self.num_envs, 1, 1))
 
     def offer(self, world, price):

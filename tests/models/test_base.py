@@ -206,7 +206,7 @@ def test_paths_that_are_not_model_files_are_rejected(saved: Path, tmp_path: Path
     torch.save(torch.zeros(3), saved)
     assert_load_fails(saved, "is not a model file")
     assert_load_fails(tmp_path / "none.pt", r"none\.pt: no such model file")
-    assert_load_fails(tmp_path, "cannot be read: it is a folder")
+    assert_load_fails(tmp_path, "cannot be read: the path is a folder")
 
 
 class ChangedModel(CustomModel):

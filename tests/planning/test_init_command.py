@@ -111,11 +111,14 @@ def test_init_works_on_the_bundled_tables(file: list[str], year: int, mean: floa
         (["--price", "price.csv"], "only work that can wait can move"),
         (
             ["--price", "price.csv", "--patience", "1h"],
-            "longer than one step (the demand has one every hour)",
+            "longer than one step (the table has one step every hour)",
         ),
-        (["--price_column", "price"], "--price_column: needs --price"),
+        (
+            ["--price_column", "price"],
+            "--price_column: selects a column of the price table, so it requires --price",
+        ),
         (["--timezone", "Europe/Berln"], "Europe/Berlin"),
-        (["--price", "absent.csv", "--patience", "4h"], "absent.csv: must be a readable file"),
+        (["--price", "absent.csv", "--patience", "4h"], "absent.csv: cannot be read"),
     ],
 )
 def test_bad_options_are_rejected_without_writing_files(

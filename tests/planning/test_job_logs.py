@@ -238,10 +238,10 @@ def test_job_quotas_in_gpu_hours_are_rejected(tmp_path):
 
 def test_cells_truncated_by_sacct_are_reported(tmp_path):
     log = random_log().drop(columns="gpus").assign(AllocTRES="billing=1+")
-    with pytest.raises(TraceError, match=r"sacct cut cells of 'AllocTRES' short.*--parsable2"):
+    with pytest.raises(TraceError, match=r"sacct truncated cells in 'AllocTRES'.*--parsable2"):
         make_plan(write(tmp_path, log))
     log = random_log().rename(columns={"team": "Account"}).replace({"maps": "research+"})
-    assert any("names may have become one" in note for note in read_demand(write(tmp_path, log)).notes)
+    assert any("names may have been merged" in note for note in read_demand(write(tmp_path, log)).notes)
 
 
 @pytest.mark.slow
@@ -249,7 +249,7 @@ def test_deadline_shorter_than_a_step_is_kept_exactly_for_jobs(tmp_path):
     plan = make_plan(write(tmp_path, random_log()), patience="10s")
     assert plan.case.step_seconds == 900
     assert set(plan.case.jobs["gpus"].deadline.round(6)) == {10.0}
-    assert "so results for pausable work are rough" in report_text(plan)
+    assert "so results for pausable jobs are approximate" in report_text(plan)
 
 
 def test_init_rejects_a_deadline_shorter_than_a_step(tmp_path, capsys):

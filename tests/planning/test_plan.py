@@ -265,9 +265,9 @@ def test_suggested_commands_run_with_special_characters_in_the_resource_name(
         (
             {"maps": 8, "search": 8},
             ["--patience", "30min"],
-            r"must be at least a step \(1 or 1h\)",
+            r"must be at least one step \(1 or 1h\)",
         ),
-        ({"maps": 8, "search": 8}, ["--patience", "soon"], "must be a time such as 30min, 12h or 2d"),
+        ({"maps": 8, "search": 8}, ["--patience", "soon"], "or a duration such as 30min, 12h or 2d"),
         ({"maps": 8, "search": 8}, ["--patience", "maps=1h"], "has no value for 'search'"),
         ({"maps": 8, "search": 8}, ["--patience", "map=1h,1h"], "Did you mean 'maps'"),
         (
@@ -282,7 +282,7 @@ def test_suggested_commands_run_with_special_characters_in_the_resource_name(
         (
             {"maps": 8, "search": 8},
             ["--quotas", "has"],
-            "--quotas is not a file, so it must be one of .* got .has.",
+            "--quotas .if not a file. must be one of .* got .has.",
         ),
     ],
 )

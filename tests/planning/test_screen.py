@@ -62,7 +62,7 @@ def test_table_without_a_time_column_gets_a_hint_to_number_the_rows(tmp_path, ca
     table = pd.DataFrame({"week": np.arange(60) // 5 % 4 + 1, "orders": 50 + np.arange(60) * 7 % 13})
     table.to_csv(tmp_path / "demand.csv", index=False)
     assert main(["plan", str(tmp_path / "demand.csv")]) != 0
-    assert "add a column that numbers the rows" in " ".join(capsys.readouterr().err.split())
+    assert "add a column of row numbers" in " ".join(capsys.readouterr().err.split())
 
 
 @pytest.mark.parametrize("terminal", [False, True])

@@ -176,13 +176,13 @@ def test_events_are_binned_into_steps_that_divide_the_deadline(tmp_path):
 @pytest.mark.parametrize(
     ("every", "step", "message"),
     [
-        ("h", "15min", "multiple of the table's own step, 1 hour"),
+        ("h", "15min", "multiple of the table's own step .1 hour."),
         ("h", "90min", "multiple of the table's own step"),
-        ("h", "1d", "at least 20 steps, got 2"),
-        ("h", "soon", "a time above 0"),
-        ("h", "0h", "a time above 0"),
-        ("h", "2", "a time above 0"),
-        ("MS", "1d", "a step for each month"),
+        ("h", "1d", "too few steps .2.; at least 20"),
+        ("h", "soon", "a positive duration"),
+        ("h", "0h", "a positive duration"),
+        ("h", "2", "a positive duration"),
+        ("MS", "1d", "the table has monthly steps"),
     ],
 )
 def test_invalid_step_is_rejected(tmp_path, every, step, message):
@@ -191,7 +191,7 @@ def test_invalid_step_is_rejected(tmp_path, every, step, message):
 
 
 def test_step_length_that_gives_too_many_steps_is_rejected(tmp_path):
-    with pytest.raises(TraceError, match="at most 2,000,000 steps"):
+    with pytest.raises(TraceError, match="steps, but the limit is 2,000,000"):
         make_plan(write(tmp_path, sessions()), step="1s")
 
 
@@ -212,7 +212,7 @@ def test_quotas_in_gpus_are_converted_to_gpu_hours(tmp_path):
 def test_quota_column_rejects_percentages_and_negative_values(tmp_path, cell):
     path = alternating_demand(tmp_path, "gpus", "h")
     write(tmp_path, pd.read_csv(path).assign(has=["240"] * 95 + [cell]))
-    with pytest.raises(TraceError, match="must have 0 units or more"):
+    with pytest.raises(TraceError, match="must contain non-negative amounts"):
         make_plan(path, quotas="has")
 
 
@@ -282,9 +282,9 @@ def test_steps_are_never_finer_than_the_readings_of_a_meter(tmp_path):
     path = write(
         tmp_path, pd.DataFrame({"time": times, "meter_kwh": rng.uniform(5, 9, 400).cumsum().round(2)})
     )
-    with pytest.raises(ConfigurationError, match="must be at least a step"):
+    with pytest.raises(ConfigurationError, match="must be at least one step"):
         make_plan(path, patience="10min")
-    with pytest.raises(TraceError, match="multiple of the time between readings, 15 minutes"):
+    with pytest.raises(TraceError, match=r"multiple of the time between readings \(15 minutes\)"):
         make_plan(path, step="5min")
 
 

@@ -147,7 +147,7 @@ def test_control_groups_are_rejected_outside_linux(
 ) -> None:
     config = problem(cpu=2.0)
     monkeypatch.setattr(sys, "platform", platform)
-    with pytest.raises(ConfigurationError, match=f"control groups need Linux, got {platform}"):
+    with pytest.raises(ConfigurationError, match=f"control groups need Linux, but .* is {platform}"):
         CgroupPlant(str(tmp_path), config, 1.0)
     with pytest.raises(ConfigurationError, match="control groups need Linux"):
         clean(f"cgroups:{tmp_path}")

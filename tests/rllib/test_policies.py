@@ -252,7 +252,7 @@ def test_network_spec_rejects_a_local_class() -> None:
     class Local(Wide):
         pass
 
-    with pytest.raises(ConfigurationError, match=r"model\.type: must be defined at the top level"):
+    with pytest.raises(ConfigurationError, match=r"model\.type: .* function\. Define it at the top level"):
         network_spec(type=Local)
 
 

@@ -113,7 +113,7 @@ def test_train_and_evaluate_commands_work_with_rllib(
 @pytest.mark.parametrize(
     ("overrides", "message"),
     [
-        ({"model.type": "market"}, r"model\.type: must be actor_critic or a network with .* got 'market'"),
+        ({"model.type": "market"}, r"model\.type: 'market' is a built-in .* actor_critic or a network"),
         ({"training.algorithm": "SAC", "model.type": "gnn"}, r"model\.type: must be sac with"),
         (
             {

@@ -55,7 +55,7 @@ def test_non_interactive_init_prints_a_command_for_each_choice(
     assert "init demand.csv --agent team --output FILE.yaml --amount running" in output
     assert "init demand.csv --agent team --output FILE.yaml --amount pending" in output
     assert (
-        "amount may be 'running' or 'pending'. Say it with --amount."
+        "The amount column could be 'running' or 'pending'. Choose one with --amount."
         in make_plan("demand.csv").case.notes[-1]
     )
 

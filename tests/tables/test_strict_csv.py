@@ -67,8 +67,8 @@ def sites(path: str) -> None:
             "line 3: arrival must have an offset",
         ),
         (pods, PODS + "4000,2048,1,100000\n", "line 3: gpu_milli must be at most 1000"),
-        (hosts, HOSTS + "64,262144,8,T4\n", "line 3: cpu_milli must be thousandths of a core"),
-        (hosts, HOSTS + "64000,256,8,T4\n", "line 3: memory_mib must be in MiB"),
+        (hosts, HOSTS + "64,262144,8,T4\n", "line 3: cpu_milli must be at least 1000 .one core"),
+        (hosts, HOSTS + "64000,256,8,T4\n", "line 3: memory_mib must be at least 1024 .*MiB"),
         (
             sites,
             "LONGITUDE,LATITUDE\n144.9,-37.8\n-37.8,144.9\n",

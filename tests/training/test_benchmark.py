@@ -74,7 +74,7 @@ def test_switching_the_algorithm_changes_its_settings_but_not_the_test_episodes(
 @pytest.mark.parametrize(
     ("scenarios", "algorithms", "overrides", "message"),
     [
-        ("tset", OWN, {}, r"tset: .* must .* be a name that .* Did you mean 'test'\?"),
+        ("tset", OWN, {}, r"tset: .* must .* be a name listed by .* Did you mean 'test'\?"),
         (
             "test",
             "actor_critc",
@@ -108,8 +108,8 @@ def test_invalid_grid_is_rejected_before_any_run_starts(
             "--algorithms: no algorithm supports any of the scenarios:\n  the list of algorithms is empty",
         ),
         (["--seeds", "1000000000"], "--seeds: must be from 1 to 1000, got 1000000000"),
-        (["--output", "damaged"], "result.json: must be a readable .json file, got: Expecting value"),
-        (["--address", "nowhere:1"], "--address: must be where a Ray cluster answers"),
+        (["--output", "damaged"], "result.json: cannot be read as a .json file: Expecting value"),
+        (["--address", "nowhere:1"], "--address: cannot connect to a Ray cluster at"),
     ],
 )
 def test_invalid_options_are_reported_and_create_no_files(

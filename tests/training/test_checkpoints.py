@@ -130,7 +130,7 @@ def rewrite_manifest(saved: Path, **changes: Any) -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"version": 99}, r"must be a checkpoint of version 1, 3 or 4, got .* 99 \(made by camac-dra 0"),
+        ({"version": 99}, r"must be a checkpoint of version 1, 3 or 4, got .* 99 \(written by camac-dra 0"),
         ({"format": "other"}, "must be a checkpoint of version 1, 3 or 4, got other"),
         ({"files": {}}, r"optimizer_state.pt: is damaged: its SHA-256 is not that of the manifest"),
         ({"team": {}}, "manifest.json is foreign or damaged"),
@@ -147,7 +147,7 @@ def test_invalid_or_unsupported_manifest_is_rejected(
 
 def test_folders_without_a_readable_manifest_are_rejected(saved: Path, tmp_path: Path) -> None:
     for path in (tmp_path / "nowhere", saved / CONFIG):
-        with pytest.raises(CheckpointError, match=r"is no checkpoint, .*: manifest.json is missing"):
+        with pytest.raises(CheckpointError, match=r"is not a complete checkpoint: manifest.json is missing"):
             read_checkpoint(path)
     truncate(saved / MANIFEST)
     truncate(saved / MANIFEST)
@@ -172,7 +172,9 @@ def test_code_in_a_checkpoint_never_runs(saved: Path, tmp_path: Path) -> None:
     record = json.loads((saved / MANIFEST).read_text())
     record["files"][STATE] = hashlib.sha256(data).hexdigest()
     (saved / MANIFEST).write_text(json.dumps(record))
-    with pytest.raises(CheckpointError, match=r"training_state.pt: holds more than plain tensors"):
+    with pytest.raises(
+        CheckpointError, match=r"training_state.pt: is damaged or contains objects other than tensors"
+    ):
         read_checkpoint(saved)
     assert not (tmp_path / "code_ran").exists()
 

@@ -23,7 +23,7 @@ def test_node_with_a_missing_package_is_reported(ray_cluster, tmp_path, monkeypa
     (tmp_path / "only_here-1.0.dist-info" / "METADATA").write_text("Name: only_here\nVersion: 1.0\n")
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(cluster, "PACKAGES", ["numpy", "only_here"])
-    with pytest.raises(ConfigurationError, match=r"requirements.txt lists, and .*\) lacks only_here$"):
+    with pytest.raises(ConfigurationError, match=r"node .*\) lacks only_here\. Install requirements.txt"):
         cluster.check_nodes()
 
 
@@ -34,17 +34,17 @@ def test_job_waits_for_resources_only_if_the_cluster_can_autoscale(
     monkeypatch.setattr(cluster, "WAIT_SECONDS", 3.0)
     if launched:
         (home / "ray_bootstrap_config.yaml").touch()
-    with pytest.raises(ConfigurationError, match=r"500 cores needed, .* use --num_workers \d+, or wait"):
+    with pytest.raises(ConfigurationError, match=r"500 cores needed, .* Use --num_workers \d+, or wait"):
         cluster.wait_for_room(TOO_MANY, None, "--num_workers {}")
-    assert ("waiting up to 3 s" in caplog.text) == launched
+    assert ("Waiting up to 3 s" in caplog.text) == launched
 
 
 def test_data_over_the_size_limit_is_skipped_with_a_warning(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(shipping, "MOST_BYTES", 100)
+    monkeypatch.setattr(shipping, "MAX_BYTES", 100)
     small = tmp_path / "small.csv"
     large = tmp_path / "large.csv"
     small.write_bytes(b"s" * 60)
     large.write_bytes(b"l" * 70)
     with shipping.packed([str(large), str(small)]) as modules:
         assert [file.read_bytes() for file in Path(modules[-1]).iterdir()] == [b"s" * 60]
-    assert f"{large} must be at this path on every node" in caplog.text
+    assert f"{large} must exist at this path on every node" in caplog.text

@@ -216,7 +216,7 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
     assert "central" in lines["myopic"]
     assert "3 held-out episodes, seed 11" in text
     assert "The optimum is" in text
-    assert "myopic knows who leaves with this step; the agents do not." in text
+    assert "myopic knows which agents leave in the current step; the agents do not." in text
     assert text.count("; the agents do not.") == 1
 
 

@@ -57,7 +57,7 @@ def test_restored_buffer_draws_the_same_samples() -> None:
         for buffer in (one, other):
             buffer.add(experience(40 + t))
         np.testing.assert_array_equal(one.draw(15).states, other.draw(15).states)
-    with pytest.raises(ExperienceError, match=r"must be of 9 transitions, got one of 20"):
+    with pytest.raises(ExperienceError, match=r"has max_size 20, but this buffer has 9"):
         ExperienceBuffer(9).set_state(one.get_state())
 
 
@@ -66,7 +66,7 @@ def test_restored_buffer_draws_the_same_samples() -> None:
     [
         ((np.zeros(2), 0, 1.0), "must be .* got 3 entries"),
         ((np.zeros(3), 0, 1.0, np.zeros(3), False), r"must have shape \(2,\), got \(3,\) and \(3,\)"),
-        ((np.zeros(2), 0, np.nan, np.zeros(2), False), "must be finite, got reward nan"),
+        ((np.zeros(2), 0, np.nan, np.zeros(2), False), r"must be finite \(the reward is nan\)"),
         ((np.full(2, np.inf), 0, 1.0, np.zeros(2), False), "must be finite"),
     ],
 )
@@ -78,7 +78,7 @@ def test_invalid_transition_is_rejected_and_not_stored(wrong: tuple[Any, ...], m
 
 
 def test_oversized_sample_and_zero_capacity_are_rejected() -> None:
-    with pytest.raises(ExperienceError, match="must be from 1 to the 3 transitions that there are, got 4"):
+    with pytest.raises(ExperienceError, match=r"must be between 1 and the buffer's length \(3\), got 4"):
         filled(3).sample(4)
     with pytest.raises(ConfigurationError, match="max_size must be a whole number of at least 1, got 0"):
         ExperienceBuffer(0)

@@ -163,7 +163,7 @@ def test_component_learns_despite_noisy_rewards_of_other_components() -> None:
 
 
 def test_factored_credit_requires_multi_discrete_actions_and_per_resource_rewards() -> None:
-    with pytest.raises(ConfigurationError, match=r"must be MultiDiscrete .* got Discrete\(3\)"):
+    with pytest.raises(ConfigurationError, match=r"needs a MultiDiscrete .* got Discrete\(3\)"):
         factored_head(spaces.Discrete(3))
     algorithm = build_algorithm(
         small_config(factored_credit=True),

@@ -89,8 +89,8 @@ def test_baseline_actions_are_cast_and_clipped(
         (spaces.Discrete(2), {"agent_0": -1}, r"of 'agent_0' must be in Discrete\(2\), got -1"),
         (spaces.Box(0.0, 1.0, (2,)), {"agent_0": 0.5}, "of 'agent_0' must be in Box"),
         (spaces.Box(0.0, 1.0, (1,)), {"agent_0": np.nan}, "of 'agent_0' must be in Box"),
-        (spaces.Discrete(2), {0: 1}, "for possible_agents, got one for 0"),
-        (spaces.Discrete(2), None, "a dict by agent, got None"),
+        (spaces.Discrete(2), {0: 1}, "the key 0, which is not in possible_agents"),
+        (spaces.Discrete(2), None, "a dict keyed by agent, got None"),
     ],
 )
 def test_invalid_action_error_names_the_baseline(space: spaces.Space, actions: Any, message: str) -> None:

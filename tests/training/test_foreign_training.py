@@ -427,7 +427,7 @@ def test_cli_commands_handle_a_third_party_environment(
     assert main([*command, "--heuristics", "greedy"]) == 2
     assert "use environment.baselines instead" in capsys.readouterr().err
     assert main(["deploy", "--checkpoint", run, "--trust"]) == 2
-    assert "deploy works on the allocation problem" in capsys.readouterr().err
+    assert "deploy supports only the built-in allocation" in capsys.readouterr().err
     other = ["--environment.factory", SPREAD, "--environment.factory_options", "{}"]
     assert main(["evaluate", "--checkpoint", run, "--trust", *other]) == 2
     assert "belongs to another environment" in capsys.readouterr().err
@@ -463,7 +463,7 @@ def test_unrestorable_episodes_restart_with_a_warning(
         status, _ = resume(stopped)
     assert status is Status.COMPLETE
     assert (
-        "Restarting the running episodes: the environment must do the same under the same seed" in caplog.text
+        "Restarting the running episodes: replaying the saved seeds and actions gave different" in caplog.text
     )
 
 
@@ -484,18 +484,18 @@ def test_a_policy_is_loaded_without_importing_the_environment(
 @pytest.mark.parametrize(
     ("path", "options", "message"),
     [
-        ("no_such_package.maker", {}, "must be the dotted path of a function that can be imported"),
+        ("no_such_package.maker", {}, "cannot import .* dotted path of an importable function"),
         (f"{HERE}.nobody", {}, "has no attribute 'nobody'"),
         (f"{HERE}.NOT_CALLABLE", {}, "must be callable, got int"),
-        ("mpe2.simple_spread_v3", {}, "got the module 'mpe2.simple_spread_v3', which has .*parallel_env"),
-        (f"{HERE}.no_environment", {}, r"must be a ParallelEnv .* got int without reset"),
+        ("mpe2.simple_spread_v3", {}, "got the module 'mpe2.simple_spread_v3', which defines .*parallel_env"),
+        (f"{HERE}.no_environment", {}, r"must be a ParallelEnv .* but int has no reset"),
         (
             f"{HERE}.no_environment",
             {"wrong": 1},
-            r"no_environment\(wrong=1\) must return an environment, but",
+            r"no_environment\(wrong=1\) raised TypeError",
         ),
-        (f"{HERE}.Turns", {}, "got Turns, an AECEnv, .*wrap it with .*aec_to_parallel"),
-        ("mpe2.simple_spread_v3.env", {}, "or name its parallel_env"),
+        (f"{HERE}.Turns", {}, "but Turns is an AECEnv, .*wrap it with .*aec_to_parallel"),
+        ("mpe2.simple_spread_v3.env", {}, "Use its parallel_env factory"),
         ("gymnasium.spaces.Discrete", {"n": 2}, "must be a ParallelEnv"),
     ],
 )
@@ -530,7 +530,7 @@ def test_allocation_and_third_party_configurations_are_not_interchangeable(tmp_p
         ForeignFactory.of(Config().environment)
     from camac_dra.deployment.runtime.deploy import Request, deploy
 
-    with pytest.raises(CapabilityError, match="deploy works on the allocation problem"):
+    with pytest.raises(CapabilityError, match="deploy supports only the built-in allocation"):
         deploy(config, Request("unused"))
 
 

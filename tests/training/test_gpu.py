@@ -49,7 +49,7 @@ REPLAY = {"training.batch_size": 8, "training.num_epochs": 1}
 # Each entry is a built-in configuration and its overrides.
 RUNS: dict[str, tuple[str, dict[str, Any]]] = {
     "actor_critic": ("default", QUEUES),
-    "kept_tensors": ("default", {**QUEUES, "model.type": "tests.models.test_devices.Keeping"}),
+    "kept_tensors": ("default", {**QUEUES, "model.type": "tests.models.test_devices.ModelWithPlainTensors"}),
     "policy_gradient": ("policy_gradient", {**QUEUES, "training.optimizer": "rmsprop"}),
     "attention": ("attention", GRAPH),
     "gnn": ("gnn", GRAPH),

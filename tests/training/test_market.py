@@ -170,7 +170,7 @@ def test_network_body_settings_are_applied_and_validated(capsys: pytest.CaptureF
     model = {"type": "market", "body": "gnn", "num_heads": 2, "hidden_sizes": [6], "message_size": 3}
     config = build_config({"model": model})
     assert (config.model.num_heads, config.model.message_size) == (2, Config().model.message_size)
-    with pytest.raises(ConfigurationError, match=r"num_heads: must divide model\.hidden_sizes, \[5\]"):
+    with pytest.raises(ConfigurationError, match=r"num_heads: must divide model\.hidden_sizes \(\[5\]\)"):
         build_config({"model": {**model, "hidden_sizes": [5]}})
     with pytest.raises(ConfigurationError, match=r"model\.body: must be one of attention, gnn"):
         build_config({"model": {"type": "market", "body": "atention"}})
@@ -192,7 +192,7 @@ def test_bid_actions_require_the_market_model() -> None:
 
 
 def test_leontief_coupling_is_rejected() -> None:
-    with pytest.raises(ConfigurationError, match="coupling: must be 'additive' when agents trade"):
+    with pytest.raises(ConfigurationError, match="coupling: 'leontief' cannot be used when agents trade"):
         problem(coupling="leontief")
 
 

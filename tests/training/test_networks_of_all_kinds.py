@@ -211,9 +211,7 @@ def test_agents_in_a_group_share_one_policy(tmp_path: Path) -> None:
 
 def test_per_group_policies_are_rejected_without_groups(tmp_path: Path) -> None:
     config = config_of("centralized", tmp_path, policies="by_group", critic="local")
-    message = (
-        r"'by_group' needs agents of several groups, got 4 agents .*environment\.constraints\.num_groups make"
-    )
+    message = r"'by_group' needs at least two groups, but the 4 agents .*environment\.constraints\.num_groups"
     with pytest.raises(ConfigurationError, match=message):
         Experiment.start(config)
     assert not list(tmp_path.iterdir())
@@ -267,8 +265,6 @@ def test_recurrent_policy_requires_an_agent_id(tmp_path: Path) -> None:
 def test_missing_model_class_is_rejected_before_writing_files(tmp_path: Path) -> None:
     config = config_of("custom", tmp_path)
     wrong = config.model.model_copy(update={"type": "tests.training.custom_model.Missing"})
-    with pytest.raises(
-        ConfigurationError, match=r"model\.type: must be .* that can be imported, got 'tests.*Missing'"
-    ):
+    with pytest.raises(ConfigurationError, match=r"model\.type: cannot import 'tests.*Missing'"):
         Experiment.start(config.model_copy(update={"model": wrong}))
     assert not list(tmp_path.iterdir())

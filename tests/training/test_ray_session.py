@@ -109,7 +109,7 @@ def test_ray_startup_failure_raises_configuration_error(
     monkeypatch.setattr(ray, "init", fail)
     with (
         pytest.raises(
-            ConfigurationError, match=r"need Ray, which did not start here: The current node timed out"
+            ConfigurationError, match=r"Ray is needed .* failed to start: The current node timed out"
         ),
         ray_session(1),
     ):
@@ -127,9 +127,7 @@ def test_unreachable_address_raises_configuration_error(
 
     monkeypatch.setattr(ray, "init", fail)
     with (
-        pytest.raises(
-            ConfigurationError, match=f"--address: must be where a Ray cluster answers .*'{address}'"
-        ),
+        pytest.raises(ConfigurationError, match=f"--address: cannot connect to a Ray cluster at '{address}'"),
         ray_session(0, address),
     ):
         pass
@@ -139,9 +137,9 @@ def test_unreachable_address_raises_configuration_error(
 @pytest.mark.parametrize(
     ("answer", "message"),
     [
-        (b"HTTP/1.1 400 Bad Request", "not the port of Ray's head"),
+        (b"HTTP/1.1 400 Bad Request", "this port is not a Ray head"),
         (b"", "timed out"),
-        (b"\0\0\0\x04\0\0\0\0\0", "not one of its nodes; run `ray start --address 127"),
+        (b"\0\0\0\x04\0\0\0\0\0", "not a node of the cluster; run `ray start --address 127"),
     ],
     ids=["a web server", "silence", "no node here"],
 )

@@ -136,7 +136,7 @@ def test_shadow_deployment_writes_a_report(
     text = (tmp_path / "log" / "report.html").read_text()
     checked(text)
     assert "The agents would have done" in text
-    assert "Who would get" in text
+    assert "Proposed allocation of" in text
     assert "no plant was connected" in text
 
 
@@ -169,7 +169,7 @@ def test_shadow_report_compares_allocations_when_capacity_is_saturated(tmp_path:
     assert summary["granted_to"]["cpu"]["agent_2"] > 2 * summary["applied_to"]["cpu"]["agent_2"]
     text = unescape((tmp_path / "log" / "report.html").read_text())
     assert "The agents' grants would have earned" in text
-    assert "compared with a fair share for everybody" in text
+    assert "compared with a fair share for every agent" in text
     assert "The agents would have done better." in text
 
 

@@ -199,7 +199,7 @@ def test_gpu_carbon_assumptions_reflect_the_configured_values() -> None:
     dynamics: Any = VectorEnvironment(config.held_out()).dynamics
     real, assumed = dynamics.assumptions
     assert "16 teams" in real
-    assert "12 weeks draw on held-out days" in real
+    assert "12-week episodes sample held-out days" in real
     assert "within 12 hours and small jobs at once; a busy GPU draws 700 W" in assumed
 
 

@@ -178,7 +178,7 @@ def test_bidding_defaults_to_slack_if_work_has_deadlines(settings: dict, observa
 
 
 def test_slack_bidding_is_rejected_without_deadlines() -> None:
-    with pytest.raises(ConfigurationError, match=r"environment\.patience: must be set"):
+    with pytest.raises(ConfigurationError, match=r"environment\.patience: is required"):
         build_config("market", {"model.bidding": "slack"})
 
 

@@ -69,4 +69,4 @@ def test_optimum_is_skipped_if_it_would_exceed_the_time_limit() -> None:
     with time_limit(60.0):
         reference = reference_points(large, 20, 0)
     assert reference.optimum is None
-    assert "it would take about" in str(reference.unknown_because)
+    assert "work would take about" in str(reference.unknown_because)

@@ -329,7 +329,7 @@ def test_save_checkpoint_overwrites_only_checkpoints(settings: dict[str, Any], t
     trainer.save_checkpoint(tmp_path / "mine")
     trainer.save_checkpoint(tmp_path / "mine")
     (tmp_path / "thesis.txt").write_text("years of work")
-    with pytest.raises(OutputError, match=r"must be new, or a checkpoint .* got a folder with mine, th"):
+    with pytest.raises(OutputError, match=r"refusing to replace .* non-checkpoint files: mine, th"):
         trainer.save_checkpoint(tmp_path)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["mine", "thesis.txt"]
 
@@ -505,9 +505,9 @@ def test_model_object_overrides_the_configured_type(settings: dict[str, Any]) ->
 def test_incompatible_models_are_rejected(settings: dict[str, Any]) -> None:
     with pytest.raises(ModelError, match="AttentionNetwork cannot be trained, because it has no output"):
         trainer_of(settings, AttentionNetwork(FEATURES))
-    with pytest.raises(ModelError, match=r"must decide on Discrete\(4\), .* a DQNAgent for other actions"):
+    with pytest.raises(ModelError, match=r"of DQNAgent do not match the action space Discrete\(4\)"):
         trainer_of(settings, DQNAgent(FEATURES, 5))
-    with pytest.raises(ModelError, match=r"must take 64 features, .* got a DQNAgent for 60"):
+    with pytest.raises(ModelError, match=r"have 64 features, but DQNAgent takes 60"):
         trainer_of(settings, DQNAgent(60, LEVELS))
 
 

@@ -201,7 +201,7 @@ def test_overridden_observations_and_their_space_are_used() -> None:
             return dict.fromkeys(super().observations(everybody), np.ones(2))
 
     env = Blind(PROBLEM)
-    with pytest.raises(ConfigurationError, match=r"Blind.reset .* set its observation_space"):
+    with pytest.raises(ConfigurationError, match=r"Blind.reset .*set observation_space"):
         Trainer(env, policy(), {}).train(1)
     env.observation_space = spaces.Box(0.0, 1.0, (2,))
     trainer = Trainer(env, policy(2), {})

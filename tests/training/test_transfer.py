@@ -99,5 +99,5 @@ def test_full_observation_policy_rejects_a_different_agent_count(tmp_path: Path)
     config = build_config(config, seen)
     run = train(config)[1]
     full = config.environment
-    with pytest.raises(CheckpointError, match=r"for other agents environment\.observation_type must be"):
+    with pytest.raises(CheckpointError, match=r"to other agents, environment\.observation_type must match"):
         load_policy_for(run, full.model_copy(update={"num_agents": 5}))

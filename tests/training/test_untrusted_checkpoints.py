@@ -198,9 +198,9 @@ def hash_bomb() -> bytes:
 
 DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
     "an empty state": (STATE, lambda: packed({}), "its state does not fit"),
-    "a list for a state": (STATE, lambda: packed([1, 2]), "training_state.pt must hold a mapping, got"),
+    "a list for a state": (STATE, lambda: packed([1, 2]), "training_state.pt must contain a mapping, got"),
     "an empty optimiser": (OPTIMIZER, lambda: packed({}), "does not fit"),
-    "a list of weights": (WEIGHTS, lambda: packed([1]), "must hold weights by policy, got"),
+    "a list of weights": (WEIGHTS, lambda: packed([1]), "must map policy names to weights, got"),
     "no weights": (WEIGHTS, lambda: packed({"shared": {}}), "fit"),
     "a zip bomb": (STATE, bomb, "would unpack to"),
     "a wide view of one number": (STATE, lambda: packed({"x": torch.zeros(1).expand(2**40)}), "would unpack"),
@@ -208,9 +208,9 @@ DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
     "bytes made of a number": (
         STATE,
         lambda: pickled(b"\x80\x02cbuiltins\nbytearray\nJ\x00\x00\x00\x10\x85R."),
-        "it would call builtins.bytearray",
+        "the file would call builtins.bytearray",
     ),
-    "a key that takes years to hash": (STATE, hash_bomb, "it repeats a tuple"),
+    "a key that takes years to hash": (STATE, hash_bomb, "the file reuses a tuple"),
     "deeply nested metrics": ("metrics.json", lambda: b"[" * 10**5, "is damaged"),
 }
 
@@ -250,9 +250,13 @@ def test_device_files_and_fifos_are_rejected(run: Path) -> None:
         read_checkpoint(checkpoint)
     (checkpoint / MANIFEST).unlink()
     (checkpoint / MANIFEST).symlink_to("/dev/zero")
-    with pytest.raises(CheckpointError, match=r"manifest.json: cannot be read: it is not a regular file"):
+    with pytest.raises(
+        CheckpointError, match=r"manifest.json: cannot be read: the path is not a regular file"
+    ):
         read_checkpoint(checkpoint)
     (checkpoint / MANIFEST).unlink()
     os.mkfifo(checkpoint / MANIFEST)
-    with pytest.raises(CheckpointError, match=r"manifest.json: cannot be read: it is not a regular file"):
+    with pytest.raises(
+        CheckpointError, match=r"manifest.json: cannot be read: the path is not a regular file"
+    ):
         read_checkpoint(checkpoint)

@@ -167,14 +167,14 @@ def test_plots_have_a_white_background_in_any_matplotlib_style(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("draw", "match"),
     [
-        (lambda v: v.plot_training_curves({"a": 1}, "a.png"), "must be of lists of numbers, got none"),
+        (lambda v: v.plot_training_curves({"a": 1}, "a.png"), "contains no series of numbers to plot"),
         (lambda v: v.plot_training_curves(METRICS, "a.xyz"), r"a.xyz: must end in .*\.png.*, got 'xyz'"),
         (
             lambda v: v.plot_agent_trajectories({"a": np.zeros((2, 2, 2))}),
             r"a must have shape .* got \(2, 2, 2\)",
         ),
-        (lambda v: v.plot_agent_trajectories({"a": [[1], [1, 2]]}), "a must be numbers in equal rows"),
-        (lambda v: v.plot_resource_utilization({"cpu": ["high"]}), "cpu must be numbers in equal rows"),
+        (lambda v: v.plot_agent_trajectories({"a": [[1], [1, 2]]}), "a must be a rectangular array"),
+        (lambda v: v.plot_resource_utilization({"cpu": ["high"]}), "cpu must be a rectangular array"),
     ],
 )
 def test_invalid_plot_inputs_are_rejected(
@@ -237,5 +237,7 @@ def test_reports_escape_metric_names(tmp_path: Path) -> None:
     assert "<script" not in text
     assert "&lt;script&gt;" in text
     MetricsExporter().export_html_report({}, tmp_path / "empty.html")
-    with pytest.raises(ConfigurationError, match="output_format must be json, csv, hdf5, html, got 'xml'"):
+    with pytest.raises(
+        ConfigurationError, match="output_format must be one of json, csv, hdf5, html, got 'xml'"
+    ):
         MetricsExporter("xml")

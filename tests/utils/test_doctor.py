@@ -43,7 +43,9 @@ def test_missing_or_incompatible_packages_are_a_failure(monkeypatch: pytest.Monk
     check = doctor.check_packages()
     assert check.status is Severity.FAILURE
     installed = importlib.metadata.version("ray")
-    assert check.found == f"ray {installed}, must be ==2.0.0; no-such-package missing, must be >=1"
+    assert check.found == (
+        f"ray {installed}, but ==2.0.0 is required; no-such-package missing, but >=1 is required"
+    )
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ def test_probability_of_improvement_matches_known_values() -> None:
     # The first input wins every pair in the first task and none in the second.
     assert probability_of_improvement([[1.0, 0.0]] * 3, [[0.0, 1.0]] * 2, rng) == Interval(0.5, 0.5, 0.5)
     assert probability_of_improvement([2.0], [1.0, 0.0], rng) == Interval(1.0, 1.0, 1.0)
-    with pytest.raises(StatisticsError, match="must be of the same tasks, got 2 and 1"):
+    with pytest.raises(StatisticsError, match="same number of tasks, got 2 and 1"):
         probability_of_improvement([[1.0, 0.0]], [1.0], rng)
 
 
@@ -95,5 +95,5 @@ def test_performance_profile_matches_known_values() -> None:
 
 @pytest.mark.parametrize("scores", [[], [[[1.0]]], [1.0, np.nan]])
 def test_invalid_scores_are_rejected(scores: Any) -> None:
-    with pytest.raises(StatisticsError, match=r"scores: must be finite, \(runs,\) or \(runs, tasks\), got"):
+    with pytest.raises(StatisticsError, match=r"scores: .* finite .* \(runs,\) or \(runs, tasks\), got"):
         interval_of(scores)

@@ -63,13 +63,13 @@ def test_common_file_formats_and_encodings_are_read(tmp_path: Path, form: str) -
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a;b\nx;1\ny;1,250\n", "line 3: b may mean thousands or decimals"),
+        ("a;b\nx;1\ny;1,250\n", "line 3: b must be unambiguous"),
         ("a;b\nx;1\ny;4Gi\n", "line 3: b must be a finite number"),
         ('Title\n\na;b\n"x\nx";1\ny\n', "line 6: b must be a finite number"),
-        ("a;b\nx;1\ny;1;2\n", "line 3: must have at most 2 cells"),
-        ("x;1\na;b\ny;2\n", "line 1: must be below the header"),
-        ('a;b\nx;1\n"y;2\nz;3\n', "line 3: must close its quotation marks"),
-        ("Title\nA;B;B\nx;1;2\n", "line 2: must have the column b once"),
+        ("a;b\nx;1\ny;1;2\n", "line 3: has 3 cells, but the header in line 1 has only 2"),
+        ("x;1\na;b\ny;2\n", "line 1: a row of data appears above the header"),
+        ('a;b\nx;1\n"y;2\nz;3\n', "line 3: a quotation mark is never closed"),
+        ("Title\nA;B;B\nx;1;2\n", "line 2: the header must contain b exactly once"),
     ],
 )
 def test_malformed_or_ambiguous_rows_are_rejected(tmp_path: Path, text: str, message: str) -> None:
@@ -108,7 +108,7 @@ def test_optional_column_is_matched_case_insensitively(tmp_path: Path) -> None:
     [
         ("gpu_specs", "L4", "'gpu_specs' is ignored. Did you mean 'gpu_spec'"),
         ("count,Count", "1,2", "column 6, 'Count', is ignored"),
-        ("creation_time", "1", "there is no column deletion_time"),
+        ("creation_time", "1", "the column deletion_time is missing"),
         ("count,creation_time,deletion_time", "3,1,2", "count is ignored"),
     ],
 )
@@ -133,7 +133,7 @@ def test_gpu_spec_ignores_case_order_and_duplicates(tmp_path: Path, caplog: pyte
         3,
     ]
     assert "line 3: gpu_spec 'l4' is read as the hosts' model 'L4'" in caplog.text
-    assert "line 6: gpu_spec 'L40' fits no host" in caplog.text
+    assert "line 6: gpu_spec 'L40' matches no host's model" in caplog.text
 
 
 def test_station_names_that_do_not_match_the_config_are_reported(
@@ -143,7 +143,7 @@ def test_station_names_that_do_not_match_the_config_are_reported(
     with pytest.raises(TraceError, match=r"line 3: station_id .* got 'West'. Did you mean 'west'"):
         read_sessions(config, {"power": 20.0}, 288, ["east", "west"])
     assert len(read_sessions(config, {"power": 20.0}, 288, ["east", "Wets"]).agent) == 1
-    assert "no session at 'Wets' of environment.agent_names. Did you mean 'West'" in caplog.text
+    assert "agent_names lists stations without sessions: 'Wets'. Did you mean 'West'" in caplog.text
     assert "line 3: environment.agent_names leaves out 1 of 2 sessions, those at 'West'" in caplog.text
 
 
@@ -176,5 +176,5 @@ def test_manufacturing_reports_duplicate_or_unused_order_and_instance_names(
     assert "line 3: order has 'B7' and 'b7'" in caplog.text
     build(dynamics={"kind": "manufacturing", "options": {"instances": ["may"]}})
     assert "instances: has no effect" in caplog.text
-    with pytest.raises(ConfigurationError, match="instances: must be different"):
+    with pytest.raises(ConfigurationError, match="instances: contains 'may' 2 times"):
         build(dynamics={"kind": "manufacturing", "options": {"orders": orders, "instances": ["may", "may"]}})

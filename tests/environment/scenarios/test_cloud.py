@@ -237,7 +237,7 @@ def test_packing_bound_is_tight() -> None:
         (
             "9600,1024,8,T4\n",
             "cpu_milli,memory_mib,num_gpu\n1,1,0\n",
-            "pods.csv, line 1: must have the column gpu_",
+            "pods.csv, line 1: the header must contain gpu_",
         ),
         (
             "9600,1024,8,T4\n",

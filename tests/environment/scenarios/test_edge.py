@@ -162,7 +162,7 @@ def test_inconsistent_settings_and_maps_are_rejected(tmp_path: Path) -> None:
         with pytest.raises(ConfigurationError, match=message):
             VectorEnvironment(problem(options, **settings))
     (tmp_path / "plane.csv").write_text("x,y\n1,2\n")
-    with pytest.raises(TraceError, match="must have the columns LONGITUDE, LATITUDE"):
+    with pytest.raises(TraceError, match="the header must contain LONGITUDE, LATITUDE"):
         VectorEnvironment(problem({"sites": str(tmp_path / "plane.csv")}))
 
 
