@@ -18,7 +18,7 @@ import torch
 
 from camac_dra.migrations.models import InexactError, convert_model_spec, renumber_layers
 from camac_dra.migrations.observations import FeatureMap, Problem
-from camac_dra.migrations.settings import REPLACED, migrated
+from camac_dra.migrations.settings import REPLACED, migrate
 
 VERSION = 1
 VERSION_2 = (  # the error message for version 2 checkpoints
@@ -65,7 +65,7 @@ def _parse_integers(text: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", text.partition(")")[0])]
 
 
-def without_retired(
+def drop_retired_settings(
     settings: Mapping[str, Any], *, to_act: bool = False
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the migrated settings, and a mapping from each dropped setting's path to advice about it.
@@ -76,7 +76,7 @@ def without_retired(
     Raises:
         InexactError: a retired setting cannot be dropped.
     """
-    result, retired = migrated(settings)
+    result, retired = migrate(settings)
     droppable = ("training.", "environment.", "coordination.") if to_act else ("training.",)
     affect_observations = ("environment.agent_indicator", "environment.default_resource_limit")
     blocking = {
@@ -161,7 +161,7 @@ class Policy:
         """Whether the policy has an observation scaler. If so, unit changes are applied to the scaler."""
         return "observation_scaler.scale" in self.weights
 
-    def migrated(self) -> Tensors:
+    def migrate(self) -> Tensors:
         """Return the weights in the current format, or raise `InexactError`."""
         result = self._convert_tensors(self.weights, -1.0)
         if self.layout is not None and self._has_scaler:

@@ -46,7 +46,7 @@ def convert_model_spec(model: Mapping[str, Any]) -> dict[str, Any]:
     return {"class": f"camac_dra.models.{_MOVED_MODULES.get(module, module)}.{name}", "config": config}
 
 
-def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
+def migrate(record: Mapping[str, Any]) -> dict[str, Any]:
     """Convert a model file's contents to the current format. Raises `InexactError` for a removed option."""
     spec = convert_model_spec(record)
     weights = dict(record["weights"])

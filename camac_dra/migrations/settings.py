@@ -98,7 +98,7 @@ class RetiredMessages:
     ignored: dict[str, str] = field(default_factory=dict)
 
 
-def migrated(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
+def migrate(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
     """Convert a configuration to the current settings, without otherwise validating it."""
     result = _copy_nested(settings)
     for rewrite in _REWRITES:

@@ -223,7 +223,7 @@ def read_model_file(path: StrPath) -> dict[str, Any]:
         )
         with fitting(path):
             try:
-                record = models.migrated(record)
+                record = models.migrate(record)
             except models.InexactError as error:
                 raise CheckpointError(f"{path}: {error}; commit {models.COMMIT} can load this file") from None
     elif record["version"] != VERSION:

@@ -16,7 +16,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.migrations.checkpoints import without_retired
+from camac_dra.migrations.checkpoints import drop_retired_settings
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import find_model_class, load_model
 from camac_dra.models.checkpoints import (
@@ -270,7 +270,7 @@ def saved_config(
         ConfigurationError: a setting is invalid in this version.
     """
     with reporting_inexact_migration(name):
-        settings, _ = without_retired(settings_in(text, name))
+        settings, _ = drop_retired_settings(settings_in(text, name))
     if "environment" in unused:
         settings = with_placeholders(settings)
     config = build_config(settings, overrides)

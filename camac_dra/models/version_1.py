@@ -52,7 +52,7 @@ def migrate_parts(
     """
     team: PolicyMapping = old_parts["team"]
     with fitting(name), reporting_inexact_migration(name):
-        current_settings, retired = legacy.without_retired(settings, to_act=not old_parts["state"])
+        current_settings, retired = legacy.drop_retired_settings(settings, to_act=not old_parts["state"])
         config = build_config(current_settings)
         team = _with_policies(team, config)
         observed = None
@@ -80,7 +80,7 @@ def migrate_parts(
             assignment = tuple(policy_of_agent[agent] for agent in range(len(policy_of_agent)))
             team = replace(team, policies=tuple(kinds), assignment=assignment)
         parts: dict[str, Any] = {
-            "weights": {kind: migration.migrated() for kind, migration in policies.items()}
+            "weights": {kind: migration.migrate() for kind, migration in policies.items()}
         }
         if old_parts["state"]:
             parts |= legacy.training(

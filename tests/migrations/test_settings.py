@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from camac_dra.environment import Environment
-from camac_dra.migrations.settings import RENAMED_CHOICES, REPLACED, RETIRED, migrated
+from camac_dra.migrations.settings import RENAMED_CHOICES, REPLACED, RETIRED, migrate
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
@@ -28,7 +28,7 @@ def nested(path: str, value: Any) -> dict[str, Any]:
 @pytest.mark.parametrize("path", RETIRED)
 def test_old_defaults_and_null_are_dropped_silently(path: str) -> None:
     for value in (RETIRED[path][0], None):
-        found, retired = migrated(nested(path, value))
+        found, retired = migrate(nested(path, value))
         assert (retired.refused, retired.ignored) == ({}, {})
         assert repr(path.rpartition(".")[2]) not in repr(found)
 
@@ -125,7 +125,7 @@ def test_redundant_weight_distributions_are_accepted() -> None:
 )
 def test_migration_does_not_modify_its_input(wrong: dict[str, Any]) -> None:
     before = json.dumps(wrong)
-    migrated(wrong)
+    migrate(wrong)
     assert json.dumps(wrong) == before
 
 

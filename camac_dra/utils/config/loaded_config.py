@@ -10,7 +10,7 @@ from typing import Any
 
 from yaml.representer import Representer, SafeRepresenter
 
-from camac_dra.migrations.settings import migrated
+from camac_dra.migrations.settings import migrate
 from camac_dra.utils.config.validation import plain, settled, warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, Config, EnvironmentConfig
@@ -157,7 +157,7 @@ class LoadedConfig(_ObservedDict):
     @classmethod
     def of(cls, data: Mapping[str, Any]) -> LoadedConfig:
         """Return the complete configuration for the contents of a valid configuration file."""
-        loaded = cls({name: {} for name in Config.model_fields}, _flatten(migrated(plain(data))[0]))
+        loaded = cls({name: {} for name in Config.model_fields}, _flatten(migrate(plain(data))[0]))
         loaded._write_back(*loaded._derive())
         return loaded
 

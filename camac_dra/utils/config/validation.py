@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import numpy as np
 from pydantic import ValidationError
 
-from camac_dra.migrations.settings import migrated
+from camac_dra.migrations.settings import migrate
 from camac_dra.utils.config.config_file import Origin
 from camac_dra.utils.config.requirements import check_requirements, estimate_episode
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
@@ -64,7 +64,7 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
     origin = origin or Origin()
     if not isinstance(data, Mapping):
         raise invalid({"": f"must be a mapping of sections, got {shown(data)}"}, origin)
-    settings, retired = migrated(plain(data))
+    settings, retired = migrate(plain(data))
     problems = retired.refused
     ignored = retired.ignored
     try:
