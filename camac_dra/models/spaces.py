@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.foreign.values import characters_of
+from camac_dra.environment.foreign.values import ordered_characters
 from camac_dra.utils.errors import ConfigurationError
 
 Description = dict[str, Any]
@@ -44,7 +44,7 @@ def describe_observation_space(space: spaces.Space[Any]) -> Description:
     if isinstance(space, spaces.Box | spaces.MultiBinary):
         return {"kind": "array", "shape": list(space.shape), **_describe_dtype(space, np.float32)}
     if isinstance(space, spaces.Text):
-        return {"kind": "text", "length": space.max_length, "characters": characters_of(space)}
+        return {"kind": "text", "length": space.max_length, "characters": ordered_characters(space)}
     if isinstance(space, spaces.Tuple | spaces.OneOf):
         kind = "tuple" if isinstance(space, spaces.Tuple) else "one_of"
         return {"kind": kind, "parts": [describe_observation_space(part) for part in space.spaces]}

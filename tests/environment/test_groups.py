@@ -46,7 +46,7 @@ def test_sums_and_minima_match_the_membership_matrix(membership: np.ndarray) -> 
     np.testing.assert_allclose(groups.load(amounts), np.einsum("kn,bnr->bkr", membership, amounts))
     np.testing.assert_allclose(groups.sum_over_groups(values), np.einsum("kn,bkr->bnr", membership, values))
     least = np.where(is_member, values[:, :, None], np.inf).min(axis=1)  # (B, N, R)
-    np.testing.assert_array_equal(np.broadcast_to(groups.least_over_groups(values), least.shape), least)
+    np.testing.assert_array_equal(np.broadcast_to(groups.min_over_groups(values), least.shape), least)
     lowest = np.where(is_member, amounts[:, None], np.inf).min(axis=2)  # (B, K, R)
     np.testing.assert_array_equal(groups.min_over_members(amounts), lowest)
     np.testing.assert_array_equal(groups.members, membership)

@@ -245,7 +245,7 @@ def test_myopic_requests_are_optimal_for_the_current_step(
         if trial % 2:
             other = np.clip(best + 0.2 * (other - best), 0.0, env.state.offer.most)
         fits = capacity / np.maximum(constraints.groups.load(other), 1e-12)
-        other = other * np.minimum(np.nan_to_num(constraints.groups.least_over_groups(fits), posinf=1.0), 1.0)
+        other = other * np.minimum(np.nan_to_num(constraints.groups.min_over_groups(fits), posinf=1.0), 1.0)
         assert (step_value(env, other) <= value + 1e-6 * (1.0 + np.abs(value))).all()
 
 

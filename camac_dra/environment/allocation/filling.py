@@ -24,7 +24,7 @@ _MANY_CELLS = 512
 def proportional(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
     """Scale each request by the smallest min(1, capacity / load) among the agent's groups."""
     load = groups.load(requests)  # (B, K, R)
-    scale = groups.least_over_groups(np.minimum(capacity / np.maximum(load, SMALLEST), 1.0))  # (B, N or 1, R)
+    scale = groups.min_over_groups(np.minimum(capacity / np.maximum(load, SMALLEST), 1.0))  # (B, N or 1, R)
     if not groups.covered:
         scale = np.minimum(scale, 1.0)
     return requests * scale
@@ -70,7 +70,7 @@ def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) ->
     it stops growing when one of those is full. All agents have equal weight. An agent that needs a resource
     with zero capacity gets nothing at all.
     """
-    least = groups.least_over_groups(capacity)  # (B, N or 1, R), the tightest capacity each agent draws on
+    least = groups.min_over_groups(capacity)  # (B, N or 1, R), the tightest capacity each agent draws on
     bounded = (requests > 0.0) & (least < np.inf)  # (B, N, R)
     starved = over_resources(np.logical_or, bounded & (least == 0.0))  # (B, N, 1)
     # (B, N, R)
@@ -199,14 +199,14 @@ class _Filling:
         room = np.maximum(self.capacity - groups.load(self.used), 0.0)  # (B, K, R)
         with np.errstate(over="ignore"):  # overflow to infinity correctly means "never full"
             full_at = np.divide(room, pull, out=np.full(pull.shape, np.inf), where=pull > 0.0)  # (B, K, R)
-        stop = groups.least_over_groups(full_at)  # (B, N or 1, R)
+        stop = groups.min_over_groups(full_at)  # (B, N or 1, R)
         if self.bundled:
             stop = over_resources(np.minimum, np.where(self.drawn, stop, np.inf))  # (B, N, 1)
         met = self.growing & (self.top <= stop)  # (B, N, R or 1)
         pulling = self.growing & self.drawn if self.bundled else self.growing  # (B, N, R)
         first = np.where(pulling, np.where(met, -1.0, stop), np.inf)  # (B, N, R)
         closing = (groups.min_over_members(first) >= full_at) & (pull > 0.0)  # (B, K, R)
-        held = groups.least_over_groups(np.where(closing, 0.0, 1.0)) == 0.0  # (B, N or 1, R)
+        held = groups.min_over_groups(np.where(closing, 0.0, 1.0)) == 0.0  # (B, N or 1, R)
         if self.bundled:
             held = over_resources(np.logical_or, held & self.drawn)  # (B, N, 1)
         held = held & self.growing  # (B, N, R or 1)

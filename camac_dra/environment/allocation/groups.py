@@ -125,7 +125,7 @@ class Groups:
         """
         return _product(self._matrix.T, values)
 
-    def least_over_groups(self, values: FloatArray) -> FloatArray:
+    def min_over_groups(self, values: FloatArray) -> FloatArray:
         """Return the minimum over each agent's groups: (B, K, R) gives (B, N, R).
 
         An agent in no group gets infinity. With `single`, the input itself is returned, as (B, 1, R), which
@@ -143,8 +143,8 @@ class Groups:
         return least
 
     def min_or_default(self, values: FloatArray, default: float) -> FloatArray:
-        """Return `least_over_groups` of finite ``values``, with ``default`` for an agent in no group."""
-        least = self.least_over_groups(values)
+        """Return `min_over_groups` of finite ``values``, with ``default`` for an agent in no group."""
+        least = self.min_over_groups(values)
         return least if self.covered else np.where(np.isfinite(least), least, default)
 
     def highest(self, values: FloatArray) -> FloatArray:
@@ -175,9 +175,9 @@ class Groups:
             (B, N, R), or (B, 1, R) with `single`; infinity for an agent in no group.
         """
         if present is None:
-            return self.least_over_groups(capacity / np.maximum(self.sizes, 1.0))
+            return self.min_over_groups(capacity / np.maximum(self.sizes, 1.0))
         counting = present[:, :, None] if self.access is None else present[:, :, None] * self.access
-        return self.least_over_groups(capacity / np.maximum(self.load(counting), 1.0))
+        return self.min_over_groups(capacity / np.maximum(self.load(counting), 1.0))
 
 
 def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:

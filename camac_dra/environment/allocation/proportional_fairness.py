@@ -46,7 +46,7 @@ def proportional_fair(
         return weighted_max_min(requests, capacity, groups, weights=weights)
     num_envs, num_agents, num_resources = requests.shape
     agent_weights = np.ones((num_envs, num_agents)) if weights is None else weights  # (B, N)
-    grants = np.minimum(requests, groups.least_over_groups(capacity))  # (B, N, R), no group could give more
+    grants = np.minimum(requests, groups.min_over_groups(capacity))  # (B, N, R), no group could give more
     limits = np.broadcast_to(capacity, (num_envs, groups.num_groups, num_resources))  # (B, K, R)
     # Only these groups can bind. Agents outside them get their full request.
     binding = groups.load(grants) > limits  # (B, K, R)

@@ -90,7 +90,7 @@ def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> 
         raise _observation_error(agent, path, f"be in {space}", observation) from error
 
 
-def characters_of(space: spaces.Text) -> str:
+def ordered_characters(space: spaces.Text) -> str:
     """Return the characters of a Text space in an order that is the same in every process.
 
     Gymnasium indexes a set of characters, including its default, in hash order, which varies by process.
@@ -101,7 +101,7 @@ def characters_of(space: spaces.Text) -> str:
 
 
 def _character_indices(space: spaces.Text, text: str) -> np.ndarray:
-    characters = characters_of(space)
+    characters = ordered_characters(space)
     indices = np.full(space.max_length, len(characters))
     indices[: len(text)] = [characters.index(character) for character in text]
     return indices

@@ -78,7 +78,7 @@ class AIMD(Heuristic):
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
         if env.state.time > 0:
-            overload = -env.constraints.groups.least_over_groups(-env.state.last_overload)  # (B, N or 1, R)
+            overload = -env.constraints.groups.min_over_groups(-env.state.last_overload)  # (B, N or 1, R)
             grown = np.minimum(self._window + self.increase, self.max_window)
             self._window = np.where(overload > 0.0, self._window * self.decrease, grown)
         return self._within_window(env)

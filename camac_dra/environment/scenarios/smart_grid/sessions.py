@@ -112,7 +112,7 @@ class SessionsDynamics(Queues):
         self._interpolation = np.stack(
             [np.interp(steps, self._price_offsets, row) for row in np.eye(len(self._price_offsets))]
         )
-        capacity = constraints.groups.least_over_groups(constraints.capacity[None])[0]  # (N or 1, R)
+        capacity = constraints.groups.min_over_groups(constraints.capacity[None])[0]  # (N or 1, R)
         self.full_rate = np.minimum(constraints.agent_limit, capacity)  # (N, R)
         self.num_features = 7 + len(leads) + (0 if config.plan is None else 3)
         self.days = self.price_days = np.zeros(num_envs, np.int64)  # (B,)
