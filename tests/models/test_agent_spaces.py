@@ -13,7 +13,7 @@ from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
 from camac_dra.environment.foreign import ForeignVectorEnvironment
-from camac_dra.environment.foreign.values import flattened
+from camac_dra.environment.foreign.values import flatten_observation
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.spaces import describe_observation_space, describe_space, space_of
@@ -131,7 +131,7 @@ def test_action_space_round_trips_through_json(space):
     ("space", "expected"), [(spaces.Text(3), [10, 1, 62]), (spaces.Text(3, charset="A01"), [0, 2, 3])]
 )
 def test_text_observations_use_a_fixed_character_order(space, expected):
-    assert flattened("agent", space, "A1").tolist() == expected
+    assert flatten_observation("agent", space, "A1").tolist() == expected
 
 
 class IntermittentAgentEnv(RandomObservationEnv):

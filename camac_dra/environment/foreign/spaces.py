@@ -16,7 +16,7 @@ from gymnasium.spaces.utils import flatdim
 from camac_dra.environment.finite import all_finite
 from camac_dra.environment.foreign.actions import common_box, to_space
 from camac_dra.environment.foreign.values import (
-    flattened,
+    flatten_observation,
     get_observation_part,
     non_finite_error,
     reshape_observation,
@@ -112,7 +112,7 @@ class CommonSpaces:
         if self.masked:
             value = get_observation_part(name, value, OBSERVATION)
         if self._to_flatten is not None:
-            row[: self._sizes[index]] = flattened(name, self._to_flatten[index], value)
+            row[: self._sizes[index]] = flatten_observation(name, self._to_flatten[index], value)
         elif type(value) is np.ndarray and value.shape == row.shape and value.dtype.kind == "f":
             row[...] = value
         else:

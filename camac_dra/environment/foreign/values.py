@@ -57,7 +57,7 @@ def reshape_observation(agent: Hashable, shape: tuple[int, ...], observation: An
     return numbers.reshape(shape)
 
 
-def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> np.ndarray:
+def flatten_observation(agent: Hashable, space: Any, observation: Any, path: str = "") -> np.ndarray:
     """Flatten an observation to (F,) like Gymnasium's ``flatten``; ``path`` names a nested part in errors.
 
     Raises:
@@ -76,7 +76,7 @@ def flattened(agent: Hashable, space: Any, observation: Any, path: str = "") -> 
         parts = space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces)
         return np.concatenate(
             [
-                flattened(
+                flatten_observation(
                     agent, subspace, get_observation_part(agent, observation, key, path), f"{path}[{key!r}]"
                 )
                 for key, subspace in parts
