@@ -33,7 +33,7 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.trial import RecordedGrants
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.environment.observations.slack import Column
+from camac_dra.environment.observations.slack import SlackFeature
 from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_carbon
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
@@ -70,7 +70,7 @@ class CorruptedHistory(LearningPolicy):
         """Return bids, as `LearningPolicy` does."""
         if env.state.time == 3 * DAY + 20:  # after the evening, when prices are far from zero
             state = self.learner.get_state()
-            state["history"][:, -6:, :, Column.TARIFF] *= self._factor
+            state["history"][:, -6:, :, SlackFeature.TARIFF] *= self._factor
             self.learner.set_state(state)
         return super().requests(env)
 

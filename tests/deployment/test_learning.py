@@ -17,7 +17,7 @@ from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, Sim
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
 from camac_dra.deployment.learning.store import SEEN_TIME, LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
-from camac_dra.environment.observations.slack import Column
+from camac_dra.environment.observations.slack import SlackFeature
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
@@ -125,7 +125,7 @@ def test_missed_decisions_leave_a_gap_in_the_history(trained: Path, seen: np.nda
     background = BackgroundLearner(make_learner(trained))
     decide(background, range(2), seen)
     decide(background, range(7, 9), seen)
-    tariffs = background.finish(0.0).state["history"][0, -5:, 0, Column.TARIFF]
+    tariffs = background.finish(0.0).state["history"][0, -5:, 0, SlackFeature.TARIFF]
     assert np.isnan(tariffs).tolist() == [False, False, True, False, False]
 
 

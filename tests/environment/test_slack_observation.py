@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
+from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -49,21 +49,21 @@ def test_prices_and_costs_are_scaled_by_the_mean_agent_weight(tmp_path: Path) ->
     day = [6.0] * 24
     day[4] = 1.0
     seen = observation_after(tmp_path, 26, day)
-    assert seen[[Column.TARIFF, Column.USUAL_TARIFF, Column.LATE_COST]] == pytest.approx([3.0, 3.0, 10.0])
+    assert seen[[SlackFeature.TARIFF, SlackFeature.USUAL_TARIFF, SlackFeature.LATE_COST]] == pytest.approx([3.0, 3.0, 10.0])
     # Yesterday's cheap hour is two steps ahead; the rows look 1, 1, 1, 2 and 3 steps ahead.
-    assert seen[Column.LOWEST_AHEAD : Column.LATE_COST] == pytest.approx([3.0, 3.0, 3.0, 0.5, 0.5])
+    assert seen[SlackFeature.LOWEST_AHEAD : SlackFeature.LATE_COST] == pytest.approx([3.0, 3.0, 3.0, 0.5, 0.5])
 
 
 def test_price_outlier_barely_moves_the_averages(tmp_path: Path) -> None:
     seen = observation_after(tmp_path, 24, [2.0] * 24 + [2e6])
-    assert seen[Column.DAILY_TARIFF] == pytest.approx(1.0 + 9.0 / 24)
+    assert seen[SlackFeature.DAILY_TARIFF] == pytest.approx(1.0 + 9.0 / 24)
 
 
 def test_pool_features_are_relative_to_capacity(tmp_path: Path) -> None:
     seen = observation_after(tmp_path, 2)  # 1, 2 and 3 units arrived; the capacity is 10
     backlog = np.array([0.0, 0.1, 0.3, 0.6 / (4 / 3)])
-    assert seen[Column.POOL_BACKLOG : Column.POOL_ARRIVALS] == pytest.approx(backlog - 0.5)
-    assert seen[Column.POOL_ARRIVALS : NUM_COLUMNS] == pytest.approx([0.3 - 0.7, 3 * (0.2 - 0.7)])
+    assert seen[SlackFeature.POOL_BACKLOG : SlackFeature.POOL_ARRIVALS] == pytest.approx(backlog - 0.5)
+    assert seen[SlackFeature.POOL_ARRIVALS : NUM_COLUMNS] == pytest.approx([0.3 - 0.7, 3 * (0.2 - 0.7)])
 
 
 def test_observation_does_not_depend_on_episode_length(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import torch
 
-from camac_dra.environment.observations.slack import Column
+from camac_dra.environment.observations.slack import SlackFeature
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
@@ -66,7 +66,7 @@ def test_agent_learns_independently_of_the_other_agents(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
     others_differ = observations.copy()
-    others_differ[:, [0, 2], Column.TARIFF] *= 0.5
+    others_differ[:, [0, 2], SlackFeature.TARIFF] *= 0.5
     together = train_on(learner_of(policy), others_differ)
     alone = train_on(learner_of(policy, [1]), observations[:, [1]])
     assert alone["accepted"][0] > 0
@@ -91,7 +91,7 @@ def test_history_spans_at_least_a_day_and_stays_bounded(
         learner.observe(observations[0] + step)
         due += [step] * learner.update_is_due
     assert due[:3] == [24, 36, 48]
-    stored = learner.get_state()["history"][0, :, 0, Column.PRICE_KNOWN] - 1.0
+    stored = learner.get_state()["history"][0, :, 0, SlackFeature.PRICE_KNOWN] - 1.0
     assert stored.tolist() == [*range(1001 - 28 * 24, 1001)]
 
 
@@ -115,7 +115,7 @@ def test_learning_tolerates_faulty_prices_in_the_history(
     policy: JointPolicy, observations: np.ndarray, factor: float
 ) -> None:
     faulty = observations.copy()
-    faulty[30:36, :, Column.TARIFF] *= factor
+    faulty[30:36, :, SlackFeature.TARIFF] *= factor
     state = train_on(learner_of(policy), faulty)
     assert (state["accepted"] > 0).all()
     assert all(np.isfinite(values).all() for name, values in state.items() if name != "history")
@@ -133,7 +133,7 @@ def test_updates_are_rejected_when_load_is_near_capacity(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
     crowded = observations.copy()
-    crowded[:, :, Column.POOL_LOAD] = 3.0 * (np.array([0.7, 0.9, 0.9]) - 0.7)
+    crowded[:, :, SlackFeature.POOL_LOAD] = 3.0 * (np.array([0.7, 0.9, 0.9]) - 0.7)
     assert (train_on(learner_of(policy), crowded)["accepted"] > 0).tolist() == [True, False, False]
 
 
@@ -143,15 +143,15 @@ def test_updates_are_rejected_with_few_or_intermittent_prices(
     policy: JointPolicy, observations: np.ndarray, known: slice | np.ndarray
 ) -> None:
     patchy = observations.copy()
-    patchy[:, :, Column.PRICE_KNOWN] = 0.0
-    patchy[known, :, Column.PRICE_KNOWN] = 1.0
+    patchy[:, :, SlackFeature.PRICE_KNOWN] = 0.0
+    patchy[known, :, SlackFeature.PRICE_KNOWN] = 1.0
     assert train_on(learner_of(policy), patchy)["accepted"].tolist() == [0, 0, 0]
 
 
 @pytest.mark.slow
 def test_updates_that_do_not_reduce_cost_are_rejected(policy: JointPolicy, observations: np.ndarray) -> None:
     cannot_wait = observations.copy()
-    cannot_wait[:, 0, Column.PATIENCE] = 1.0
+    cannot_wait[:, 0, SlackFeature.PATIENCE] = 1.0
     assert (train_on(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
 
 
@@ -164,7 +164,7 @@ def test_updates_are_accepted_with_one_minute_steps(policy: JointPolicy, observa
 @pytest.mark.slow
 def test_updates_are_rejected_without_known_prices(policy: JointPolicy, observations: np.ndarray) -> None:
     unknown = observations.copy()
-    unknown[:, :, Column.PRICE_KNOWN] = 0.0
+    unknown[:, :, SlackFeature.PRICE_KNOWN] = 0.0
     learner = learner_of(policy)
     assert train_on(learner, unknown)["accepted"].tolist() == [0, 0, 0]
     assert np.isnan(learner.update().loss).all()

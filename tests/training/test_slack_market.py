@@ -11,7 +11,7 @@ import torch
 
 from camac_dra import run
 from camac_dra.environment.allocation.market import PRICES
-from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
+from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_loading import load_policy
@@ -43,7 +43,7 @@ def make_columns(tariffs: list[float], patience: int = 3, **others: Any) -> torc
         **others,
     }
     for name, values in values_by_column.items():
-        columns[:, Column[name]] = torch.tensor(values)
+        columns[:, SlackFeature[name]] = torch.tensor(values)
     return columns
 
 
@@ -57,7 +57,7 @@ def test_shifted_clock_equals_the_clock_at_a_later_time() -> None:
     def columns_at(angles: torch.Tensor) -> torch.Tensor:
         columns = make_columns([1.0, 2.0])
         clock = [angles.sin(), angles.cos(), (2 * angles).sin(), (2 * angles).cos()]
-        columns[:, Column.CLOCK : Column.CLOCK + 4] = torch.stack(clock, 1)
+        columns[:, SlackFeature.CLOCK : SlackFeature.CLOCK + 4] = torch.stack(clock, 1)
         return columns
 
     now = torch.tensor([0.3, 4.0])
@@ -106,7 +106,7 @@ def test_holding_costs_accumulate_while_work_waits() -> None:
 def test_targets_do_not_use_faulty_steps(fault: dict[str, float]) -> None:
     observed = make_columns([5.0, 5.0, 1.0, 5.0, 5.0, 5.0])
     for name, value in fault.items():
-        observed[2, Column[name]] = value
+        observed[2, SlackFeature[name]] = value
     replay = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert replay.known[0, 0].tolist() == [True, False, False, True, False]
     assert replay.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # estimated beyond the fault

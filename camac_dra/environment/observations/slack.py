@@ -1,7 +1,7 @@
 """Observations for agents that bid by slack: their own queue, the public prices, and the pool's backlog.
 
 Slack is the number of steps that work can still wait. An observation is a table (C + S, R), flattened: a row
-for each `Column`, then the share of the queue with a slack of 0, 1, ..., S - 1. Prices and costs are
+for each `SlackFeature`, then the share of the queue with a slack of 0, 1, ..., S - 1. Prices and costs are
 in units of the mean agent weight. No feature depends on the episode length, so the same observation works in
 an endless deployment.
 
@@ -32,7 +32,7 @@ _TYPICAL_LOAD = 0.7
 _LOAD_GAIN = 3.0
 
 
-class Column(IntEnum):
+class SlackFeature(IntEnum):
     """The features of a slack observation that precede the queue; each value is a row index."""
 
     PRICE_KNOWN = 0  # 0 if the plant has no current price
@@ -52,7 +52,7 @@ class Column(IntEnum):
     POOL_LOAD = 23  # arrivals averaged over a day
 
 
-NUM_COLUMNS = Column.POOL_LOAD + 1
+NUM_COLUMNS = SlackFeature.POOL_LOAD + 1
 
 
 def day_length(dynamics: Dynamics) -> int:
@@ -63,13 +63,13 @@ def day_length(dynamics: Dynamics) -> int:
 
 def pool_load(columns: Any) -> Any:
     """Return the pool's daily arrivals over its capacity (...), from an array or tensor (..., C)."""
-    return columns[..., Column.POOL_LOAD] / _LOAD_GAIN + _TYPICAL_LOAD
+    return columns[..., SlackFeature.POOL_LOAD] / _LOAD_GAIN + _TYPICAL_LOAD
 
 
 def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
     """Return a copy of the observations (n, F) with the current price marked as unknown."""
     hidden = observations.copy()
-    hidden[:, Column.PRICE_KNOWN * num_resources : (Column.PRICE_KNOWN + 1) * num_resources] = 0.0
+    hidden[:, SlackFeature.PRICE_KNOWN * num_resources : (SlackFeature.PRICE_KNOWN + 1) * num_resources] = 0.0
     return hidden
 
 
@@ -101,10 +101,10 @@ class SlackObserver:
         late_cost = relative * (1.0 + self._problem.loss_cost)
         self._max_tariff = float(late_cost.max())
         self._table = np.zeros((num_envs, num_agents, NUM_COLUMNS + len(self._slacks), resources), np.float32)
-        self._table[:, :, Column.PRICE_KNOWN] = 1.0
-        self._table[:, :, Column.PATIENCE] = self._patience[:, None]
-        self._table[:, :, Column.LATE_COST] = late_cost
-        self._table[:, :, Column.HOLDING_COST] = relative * self._problem.holding_cost
+        self._table[:, :, SlackFeature.PRICE_KNOWN] = 1.0
+        self._table[:, :, SlackFeature.PATIENCE] = self._patience[:, None]
+        self._table[:, :, SlackFeature.LATE_COST] = late_cost
+        self._table[:, :, SlackFeature.HOLDING_COST] = relative * self._problem.holding_cost
         self._averages = np.zeros((2, num_envs, resources))  # the recent and the daily tariff
         self._profile = np.zeros((self._day, num_envs, resources))  # (D, B, R)
         self._load: np.ndarray | float = 0.0  # (B, N or 1, R)
@@ -152,14 +152,14 @@ class SlackObserver:
         needed = capacity_per_served_unit(
             state.offer.most, state.pending
         )  # (B, N, R) granted units per served one
-        self._table[:, :, Column.PREMIUM] = state.last_paid * needed
-        self._table[:, :, Column.TARIFF] = tariff * needed
-        self._table[:, :, Column.RECENT_TARIFF : Column.LATE_COST] = history[:, None] * needed[:, :, None]
+        self._table[:, :, SlackFeature.PREMIUM] = state.last_paid * needed
+        self._table[:, :, SlackFeature.TARIFF] = tariff * needed
+        self._table[:, :, SlackFeature.RECENT_TARIFF : SlackFeature.LATE_COST] = history[:, None] * needed[:, :, None]
 
     def _write_clock(self, time: int) -> None:
         sine, cosine = (np.reshape(part, (-1, 1, 1)) for part in self._dynamics.clock(time))
         for offset, part in enumerate((sine, cosine, 2.0 * sine * cosine, cosine**2 - sine**2)):
-            self._table[:, :, Column.CLOCK + offset] = part
+            self._table[:, :, SlackFeature.CLOCK + offset] = part
 
     def _write_pool(self, state: EnvironmentState, due: np.ndarray) -> None:
         """Write the backlog, the arrivals and the load of each agent's fullest pool."""
@@ -172,8 +172,8 @@ class SlackObserver:
 
         arrivals = steps_of_capacity(np.maximum(state.pending - state.backlog, 0.0))
         self._load = self._load + (arrivals - self._load) / min(self._day, state.time + 1)
-        for row, horizon in enumerate(self._horizons, Column.POOL_BACKLOG):
+        for row, horizon in enumerate(self._horizons, SlackFeature.POOL_BACKLOG):
             backlog = steps_of_capacity(due[:, :, horizon - 1])
             self._table[:, :, row] = backlog / max(horizon / 3, 1.0) - 0.5
-        self._table[:, :, Column.POOL_ARRIVALS] = arrivals - _TYPICAL_LOAD
-        self._table[:, :, Column.POOL_LOAD] = _LOAD_GAIN * (self._load - _TYPICAL_LOAD)
+        self._table[:, :, SlackFeature.POOL_ARRIVALS] = arrivals - _TYPICAL_LOAD
+        self._table[:, :, SlackFeature.POOL_LOAD] = _LOAD_GAIN * (self._load - _TYPICAL_LOAD)

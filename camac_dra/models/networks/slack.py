@@ -18,7 +18,7 @@ import torch
 from torch import nn
 
 from camac_dra.environment.allocation.market import PRICES
-from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
+from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.layers import make_activation
 
 SOFTNESS = 0.01  # temperature of the bid curve, relative to the price scale
@@ -27,7 +27,7 @@ _INITIAL_COST = 1.5  # relative to the price scale; high enough that untrained a
 _MIN_COST = 6 * SOFTNESS  # so that free capacity is always taken
 _MAX_PREMIUM = 0.7  # fraction of the premium for due work: one step down the market's price grid
 _MAX_FEATURE = 5.0
-_NUM_FEATURES = NUM_COLUMNS - Column.PREMIUM
+_NUM_FEATURES = NUM_COLUMNS - SlackFeature.PREMIUM
 
 
 def slack_knots(num_slacks: int) -> np.ndarray:
@@ -100,8 +100,8 @@ class SlackNetwork(nn.Module):
         columns, queue = tables.split([NUM_COLUMNS, self.num_slacks], -1)
         waiting = self.waiting_costs(columns) @ self.interpolation  # (n, rows, S - 1)
         # If the price is unknown, no work is held back for it.
-        tariff = columns[..., Column.TARIFF, None] * columns[..., Column.PRICE_KNOWN, None]
-        due = columns[..., Column.LATE_COST, None] - tariff
+        tariff = columns[..., SlackFeature.TARIFF, None] * columns[..., SlackFeature.PRICE_KNOWN, None]
+        due = columns[..., SlackFeature.LATE_COST, None] - tariff
         deferrable = torch.minimum(waiting - tariff, _MAX_PREMIUM * due)
         premiums = torch.cat([due, deferrable], -1)  # (n, rows, S) maximum bid above the tariff
         softness = SOFTNESS * self.price_scale[:, None, None, None]
@@ -119,16 +119,16 @@ class SlackNetwork(nn.Module):
     def waiting_costs(self, columns: torch.Tensor) -> torch.Tensor:
         """Return the waiting costs (n, rows, K) used for bids: positive and non-increasing in the slack."""
         costs = self.estimate(columns).clamp(min=_MIN_COST) * self.price_scale[:, None, None]
-        return torch.minimum(costs, columns[..., Column.LATE_COST, None]).cummin(-1).values
+        return torch.minimum(costs, columns[..., SlackFeature.LATE_COST, None]).cummin(-1).values
 
     def _features(self, columns: torch.Tensor) -> torch.Tensor:
         """Return the layers' inputs (n, rows, features): centred, of order one, and bounded."""
         scale = self.price_scale[:, None, None]
         parts = [
-            columns[..., Column.PREMIUM, None] / scale,
-            columns[..., Column.TARIFF : Column.LATE_COST] / scale - 1.0,
-            torch.log1p(columns[..., Column.LATE_COST, None] / scale) / 2.0 - 1.0,
-            columns[..., Column.HOLDING_COST, None] / scale,
-            columns[..., Column.CLOCK :],
+            columns[..., SlackFeature.PREMIUM, None] / scale,
+            columns[..., SlackFeature.TARIFF : SlackFeature.LATE_COST] / scale - 1.0,
+            torch.log1p(columns[..., SlackFeature.LATE_COST, None] / scale) / 2.0 - 1.0,
+            columns[..., SlackFeature.HOLDING_COST, None] / scale,
+            columns[..., SlackFeature.CLOCK :],
         ]
         return torch.cat(parts, -1).clamp(-_MAX_FEATURE, _MAX_FEATURE)

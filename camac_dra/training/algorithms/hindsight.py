@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
-from camac_dra.environment.observations.slack import Column
+from camac_dra.environment.observations.slack import SlackFeature
 from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
 
 
@@ -31,9 +31,9 @@ class ObservationHistory:
     def of(cls, observed: torch.Tensor) -> ObservationHistory:
         """Build a history from T + 1 rows of observed columns (n, Q, T + 1, C). A row of NaN marks a gap."""
         columns = observed[:, :, :-1]
-        prices = columns[..., Column.TARIFF] + observed[:, :, 1:, Column.PREMIUM]
-        plausible = columns[..., Column.TARIFF] > -columns[..., Column.LATE_COST]
-        valid = (columns.sum(-1) + prices).isfinite() & plausible & (columns[..., Column.PRICE_KNOWN] > 0.0)
+        prices = columns[..., SlackFeature.TARIFF] + observed[:, :, 1:, SlackFeature.PREMIUM]
+        plausible = columns[..., SlackFeature.TARIFF] > -columns[..., SlackFeature.LATE_COST]
+        valid = (columns.sum(-1) + prices).isfinite() & plausible & (columns[..., SlackFeature.PRICE_KNOWN] > 0.0)
         return cls(columns.where(valid[..., None], 0.0), prices.where(valid, 0.0), valid)
 
     def last(self, steps: int) -> ObservationHistory:
@@ -63,9 +63,9 @@ def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hin
     columns = history.columns
     prices = history.prices
     scale = network.price_scale[:, None, None]
-    late_cost = columns[..., Column.LATE_COST].contiguous()
-    holding_cost = columns[..., Column.HOLDING_COST].contiguous()
-    fresh_slack = columns[..., Column.PATIENCE] - 1.0
+    late_cost = columns[..., SlackFeature.LATE_COST].contiguous()
+    holding_cost = columns[..., SlackFeature.HOLDING_COST].contiguous()
+    fresh_slack = columns[..., SlackFeature.PATIENCE] - 1.0
     estimates = network.waiting_costs(columns.flatten(1, 2)).unflatten(1, prices.shape[1:])  # (n, Q, T, K)
     known = history.valid & history.valid.roll(-1, 2)
     known[:, :, -1] = False

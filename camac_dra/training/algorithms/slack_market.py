@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import torch
 
-from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
+from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.slack import SlackNetwork
@@ -48,7 +48,7 @@ class SlackMarket(Learner[Actor]):
         sequences = {name: self._sequences(name, finished) for name in self.policies if finished}
         if self.env_steps == 0:
             for name, observed in sequences.items():
-                tariff = observed[..., Column.TARIFF].abs().mean()
+                tariff = observed[..., SlackFeature.TARIFF].abs().mean()
                 self.policies[name].torso.price_scale.fill_(tariff if tariff > 0.0 else 1.0)
         return self.update(self._minibatches(sequences), env_steps)
 
@@ -97,7 +97,7 @@ class SlackMarket(Learner[Actor]):
 def shift_clock(columns: torch.Tensor, angles: torch.Tensor) -> torch.Tensor:
     """Return columns (rows, C) with the time of day advanced by ``angles`` (rows,). One day is 2 pi."""
     shifted = columns.clone()
-    for harmonic, first in enumerate((Column.CLOCK, Column.CLOCK + 2), 1):
+    for harmonic, first in enumerate((SlackFeature.CLOCK, SlackFeature.CLOCK + 2), 1):
         sine = columns[:, first]
         cosine = columns[:, first + 1]
         turn = harmonic * angles
