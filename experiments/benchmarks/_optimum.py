@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from camac_dra.environment.allocation.deadlines import most_waiting
+from camac_dra.environment.allocation.deadlines import max_waiting
 from camac_dra.planning.queues import Work
 
 
@@ -20,7 +20,7 @@ def best_worth(work: Work, capacity: float) -> float:
         work.amounts, ((0, int(work.patience.max()) - 1), (0, 0))
     )  # (T, N) padded to the last deadline
     steps, agents = amounts.shape
-    waits = most_waiting(list(amounts[:, None, :, None]), work.patience, [None] * steps)[:, 0, :, 0]
+    waits = max_waiting(list(amounts[:, None, :, None]), work.patience, [None] * steps)[:, 0, :, 0]
     nothing = np.zeros_like(amounts)
     every = np.ones_like(amounts)
     program = QueueProgram(steps, agents, np.zeros(agents, int), np.arange(agents))

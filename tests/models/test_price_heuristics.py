@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment.allocation.deadlines import most_waiting
+from camac_dra.environment.allocation.deadlines import max_waiting
 from camac_dra.environment.dynamics.queue_plan import best_plan
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.models.heuristics import PRICE_HEURISTICS, make_heuristic
@@ -117,7 +117,7 @@ def test_pooling_agents_does_not_change_the_optimum(tmp_path: Path, capacity: fl
     ).held_out()
     episodes = record_episodes(config, 1, 0)
     dynamics: Any = episodes.dynamics
-    waits = most_waiting([draw.arrivals for draw in episodes.draws], dynamics.patience, [None] * 24)
+    waits = max_waiting([draw.arrivals for draw in episodes.draws], dynamics.patience, [None] * 24)
     unpooled = best_plan(config.environment, dynamics.constraints, episodes.weights, episodes.draws, waits)
     pooled = solve_oracle(episodes)
     assert pooled.efficiency == pytest.approx(unpooled.bound)

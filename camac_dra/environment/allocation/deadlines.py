@@ -51,7 +51,7 @@ def due_within(
     return np.maximum(pending[..., None] - rest, 0.0).swapaxes(2, 3)
 
 
-def most_waiting(
+def max_waiting(
     arrivals: Sequence[np.ndarray], patience: np.ndarray, leaving: Sequence[np.ndarray | None]
 ) -> np.ndarray:
     """Return the backlog limits (T, B, N, R) that deadlines impose after each of T steps.

@@ -42,7 +42,7 @@ class Outlook:
     weights: np.ndarray  # (N,) value of a served `Constraints.unit`
     leaving: np.ndarray | None = None  # (T, N) bool: the backlog is lost at the end of the period
     service_yield: np.ndarray | None = None  # (T, N, R) in (0, 1]
-    most_waiting: np.ndarray | None = None  # (T, N, R) deadline-imposed limit on the end-of-period backlog
+    max_waiting: np.ndarray | None = None  # (T, N, R) deadline-imposed limit on the end-of-period backlog
     leftover_price: np.ndarray | None = None  # (R,) price of serving the final backlog; None: unserved
 
 
@@ -111,8 +111,8 @@ class Planner:
         price = outlook.price.reshape(bundled) / (self._unit * config.num_resources)
         weights = np.broadcast_to(outlook.weights[:, None], size.shape)
         waits = np.broadcast_to(_min_ratio(self._backlog_limit, bundle), size.shape)
-        if outlook.most_waiting is not None:
-            deferrable = _min_ratio(outlook.most_waiting.reshape(bundled), bundle)
+        if outlook.max_waiting is not None:
+            deferrable = _min_ratio(outlook.max_waiting.reshape(bundled), bundle)
             waits = np.minimum(waits, deferrable)
         if outlook.leaving is not None:
             waits = np.where(outlook.leaving[..., None], 0.0, waits)
@@ -165,7 +165,7 @@ def best_plan(
     constraints: Constraints,
     weights: np.ndarray,
     draws: Sequence[Draw],
-    most_waiting: np.ndarray | None = None,
+    max_waiting: np.ndarray | None = None,
     leftover_price: np.ndarray | None = None,
 ) -> Plan:
     """Return the optimal plan for agents with ``weights`` (B, N), given all ``draws`` in advance.
@@ -209,7 +209,7 @@ def best_plan(
                 weights=weights[b, agents],
                 leaving=None if leaving is None else leaving[:, b, agents],
                 service_yield=None if yields is None else yields[cells],
-                most_waiting=None if most_waiting is None else most_waiting[cells],
+                max_waiting=None if max_waiting is None else max_waiting[cells],
                 leftover_price=None if leftover_price is None else leftover_price[b, resources],
             )
             with budget.step():

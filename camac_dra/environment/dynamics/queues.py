@@ -13,7 +13,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog, most_waiting
+from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog, max_waiting
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
@@ -171,4 +171,4 @@ def _max_waiting(draws: Sequence[Draw], patience: np.ndarray | None) -> np.ndarr
     """Return the backlog limits (T, B, N, R) that the deadlines impose; None if there are no deadlines."""
     if patience is None:
         return None
-    return most_waiting([draw.arrivals for draw in draws], patience, [draw.leaving for draw in draws])
+    return max_waiting([draw.arrivals for draw in draws], patience, [draw.leaving for draw in draws])

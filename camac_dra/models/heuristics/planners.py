@@ -160,9 +160,9 @@ class RecedingHorizon(Heuristic):
         service_yield = None
         if draw.service_yield is not None:
             service_yield = np.tile(draw.service_yield[rows].reshape(-1, resources), (periods, 1, 1))
-        most_waiting = None
+        max_waiting = None
         if max_backlog is not None:
-            most_waiting = np.stack([period[rows].reshape(-1, resources) for period in max_backlog])
+            max_waiting = np.stack([period[rows].reshape(-1, resources) for period in max_backlog])
         departures = None if leaving is None else leaving[:, envs][:, :, planner.agents].reshape(periods, -1)
         return Outlook(
             lengths=self._lengths,
@@ -172,7 +172,7 @@ class RecedingHorizon(Heuristic):
             weights=env.state.weights[np.ix_(envs, planner.agents)].ravel(),
             leaving=departures,
             service_yield=service_yield,
-            most_waiting=most_waiting,
+            max_waiting=max_waiting,
         )
 
     def _max_backlog(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
