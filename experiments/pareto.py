@@ -108,7 +108,7 @@ def _volume(points: np.ndarray) -> float:
     )
 
 
-def lattice_of(objectives: int, min_points: int) -> np.ndarray:
+def simplex_lattice(objectives: int, min_points: int) -> np.ndarray:
     """Return the smallest simplex lattice of weights (P, O) with at least ``min_points`` points.
 
     Each row sums to 1 and consists of multiples of 1/k for an integer k (Das and Dennis 1998). The corners of
@@ -250,7 +250,7 @@ def main() -> int:
     overrides = {**(QUICK if options.quick else {}), **settings}
     config = build_config(options.config, overrides)
     weights = (
-        lattice_of(len(OBJECTIVES), options.weights)
+        simplex_lattice(len(OBJECTIVES), options.weights)
         if options.weight is None
         else np.array([check_objective_weights(weight, "--weight") for weight in options.weight])
     )

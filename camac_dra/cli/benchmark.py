@@ -11,7 +11,7 @@ from typing import Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
-from camac_dra.utils.cluster.ray_settings import lasting
+from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command, option, path_option
 
 OPTIONS = {
@@ -52,7 +52,7 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.studies.benchmark_report import NOTES, BenchmarkResults
     from camac_dra.utils.reporting.progress import WIDTH, show
 
-    folder = Path(lasting(args.output))
+    folder = Path(persistent_output_path(args.output))
     address = cluster_address(args)
     scenarios, algorithms, loggers = (
         list(dict.fromkeys(filter(None, text.split(","))))

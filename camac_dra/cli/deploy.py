@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
-from camac_dra.utils.cluster.ray_settings import lasting
+from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -145,7 +145,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         plant=args.plant,
         options=options,
         address=cluster_address(args),
-        log_dir=Path(lasting(str(log))),
+        log_dir=Path(persistent_output_path(str(log))),
         trust=args.trust,
         learn=args.learn,
         learning_rate=learning_rate,

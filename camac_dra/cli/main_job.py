@@ -6,7 +6,7 @@ from camac_dra.cli.deploy import deployment_exit_code, format_learned_line
 from camac_dra.cli.output import format_command
 from camac_dra.cli.session import prepare_session
 from camac_dra.cli.train import format_run_summary, run_training
-from camac_dra.utils.cluster.ray_settings import lasting
+from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_loader import build_config
 
 EXAMPLE = "gpu_teams"  # the main job's demand, by its example name in `plan`
@@ -21,7 +21,7 @@ def run_main_job() -> int:
     print(plan.headline())
     print(f"Plan:        {plan.write(None, None, format_command('plan', EXAMPLE))}\n", flush=True)
     config = build_config(MAIN_JOB)
-    config = config.with_value("training.output_dir", lasting(config.training.output_dir))
+    config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     display = prepare_session(quiet=False)
     from camac_dra.deployment.runtime.deploy import Request, deploy
     from camac_dra.deployment.runtime.deployment import Options

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from camac_dra import __version__
 from camac_dra.training.persistence.stores import check_no_credentials, is_url, working_copy
-from camac_dra.utils.cluster.ray_settings import job_address, lasting
+from camac_dra.utils.cluster.ray_settings import job_address, persistent_output_path
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
@@ -41,11 +41,11 @@ def cluster_address(args: argparse.Namespace) -> str | None:
 def local_path(path: str) -> str:
     """Return the local path of a run or checkpoint, downloading it first if ``path`` is a URL."""
     if not is_url(path):
-        return path if os.path.exists(path) else lasting(path)
+        return path if os.path.exists(path) else persistent_output_path(path)
     from camac_dra.training.persistence.mirror import fetch
 
     check_no_credentials(path, "--checkpoint")
-    folder = working_copy(path, lasting("runs/fetched"))
+    folder = working_copy(path, persistent_output_path("runs/fetched"))
     fetch(path, folder)
     return str(folder)
 

@@ -9,7 +9,7 @@ from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
-from camac_dra.utils.cluster.ray_settings import lasting
+from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -39,7 +39,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         raise ConfigurationError(
             "--storage: a folder cannot be combined with --training.output_dir. Pass only one of them"
         )
-    config = config.with_value("training.output_dir", lasting(config.training.output_dir))
+    config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     if args.storage is None:
         with Experiment.start(config, options) as experiment:
             code = train_and_evaluate(experiment, display)

@@ -48,7 +48,7 @@ from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.machine import provenance
-from camac_dra.utils.reporting.progress import Display, EventWriter, as_text
+from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, data_files
 
@@ -93,9 +93,9 @@ class Experiment:
             )
             if options.address is not None:
                 from camac_dra.training.remote_algorithm import RemoteAlgorithm
-                from camac_dra.utils.cluster.nodes import room_to_train  # these two load Ray
+                from camac_dra.utils.cluster.nodes import wait_for_training_resources  # these two load Ray
 
-                room_to_train(training)
+                wait_for_training_resources(training)
             if training.num_workers:
                 options.display.say(f"Starting {training.num_workers} sampling processes on Ray")
             seed_global_generators(training.seed)
@@ -229,7 +229,7 @@ class Experiment:
             policy, self.config, heuristics, self.run.path, learning=learning, baselines=baselines
         )
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
-        atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(comparison.table()))
+        atomic_write_text(self.run.path / COMPARISON_TEXT, render_as_text(comparison.table()))
         if self.config.training.report:
             from camac_dra.training.evaluation.report import build_comparison_page
 
@@ -239,7 +239,7 @@ class Experiment:
             page = build_comparison_page(self.config, policy, comparison, self.run.path.name, scores, [again])
             page.write(self.run.path / REPORT)
             with closing(EventWriter(self.run.path)) as events:
-                events.add_text("report", as_text(comparison.table()))
+                events.add_text("report", render_as_text(comparison.table()))
         self.loop.write_final({**comparison.evaluation(), "checkpoint": best.name})
         if isinstance(comparison, Comparison) and (rule := best_rule(comparison).name) != policy.name:
             write_reference(self.config, rule, self.run.path, [0, self.algorithm.counters.env_steps])

@@ -52,7 +52,7 @@ class RemoteAlgorithm:
         self.host = "a node with a GPU"
         self._actor = ray.remote(num_cpus=0, num_gpus=config.training.num_gpus)(_Host).remote()
         try:
-            # Another run may have taken the GPU since `room_to_train` saw it.
+            # Another run may have taken the GPU since `wait_for_training_resources` saw it.
             seconds = max(START_SECONDS, config.training.wait_limit or WAIT_SECONDS)
             if not ray.wait([self._actor.__ray_ready__.remote()], timeout=seconds)[0]:
                 raise ConfigurationError(

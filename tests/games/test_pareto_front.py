@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
-from experiments.pareto import hypervolume, lattice_of, non_dominated
+from experiments.pareto import hypervolume, simplex_lattice, non_dominated
 
 
 def clouds(most: int = 7) -> st.SearchStrategy[np.ndarray]:
@@ -82,7 +82,7 @@ def test_front_and_hypervolume_match_known_values() -> None:
 def test_weight_grid_is_the_smallest_with_enough_points(
     objectives: int, least: int, size: int, divisions: int
 ) -> None:
-    weights = lattice_of(objectives, least)
+    weights = simplex_lattice(objectives, least)
     assert len({tuple(row) for row in weights.tolist()}) == len(weights) == size
     np.testing.assert_allclose(weights.sum(axis=1), 1.0)
     np.testing.assert_allclose(weights * divisions, np.round(weights * divisions))

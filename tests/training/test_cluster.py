@@ -35,7 +35,7 @@ def test_job_waits_for_resources_only_if_the_cluster_can_autoscale(
     if launched:
         (home / "ray_bootstrap_config.yaml").touch()
     with pytest.raises(ConfigurationError, match=r"500 cores needed, .* Use --num_workers \d+, or wait"):
-        cluster.wait_for_room(TOO_MANY, None, "--num_workers {}")
+        cluster.wait_for_resources(TOO_MANY, None, "--num_workers {}")
     assert ("Waiting up to 3 s" in caplog.text) == launched
 
 

@@ -22,8 +22,8 @@ from camac_dra.utils.reporting.progress import (
     EventWriter,
     StopRequest,
     make_display,
-    rate_text,
-    time_text,
+    format_rate,
+    format_clock_time,
 )
 
 
@@ -37,14 +37,14 @@ from camac_dra.utils.reporting.progress import (
     ],
 )
 def test_rates_are_formatted_compactly(rate: float, text: str) -> None:
-    assert rate_text(rate) == text
+    assert format_rate(rate) == text
 
 
 @pytest.mark.parametrize(
     ("seconds", "text"), [(-3.0, "0:00"), (59.6, "1:00"), (3599.0, "59:59"), (7384.0, "2:03:04")]
 )
 def test_durations_are_formatted_compactly(seconds: float, text: str) -> None:
-    assert time_text(seconds) == text
+    assert format_clock_time(seconds) == text
 
 
 def test_progress_lines_are_printed_periodically_and_at_the_end() -> None:

@@ -13,7 +13,7 @@ import pytest
 import ray
 
 from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.cluster.ray_settings import SURROUNDINGS
+from camac_dra.utils.cluster.ray_settings import ENVIRONMENT_DEFAULTS
 from camac_dra.utils.command_line import run_command
 from camac_dra.utils.errors import ConfigurationError
 
@@ -40,7 +40,7 @@ def test_ray_starts_with_a_cpu_for_each_worker(started: list[dict[str, Any]]) ->
     assert (started[0]["address"], started[0]["num_cpus"]) == ("local", 65)
     assert started[0]["include_dashboard"] is False
     assert started[1] == {"shutdown": True}
-    assert all(os.environ[name] for name in SURROUNDINGS)
+    assert all(os.environ[name] for name in ENVIRONMENT_DEFAULTS)
 
 
 def test_running_ray_is_reused_and_not_shut_down(

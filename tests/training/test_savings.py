@@ -23,7 +23,7 @@ from camac_dra.training.evaluation.comparison import (
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.progress import as_text
+from camac_dra.utils.reporting.progress import render_as_text
 from camac_dra.utils.schema import Config
 from tests.priced import priced
 from tests.training.test_report import checked
@@ -65,7 +65,7 @@ def savings_row(comparison: Comparison, name: str) -> dict[str, Any]:
 
 
 def table_text(comparison: Comparison) -> str:
-    return " ".join(as_text(comparison.table()).split())
+    return " ".join(render_as_text(comparison.table()).split())
 
 
 def test_total_and_daily_savings_match_expected_values(config: Config) -> None:
@@ -101,7 +101,7 @@ def test_table_reports_when_a_baseline_beats_the_agents(config: Config) -> None:
     assert comparison.savings is not None
     rules = ["cheap_hours", "price_rank", "receding_horizon"]
     assert list(comparison.savings.rows) == ["least_slack", "trained", *rules, "learning", "optimum"]
-    assert max(map(len, as_text(comparison.table()).splitlines())) <= 80
+    assert max(map(len, render_as_text(comparison.table()).splitlines())) <= 80
     text = table_text(comparison)
     assert "agents that keep learning (learning) 75.0 % 240.0 37.5 % 100.00 %" in text
     assert "25.0 points less than the best rule or planner, cheap_hours (100.0 %)" in text
@@ -226,7 +226,7 @@ def test_recommended_command_is_never_word_wrapped(config: Config) -> None:
     run = "runs/" + "a_long_name_" * 8
     comparison = evaluate_against_baselines(Scripted("trained", 4.0), config, ["cheap_hours"], run)
     command = f"  python -m camac_dra.run deploy \\\n    --checkpoint {run} --policy cheap_hours\n"
-    assert as_text(comparison.table()).endswith(command)
+    assert render_as_text(comparison.table()).endswith(command)
 
 
 @pytest.mark.slow

@@ -85,7 +85,7 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
     import ray
 
     from camac_dra.coordination.bus.ray_transport import RayTransport, ShardActor
-    from camac_dra.utils.cluster.ray_settings import join_ray, pinned, start_ray
+    from camac_dra.utils.cluster.ray_settings import join_ray, pinned_actor_options, start_ray
 
     started_ray = not ray.is_initialized()
     if started_ray and (address := os.environ.get("RAY_ADDRESS")):
@@ -96,7 +96,7 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
         num_cpus=0, max_restarts=-1, max_concurrency=MAX_CONCURRENT_CALLS, enable_task_events=False
     )(ShardActor)
     # The actors die with this process anyway, so pinning them to its node protects them from other failures.
-    actors = [factory.options(**pinned()).remote() for _ in range(count)]
+    actors = [factory.options(**pinned_actor_options()).remote() for _ in range(count)]
     transport = RayTransport(actors, owner=True, started_ray=started_ray)
     try:
         ready, missing = ray.wait(

@@ -28,7 +28,7 @@ from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.online_learning import learns_online, make_online_settings
 from camac_dra.training.persistence.run_directory import find_run_directory
 from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.cluster.ray_settings import pinned
+from camac_dra.utils.cluster.ray_settings import pinned_actor_options
 from camac_dra.utils.errors import (
     CamacError,
     CapabilityError,
@@ -246,7 +246,7 @@ def _plant_lock(plant: str | None) -> Iterator[None]:
 
     name = f"plant {hashlib.sha256(plant.encode()).hexdigest()[:16]}"  # its address may hold a secret
     try:
-        named = ray.remote(**pinned())(Owner)
+        named = ray.remote(**pinned_actor_options())(Owner)
         owner = named.options(name=name, namespace="camac-dra").remote()
     except ValueError:
         raise ConfigurationError(

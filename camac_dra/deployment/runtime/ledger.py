@@ -22,7 +22,7 @@ from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decision
 from camac_dra.deployment.runtime.gauges import Gauges
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.file_handler import output_errors
-from camac_dra.utils.reporting.reports import as_cell
+from camac_dra.utils.reporting.reports import escape_csv_cell
 
 FILE = "decisions.csv"
 COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905
@@ -173,7 +173,7 @@ class DecisionLog:
 
     def __init__(self, folder: Path, agents: Sequence[str], resources: Sequence[str]) -> None:
         self.path = folder / FILE
-        self._cells = [(as_cell(agent), as_cell(resource)) for agent in agents for resource in resources]
+        self._cells = [(escape_csv_cell(agent), escape_csv_cell(resource)) for agent in agents for resource in resources]
 
     def add(self, record: DecisionRecord) -> None:
         """Append a decision's rows. On failure, remove any partial rows and raise `OutputError`."""

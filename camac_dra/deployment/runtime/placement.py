@@ -9,7 +9,7 @@ from typing import Any
 
 import ray
 
-from camac_dra.utils.cluster.ray_settings import answers, pinned, silent_nodes
+from camac_dra.utils.cluster.ray_settings import answers, pinned_actor_options, unresponsive_nodes
 
 _AVOID_SECONDS = 120.0  # seconds to avoid a node that lost a process; Ray takes a minute to declare it dead
 _HEAD = "node:__internal_head__"
@@ -25,7 +25,7 @@ class Placement:
     def __init__(self) -> None:
         self._nodes: dict[int, dict[str, Any]] = {}  # each process's entry in ``ray.nodes()``
         # When a process was last lost, by node. A baseline has no processes and does not need Ray.
-        self._lost = dict.fromkeys(silent_nodes() if ray.is_initialized() else (), time.monotonic())
+        self._lost = dict.fromkeys(unresponsive_nodes() if ray.is_initialized() else (), time.monotonic())
         self._probes: dict[str, Future[bool]] = {}  # pending probes, by node
         self._threads = ThreadPoolExecutor(8, "camac-probe")
 
@@ -42,7 +42,7 @@ class Placement:
             return recent_loss, (load[node["NodeID"]] + 1) / _cores(node)
 
         node = self._nodes[process] = min(_usable_nodes(), key=rank)
-        return pinned(node["NodeID"])
+        return pinned_actor_options(node["NodeID"])
 
     def host(self, process: int) -> str:
         """Return the name of the node that a process was placed on."""
@@ -74,7 +74,7 @@ def is_head_reachable() -> bool:
 
 def usable_cores() -> int:
     """Return the total number of cores on the nodes that `Placement` would use."""
-    silent = silent_nodes()
+    silent = unresponsive_nodes()
     return sum(_cores(node) for node in _usable_nodes() if node["NodeID"] not in silent) or 1
 
 

@@ -11,7 +11,7 @@ import numpy as np
 from camac_dra.deployment.runtime.telemetry import Summary, format_summary, summary_lines
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
-    MOST_RESOURCES,
+    MAX_REPORT_RESOURCES,
     Curves,
     Finding,
     Line,
@@ -110,7 +110,7 @@ class Deployed:
         backlog = {name: sum(by_agent.values()) for name, by_agent in summary.waiting.items()}
         scarcest = sorted(backlog, key=lambda name: -backlog[name] / max(summary.applied[name], 1e-12))
         sections = [
-            self._resource_section(name, index) for index, name in enumerate(scarcest[:MOST_RESOURCES])
+            self._resource_section(name, index) for index, name in enumerate(scarcest[:MAX_REPORT_RESOURCES])
         ]
         table = Table("Totals over all decisions", ("metric", "value"), [*lines.items()])
         subject = f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"

@@ -37,7 +37,7 @@ from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.savings_text import cautions, is_agents, span
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.reporting.page import (
-    MOST_RESOURCES,
+    MAX_REPORT_RESOURCES,
     Curves,
     Finding,
     Line,
@@ -48,7 +48,7 @@ from camac_dra.utils.reporting.page import (
     by_name,
     dot,
 )
-from camac_dra.utils.reporting.reports import as_cell
+from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
 MAX_CELLS = 5_000_000  # largest episode (steps * agents * resources) that is plotted
@@ -326,7 +326,7 @@ def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequen
 def _scarcest_resources(trace: EpisodeTrace) -> list[int]:
     """Return the indices of the few resources with the highest utilisation."""
     used = trace.granted.sum(axis=(0, 1)) / np.maximum(trace.capacity.sum(axis=0), 1e-12)
-    return np.argsort(-used, kind="stable")[:MOST_RESOURCES].tolist()
+    return np.argsort(-used, kind="stable")[:MAX_REPORT_RESOURCES].tolist()
 
 
 def _resource_section(
@@ -372,8 +372,8 @@ def _resource_section(
 def _episode_csv(problem: EnvironmentConfig, *traces: EpisodeTrace) -> str:
     """Return the episode as CSV, with one row per policy, step, agent and resource."""
     parts = []
-    agents = [*map(as_cell, problem.agent_ids)]
-    resources = [*map(as_cell, problem.resource_ids)]
+    agents = [*map(escape_csv_cell, problem.agent_ids)]
+    resources = [*map(escape_csv_cell, problem.resource_ids)]
     for trace in traces:
         cells = pd.MultiIndex.from_product(
             [[trace.name], range(len(trace.granted)), agents, resources],

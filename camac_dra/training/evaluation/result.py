@@ -7,7 +7,7 @@ from typing import Any
 
 from rich.table import Table
 
-from camac_dra.utils.reporting.progress import table_of
+from camac_dra.utils.reporting.progress import make_result_table
 
 
 class ComparisonResult(ABC):
@@ -40,4 +40,4 @@ class ComparisonResult(ABC):
         """Return the comparison as a terminal table, with the evaluated policy highlighted."""
         headings, rows = self.cells()
         title = f"{self.num_episodes} held-out episodes, seed {self.seed}"
-        return table_of(headings, rows, rows[0][0], title=title, caption=self.caption())
+        return make_result_table(headings, rows, rows[0][0], title=title, caption=self.caption())

@@ -23,7 +23,7 @@ from camac_dra.training.evaluation.savings_text import (
     standing,
 )
 from camac_dra.utils.reporting.page import Curves, Line, Section, Table, brief, dot
-from camac_dra.utils.reporting.reports import as_cell
+from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.schema import EnvironmentConfig
 
 _DAYS_SHOWN = 4
@@ -83,7 +83,7 @@ def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
     """Return the data behind the charts as CSV text, by file name."""
     periods = {}
     steps = {}
-    resources = [*map(as_cell, problem.resource_ids)]
+    resources = [*map(escape_csv_cell, problem.resource_ids)]
     for name, row in savings.rows.items():
         metrics = {"share": row.share_by_period, "cost": row.cost_by_period, "less": row.less_by_period}
         periods[name] = pd.DataFrame(metrics, np.arange(len(row.cost_by_period)) + 1)

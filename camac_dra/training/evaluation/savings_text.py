@@ -9,7 +9,7 @@ from rich.table import Table
 
 from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
 from camac_dra.utils import shell
-from camac_dra.utils.reporting.progress import table_of
+from camac_dra.utils.reporting.progress import make_result_table
 
 _TIE_TOLERANCE = 0.005  # share of the optimum's saving within which two policies tie
 _BOOKING_NOTE = (
@@ -30,7 +30,7 @@ def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str])
         commands = ["", finding, f"  {_DEPLOY}" + shell.line_break("    ") + options]
     caption = "\n".join([conclusion(savings), *advice, "", *footnotes(savings), *remarks])
     title = f"{span(savings)}, seed {seed}"
-    return table_of(
+    return make_result_table(
         headings, rows, full_name(savings.subject), title=title, caption=caption, commands=commands
     )
 

@@ -28,7 +28,7 @@ from camac_dra.training.persistence.run_directory import (
     parse_sessions,
 )
 from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
-from camac_dra.utils.cluster.ray_settings import lasting
+from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -72,7 +72,7 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
     digest = hashlib.sha256(identity.encode()).hexdigest()
     name = check_name(config.training.name or f"run_{digest[:10]}")
     url = None
-    parent = Path(lasting(storage))
+    parent = Path(persistent_output_path(storage))
     if is_url(storage):
         check_no_credentials(storage, "--storage")
         url = url_below(storage, name)

@@ -32,10 +32,10 @@ class OutageTimer:
         waited = time.monotonic() - self._since
         if waited <= MIN_WAIT_SECONDS:  # do not query Ray yet: that blocks if the head node is down too
             return
-        from camac_dra.utils.cluster.nodes import WAIT_SECONDS, may_grow  # loads Ray
+        from camac_dra.utils.cluster.nodes import WAIT_SECONDS, can_autoscale  # loads Ray
 
         # An autoscaler needs minutes to replace machines.
-        limit = max(MIN_WAIT_SECONDS, self._training.wait_limit or WAIT_SECONDS * may_grow())
+        limit = max(MIN_WAIT_SECONDS, self._training.wait_limit or WAIT_SECONDS * can_autoscale())
         if waited > limit:
             raise ClusterError(
                 f"sampling: none of the {self._training.num_workers} processes responded within {limit:g} s. "

@@ -43,7 +43,7 @@ from camac_dra.training.persistence.run_directory import (
 )
 from camac_dra.training.studies.shared_folder import SharedFolder
 from camac_dra.training.studies.tuning import run_tuner
-from camac_dra.utils.cluster.nodes import wait_for_room
+from camac_dra.utils.cluster.nodes import wait_for_resources
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, ray_session, resources_of
 from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
@@ -233,7 +233,7 @@ def execute_runs(
         shared = None
         if address is not None:
             largest = max(pending.values(), key=lambda run: run.config.training.num_workers).config
-            wait_for_room(resources_of(largest).bundles, largest.training.wait_limit, "fewer --num_workers")
+            wait_for_resources(resources_of(largest).bundles, largest.training.wait_limit, "fewer --num_workers")
             shared = stack.enter_context(closing(SharedFolder()))
         stack.enter_context(lock_directory(writable_directory(folder)))
         configs = {name: as_yaml(run.config) for name, run in pending.items()}

@@ -32,7 +32,7 @@ from camac_dra.training.studies.benchmark import RULES, Run, earned
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import FileHandler
 from camac_dra.utils.reporting.page import KINDS, Curves, Finding, Line, Page, Section, Table, dot
-from camac_dra.utils.reporting.progress import table_of
+from camac_dra.utils.reporting.progress import make_result_table
 from camac_dra.utils.reporting.statistics import (
     Interval,
     interquartile_mean,
@@ -143,7 +143,7 @@ class BenchmarkResults:
 
     def table(self) -> ScreenTable:
         """Return the scores as a table for the screen."""
-        return table_of(*self.cells(), ALL)
+        return make_result_table(*self.cells(), ALL)
 
     # The page
 

@@ -13,7 +13,7 @@ from ray.exceptions import RayError
 
 from camac_dra.training.persistence.mirror import mirrored
 from camac_dra.training.persistence.stores import Store, StoreHost
-from camac_dra.utils.cluster.ray_settings import pinned
+from camac_dra.utils.cluster.ray_settings import pinned_actor_options
 from camac_dra.utils.schema import Config
 
 ANSWER_SECONDS = 120.0
@@ -24,7 +24,7 @@ class SharedFolder:
 
     def __init__(self) -> None:
         """Start the actor that reads and writes files for the trials."""
-        actor = ray.remote(max_concurrency=8, **pinned())(StoreHost)
+        actor = ray.remote(max_concurrency=8, **pinned_actor_options())(StoreHost)
         self._host = actor.remote()
         ray.get(self._host.__ray_ready__.remote(), timeout=ANSWER_SECONDS)
 

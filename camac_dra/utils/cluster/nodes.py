@@ -18,7 +18,7 @@ from ray.exceptions import GetTimeoutError, RayError
 from ray.util import get_current_placement_group, placement_group, remove_placement_group
 
 from camac_dra import __version__
-from camac_dra.utils.cluster.ray_settings import pinned, silent_nodes
+from camac_dra.utils.cluster.ray_settings import pinned_actor_options, unresponsive_nodes
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TrainingConfig
 from camac_dra.utils.time_limit import duration
@@ -40,9 +40,9 @@ def check_nodes() -> None:
     versions = _make_version_probe()
     local_versions = versions() | {"camac-dra": __version__}
     probe = ray.remote(versions)
-    unresponsive = silent_nodes()
+    unresponsive = unresponsive_nodes()
     nodes = {node["NodeID"]: node_name(node) for node in ray.nodes() if node["Alive"]}
-    probes = {node_id: probe.options(**pinned(node_id)).remote() for node_id in nodes.keys() - unresponsive}
+    probes = {node_id: probe.options(**pinned_actor_options(node_id)).remote() for node_id in nodes.keys() - unresponsive}
     ray.wait(list(probes.values()), num_returns=len(probes), timeout=PROBE_SECONDS)
     nodes_by_warning = defaultdict(list)
     for node_id, node in nodes.items():
@@ -98,7 +98,7 @@ def node_name(node: dict[str, Any]) -> str:
     return f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
 
 
-def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, suggestion: str) -> None:
+def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None, suggestion: str) -> None:
     """Wait until the cluster can schedule these CPU and GPU bundles, and warn if that takes a while.
 
     The request is visible to an autoscaler, and nothing stays reserved afterwards. A Tune trial already has
@@ -121,7 +121,7 @@ def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, sugg
             return
         shortage, remedy, too_small = _describe_shortage(bundles, suggestion)
         if limit is None:
-            limit = 0.0 if too_small and not may_grow() else WAIT_SECONDS
+            limit = 0.0 if too_small and not can_autoscale() else WAIT_SECONDS
         if limit > GRACE_SECONDS:
             logger.warning(
                 "%s. Waiting up to %s; to avoid the wait, press Ctrl-C and use %s",
@@ -154,14 +154,14 @@ def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> 
     return shortage, remedy, required[name] > total.get(name, 0.0) and "CPU" in total
 
 
-def may_grow() -> bool:
+def can_autoscale() -> bool:
     """Return whether Ray's launcher or KubeRay created this cluster, so an autoscaler may add nodes."""
     managed = any("ray.io/node-group" in node["Labels"] for node in ray.nodes())
     return managed or "RAY_CLUSTER_NAME" in os.environ or (Path.home() / "ray_bootstrap_config.yaml").exists()
 
 
-def room_to_train(training: TrainingConfig) -> None:
-    """Wait for the minimum resources that a training run needs; see `wait_for_room`.
+def wait_for_training_resources(training: TrainingConfig) -> None:
+    """Wait for the minimum resources that a training run needs; see `wait_for_resources`.
 
     The project's own algorithms can start with ``min_workers`` processes; RLlib's need all their workers.
     """
@@ -176,4 +176,4 @@ def room_to_train(training: TrainingConfig) -> None:
         workers = min(training.num_workers, training.min_workers or 1)
         suggestion = "--num_workers {0}" + " --min_workers {0}" * (workers > 1)
     learners = learners or [gpu] * (training.num_gpus > 0)
-    wait_for_room([*learners, *[core] * workers], training.wait_limit, suggestion)
+    wait_for_resources([*learners, *[core] * workers], training.wait_limit, suggestion)

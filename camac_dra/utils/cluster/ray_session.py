@@ -18,9 +18,9 @@ from camac_dra.utils.cluster.ray_settings import (
     TOKEN,
     TOKEN_FILE,
     has_token,
-    is_node,
+    is_cluster_node,
     join_ray,
-    set_surroundings,
+    set_environment_defaults,
     start_ray,
 )
 from camac_dra.utils.config.requirements import PROCESS, ResourceEstimate
@@ -50,7 +50,7 @@ def ray_session(processes: int, address: str | None = None, files: Iterable[str]
         ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package, or this machine
             has too little memory for ``processes`` processes.
     """
-    set_surroundings()
+    set_environment_defaults()
     if (processes == 0 and address is None) or import_module("ray").is_initialized():
         yield
         return
@@ -131,7 +131,7 @@ def _check_address(address: str) -> None:
                 raise ValueError(
                     "the service on this port is not a Ray head; the head's port is usually 6379"
                 )
-    if not is_node():
+    if not is_cluster_node():
         raise ValueError(
             f"this machine is not a node of the cluster; run `ray start --address {address}` first, or use "
             "`ray job submit`"

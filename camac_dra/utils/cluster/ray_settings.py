@@ -21,7 +21,7 @@ from typing import Any
 
 from camac_dra.utils.shipping import packed
 
-SURROUNDINGS = {
+ENVIRONMENT_DEFAULTS = {
     "RAY_USAGE_STATS_ENABLED": "0",  # no usage telemetry
     "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",  # GPUs stay visible to processes that request none
     "RAY_worker_niceness": "0",  # at Ray's default of 15, an agent gets 3 % of a contended core
@@ -40,9 +40,9 @@ QUIET_OPTIONS: dict[str, Any] = {
 }
 
 
-def set_surroundings() -> None:
+def set_environment_defaults() -> None:
     """Set defaults for Ray's environment variables, keeping any that the user has set."""
-    for name, value in SURROUNDINGS.items():
+    for name, value in ENVIRONMENT_DEFAULTS.items():
         os.environ.setdefault(name, value)
     # This logger warns whenever a token is present.
     logging.getLogger("ray._private.authentication.authentication_token_setup").setLevel(logging.ERROR)
@@ -58,7 +58,7 @@ def start_ray(**options: Any) -> None:
     """
     import ray
 
-    set_surroundings()
+    set_environment_defaults()
     if not has_token():
         os.environ[TOKEN] = secrets.token_hex(32)
     with _on_loopback(), _in_separate_process_groups():
@@ -75,7 +75,7 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
     from ray._private import ray_constants
     from ray._private.authentication import authentication_token_setup
 
-    set_surroundings()
+    set_environment_defaults()
     ray_constants.NUM_REDIS_GET_RETRIES = min(CONNECT_ATTEMPTS, ray_constants.NUM_REDIS_GET_RETRIES)
     # Before 2.61, Ray sends the token only to a cluster that it finds on this machine.
     if has_token() and hasattr(authentication_token_setup, "maybe_enable_token_auth_if_token_available"):
@@ -90,7 +90,7 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
         )
 
 
-def is_node() -> bool:
+def is_cluster_node() -> bool:
     """Return whether a Ray node runs on this machine, or starts within 3 s. A driver needs one."""
     from ray._private.services import find_node_ids  # `ray.init` polls this for a minute
 
@@ -111,7 +111,7 @@ def job_address() -> str | None:
     return None if _job_environment() is None else os.environ.get("RAY_ADDRESS", "auto")
 
 
-def lasting(path: str) -> str:
+def persistent_output_path(path: str) -> str:
     """Return an output path that outlives a Ray job.
 
     A job's working directory is temporary, so relative paths are resolved against the home folder there.
@@ -119,7 +119,7 @@ def lasting(path: str) -> str:
     return str(Path.home() / path) if "working_dir" in (_job_environment() or {}) else path
 
 
-def pinned(node_id: str | None = None) -> dict[str, Any]:
+def pinned_actor_options(node_id: str | None = None) -> dict[str, Any]:
     """Return actor options that reserve no CPU and pin the actor to a node (by default, the caller's)."""
     import ray
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
@@ -141,7 +141,7 @@ def answers(node: dict[str, Any]) -> bool:
     return False
 
 
-def silent_nodes() -> set[str]:
+def unresponsive_nodes() -> set[str]:
     """Return the ids of nodes that Ray considers alive but that do not respond."""
     import ray
 

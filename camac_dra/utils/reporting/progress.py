@@ -63,7 +63,7 @@ class Display:
             return
         self._last_printed_at = now
         share = min(1.0, done / self._total)
-        self.say(f"{share:6.1%}  {remark}  {rate_text(rate)}  {time_text(seconds_left)} left")
+        self.say(f"{share:6.1%}  {remark}  {format_rate(rate)}  {format_clock_time(seconds_left)} left")
 
     def end(self) -> None:
         """Stop showing progress."""
@@ -107,8 +107,8 @@ class BarDisplay(Display):
                 self._task,
                 completed=done,
                 description=remark,
-                rate=rate_text(rate),
-                left=time_text(seconds_left),
+                rate=format_rate(rate),
+                left=format_clock_time(seconds_left),
                 refresh=True,
             )
 
@@ -131,7 +131,7 @@ def make_display(*, quiet: bool) -> Display:
     return BarDisplay(console)
 
 
-def rate_text(rate: float) -> str:
+def format_rate(rate: float) -> str:
     """Format a rate compactly, such as ``84.2k agent steps/s``."""
     for size, unit in ((1e6, "M"), (1e3, "k")):
         if rate >= size:
@@ -139,7 +139,7 @@ def rate_text(rate: float) -> str:
     return f"{rate:.0f} agent steps/s"
 
 
-def time_text(seconds: float) -> str:
+def format_clock_time(seconds: float) -> str:
     """Return a duration as ``m:ss`` or ``h:mm:ss``."""
     minutes, rest = divmod(max(0, round(seconds)), 60)
     hours, minutes = divmod(minutes, 60)
@@ -259,7 +259,7 @@ class ResultTable(Table):
     commands: Sequence[str] = ()
 
 
-def table_of(
+def make_result_table(
     headings: Sequence[str],
     rows: Sequence[Sequence[str]],
     highlight: str | None = None,
@@ -284,7 +284,7 @@ def table_of(
     return table
 
 
-def as_text(table: Table) -> str:
+def render_as_text(table: Table) -> str:
     """Return a table as plain text."""
     console = Console(file=io.StringIO(), color_system=None)
     needed = console.measure(table, options=console.options.update(width=_MAX_WIDTH)).minimum
@@ -305,4 +305,4 @@ def show(table: Table) -> None:
         console.print(table)
         sys.stdout.write(_format_commands(table))
     else:
-        sys.stdout.write(as_text(table))
+        sys.stdout.write(render_as_text(table))

@@ -111,7 +111,7 @@ class MetricsExporter:
         return summary | _collect_scalars(metrics)
 
 
-def as_cell(text: str) -> str:
+def escape_csv_cell(text: str) -> str:
     """Escape user text for a CSV cell, so that spreadsheets do not evaluate it as a formula."""
     return f"'{text}" if text.startswith(("=", "+", "-", "@", "\t", "\r")) else text
 
