@@ -9,7 +9,7 @@ from typing import Any
 
 import ray
 
-from camac_dra.utils.cluster.ray_settings import answers, pinned_actor_options, unresponsive_nodes
+from camac_dra.utils.cluster.ray_settings import node_responds, pinned_actor_options, unresponsive_nodes
 
 _AVOID_SECONDS = 120.0  # seconds to avoid a node that lost a process; Ray takes a minute to declare it dead
 _HEAD = "node:__internal_head__"
@@ -52,7 +52,7 @@ class Placement:
         """Try to connect to the nodes of these processes, in the background."""
         for node in (self._nodes[process] for process in processes):
             if node["NodeID"] not in self._probes:
-                self._probes[node["NodeID"]] = self._threads.submit(answers, node)
+                self._probes[node["NodeID"]] = self._threads.submit(node_responds, node)
 
     def unreachable_processes(self, processes: list[int]) -> list[int]:
         """Return those of ``processes`` whose node has failed a `probe` since the last call."""
@@ -69,7 +69,7 @@ class Placement:
 def is_head_reachable() -> bool:
     """Return whether Ray's head can be reached; calls that need it block while it is down."""
     host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
-    return answers({"NodeManagerAddress": host.strip("[]"), "NodeManagerPort": int(port)})
+    return node_responds({"NodeManagerAddress": host.strip("[]"), "NodeManagerPort": int(port)})
 
 
 def usable_cores() -> int:

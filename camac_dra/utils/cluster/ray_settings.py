@@ -129,7 +129,7 @@ def pinned_actor_options(node_id: str | None = None) -> dict[str, Any]:
     return {"num_cpus": 0, "memory": 1, "scheduling_strategy": strategy}
 
 
-def answers(node: dict[str, Any]) -> bool:
+def node_responds(node: dict[str, Any]) -> bool:
     """Return whether a node from ``ray.nodes()`` accepts a connection within a second, even under load.
 
     Ray itself takes from 15 s to a minute to declare a node dead.
@@ -147,7 +147,7 @@ def unresponsive_nodes() -> set[str]:
 
     alive = [node for node in ray.nodes() if node["Alive"]]
     with ThreadPoolExecutor(32) as pool:
-        return {node["NodeID"] for node, up in zip(alive, pool.map(answers, alive), strict=True) if not up}
+        return {node["NodeID"] for node, up in zip(alive, pool.map(node_responds, alive), strict=True) if not up}
 
 
 def has_token() -> bool:
