@@ -13,7 +13,7 @@ import numpy as np
 
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.reporting.reports import MetricsExporter, flat
+from camac_dra.utils.reporting.reports import MetricsExporter, flatten_metrics
 
 _log = logging.getLogger(__name__)
 RECENT_EPISODES = 100  # number of episodes averaged in training.success_rate
@@ -104,7 +104,7 @@ class MetricsTracker:
         """
         loaded = MetricsTracker()
         try:
-            for name, value in flat(content):
+            for name, value in flatten_metrics(content):
                 if isinstance(value, Sequence) and not isinstance(value, str):
                     loaded._check(name, loaded._values)
                     loaded._series[name] = [_to_float(name, math.nan if v is None else v) for v in value]

@@ -188,11 +188,11 @@ class Visualizer:
         _save(figure, save_path)
 
 
-def flat(metrics: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+def flatten_metrics(metrics: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """Flatten nested metrics into (``section/name``, value) pairs."""
     for name, value in metrics.items():
         if isinstance(value, Mapping):
-            yield from ((f"{name}/{inner}", entry) for inner, entry in flat(value))
+            yield from ((f"{name}/{inner}", entry) for inner, entry in flatten_metrics(value))
         else:
             yield str(name), value
 
@@ -202,7 +202,7 @@ def _is_number(value: Any) -> bool:
 
 
 def _collect_scalars(metrics: Mapping[str, Any]) -> dict[str, float]:
-    return {name: float(value) for name, value in flat(metrics) if _is_number(value)}
+    return {name: float(value) for name, value in flatten_metrics(metrics) if _is_number(value)}
 
 
 def collect_series(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
@@ -211,7 +211,7 @@ def collect_series(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
     A list of rows, such as ``evaluations`` in ``metrics.json``, yields one series per column.
     """
     series = {}
-    for name, values in flat(metrics):
+    for name, values in flatten_metrics(metrics):
         if not isinstance(values, list | tuple | np.ndarray) or not len(values):
             continue
         lists = {name: values}
