@@ -12,7 +12,7 @@ from camac_dra.planning.inputs import Case
 from camac_dra.planning.phrases import format_money, format_number, format_wait, unit_name
 from camac_dra.planning.words import TITLES, cautions, headline, table_headings, table_rows
 from camac_dra.tables.inference.units import Measure
-from camac_dra.utils.reporting.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Section, Table
+from camac_dra.utils.reporting.page import BASELINE_SERIES, OTHER_SERIES, MAIN_SERIES, Curves, Finding, Line, PageSection, PageTable
 
 _SMALL_SAVING_RATIO = 0.95  # fraction of the fixed-share capacity above which pooling saves little
 _MAX_PLOTTED_MULTIPLE = 4.0  # multiple of the recommended capacity up to which the current one is plotted
@@ -53,7 +53,7 @@ def _key_figures(case: Case, result: ResourcePlan, question: Question) -> Iterat
     yield format_number(result.enough_after_growth), f"are enough with {growth:g} % more work"
 
 
-def _sections(case: Case, result: ResourcePlan, question: Question, picture: str) -> Iterator[Section]:
+def _sections(case: Case, result: ResourcePlan, question: Question, picture: str) -> Iterator[PageSection]:
     name = unit_name(case, result.resource)
     single_team = len(case.teams) == 1
     pool = result.needs[result.simulator.pool].needed or np.inf
@@ -71,8 +71,8 @@ def _sections(case: Case, result: ResourcePlan, question: Question, picture: str
         heading = f"One pool needs almost as many {name}"
         words = "All teams peak at about the same times."
     headings = ("sharing rule", *table_headings(case, result, question))
-    table = Table(f"{name} needed", headings, table_rows(result), TITLES[result.simulator.pool])
-    yield Section(heading, [words], _curves(case, result, picture), table)
+    table = PageTable(f"{name} needed", headings, table_rows(result), TITLES[result.simulator.pool])
+    yield PageSection(heading, [words], _curves(case, result, picture), table)
     if not (case.guessed or single_team):
         yield _wait_section(case, result)
 
@@ -81,14 +81,14 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
     """Return curves of the on-time share against capacity."""
     simulator = result.simulator
     smallest = min(need.needed or np.inf for need in result.needs.values())
-    marks = [(result.enough, f"{format_number(result.enough)} enough", OURS)]
+    marks = [(result.enough, f"{format_number(result.enough)} enough", MAIN_SERIES)]
     # A mark further to the right would squeeze the curves against the left edge.
     if result.today <= _MAX_PLOTTED_MULTIPLE * result.enough:
         marks.append(
-            (result.today, f"{format_number(result.today)} {'unshared' if case.guessed else 'today'}", BEFORE)
+            (result.today, f"{format_number(result.today)} {'unshared' if case.guessed else 'today'}", BASELINE_SERIES)
         )
     else:
-        marks.append((2.0 * result.enough, format_number(2.0 * result.enough), OTHER))
+        marks.append((2.0 * result.enough, format_number(2.0 * result.enough), OTHER_SERIES))
     num_points = _CURVE_POINTS if result.work.amounts.size < _LARGE_WORKLOAD else _CURVE_POINTS // 3
     units = np.linspace(0.85 * smallest, 1.05 * max(capacity for capacity, *_ in marks), num_points)
     drawn = [simulator.pool]
@@ -109,20 +109,20 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
     )
 
 
-def _wait_section(case: Case, result: ResourcePlan) -> Section:
+def _wait_section(case: Case, result: ResourcePlan) -> PageSection:
     """Return a section with each team's mean wait, today and in one pool, largest improvement first."""
     steps = np.stack([result.current_outcome.total_waits[0], result.pooled_outcome.total_waits[0]])  # (2, K)
     waits = steps * (1.0 if case.step_seconds is None else case.step_seconds / 3_600.0)
     order = np.argsort(waits[1] - waits[0], kind="stable")
     longer = int((waits[1] - waits[0] > 1.0 / 60.0).sum())
     heading = f"{longer} of {len(order)} teams wait a little longer" if longer else "No team waits longer"
-    return Section(
+    return PageSection(
         heading if waits.any() else "No team waits",
         ["This is the average wait per unit of work, so large jobs count more than small ones."],
-        table=Table(
+        table=PageTable(
             f"Average wait: ○ today, ● in one pool of {format_number(result.enough)}",
             ("Team", "today", "in one pool"),
             [[case.teams[team], *(format_wait(wait, case) for wait in steps[:, team])] for team in order],
-            dots=[{BEFORE: waits[0, team], OURS: waits[1, team]} for team in order],
+            dots=[{BASELINE_SERIES: waits[0, team], MAIN_SERIES: waits[1, team]} for team in order],
         ),
     )

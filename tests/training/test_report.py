@@ -16,7 +16,7 @@ from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.training.evaluation.report import build_comparison_page, record_episode
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.page import OURS, Curves, Finding, Line, Page, Section, Table
+from camac_dra.utils.reporting.page import MAIN_SERIES, Curves, Finding, Line, Page, PageSection, PageTable
 
 VOID = {"meta", "br", "wbr", "img", "link"}
 
@@ -175,9 +175,9 @@ def test_shadow_report_compares_allocations_when_capacity_is_saturated(tmp_path:
 
 @pytest.mark.parametrize("text", ["<b>", "a & b", "'\"><img src=x onerror=alert(1)>"])
 def test_text_is_escaped(text: str, tmp_path: Path) -> None:
-    table = Table(text, [text], [[text]], text, {text: text})
-    curves = Curves("picture", text, [Line(text, [1.0, 2.0])], marks=[(1.0, text, OURS)])
-    finding = Finding(text, [text], text, [text], [(text, text)], [Section(text, [text], curves, table)])
+    table = PageTable(text, [text], [[text]], text, {text: text})
+    curves = Curves("picture", text, [Line(text, [1.0, 2.0])], marks=[(1.0, text, MAIN_SERIES)])
+    finding = Finding(text, [text], text, [text], [(text, text)], [PageSection(text, [text], curves, table)])
     path = Page([finding], [text], {text: [text]}, text).write(tmp_path / "report.html")
     assert "img" not in checked(path.read_text()).seen
     picture = ElementTree.parse(tmp_path / "pictures" / "picture.svg")

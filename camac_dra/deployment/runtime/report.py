@@ -16,8 +16,8 @@ from camac_dra.utils.reporting.page import (
     Finding,
     Line,
     Page,
-    Section,
-    Table,
+    PageSection,
+    PageTable,
     by_name,
 )
 
@@ -112,14 +112,14 @@ class Deployed:
         sections = [
             self._resource_section(name, index) for index, name in enumerate(scarcest[:MAX_REPORT_RESOURCES])
         ]
-        table = Table("Totals over all decisions", ("metric", "value"), [*lines.items()])
+        table = PageTable("Totals over all decisions", ("metric", "value"), [*lines.items()])
         subject = f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
         finding = Finding(
-            subject, [answer], lead, cautions, facts, [*sections, Section("All metrics", table=table)]
+            subject, [answer], lead, cautions, facts, [*sections, PageSection("All metrics", table=table)]
         )
         return Page([finding], (), {"Command used for this run:": [again]}, configuration)
 
-    def _resource_section(self, name: str, index: int) -> Section:
+    def _resource_section(self, name: str, index: int) -> PageSection:
         """Return a resource's grants and backlog by agent; in shadow mode, proposed and actual grants."""
         summary = self.summary
         labels = ("Allocation of", "granted ●", "waiting ○")
@@ -137,7 +137,7 @@ class Deployed:
         lines = [
             Line(label, [row.get(tag, 0.0) for row in self.figures]) for label, tag in curve_tags.items()
         ]
-        return Section(
+        return PageSection(
             f"{heading} {name}",
             curves=Curves(f"granted_{index}", f"Units of {name} granted in each decision.", lines),
             table=by_name(

@@ -42,11 +42,11 @@ from camac_dra.utils.reporting.page import (
     Finding,
     Line,
     Page,
-    Section,
-    Table,
-    brief,
+    PageSection,
+    PageTable,
+    format_compact,
     by_name,
-    dot,
+    make_dot_entry,
 )
 from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -175,7 +175,7 @@ def _savings_finding(
 
 def _episode_sections(
     config: Config, policy: RequestPolicy, comparison: Comparison
-) -> tuple[list[Section], dict[str, str]]:
+) -> tuple[list[PageSection], dict[str, str]]:
     """Return the sections and CSV of one queueing episode, run with the policy and with the best rule."""
     problem = config.environment.held_out()
     baseline = best_rule(comparison)
@@ -243,7 +243,7 @@ def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
         yield f"{100 * measures[name]:.0f} %", caption
 
 
-def _ranking_section(comparison: Comparison, evaluated: Row) -> Section:
+def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
     """Return the section that ranks all policies, best first."""
     headings, cells = comparison.cells()
     rows = sorted(
@@ -252,17 +252,17 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> Section:
     better = [row.name for row, _ in rows].index(evaluated.name)
     unknown = comparison.reference.unknown_because
     text = [f"The optimum is not known: {unknown}" if unknown else _OPTIMUM_NOTE]
-    return Section(
+    return PageSection(
         f"{better} of {len(rows) - 1} other policies do better" if better else "No other policy does better",
         [*text, *([] if evaluated.figures else [COLUMN_NOTES]), *remarks(comparison)],
-        table=Table(
+        table=PageTable(
             "Results by policy",
             ["policy", headings[2].replace("of optimum", "reached"), *headings[3:]],
             [[row.name, *row_cells[2:]] for row, row_cells in rows],
             evaluated.name,
             {row.name: row.description or "the learned policy" for row, _ in rows},
             [
-                dot(
+                make_dot_entry(
                     row.measures["efficiency"] if row.share_of_oracle is None else row.share_of_oracle,
                     () if row.interval is None else (row.interval.low, row.interval.high),
                     ours=row is evaluated,
@@ -273,7 +273,7 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> Section:
     )
 
 
-def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[Section]:
+def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSection]:
     """Yield a section with the learning curve, if there are at least two scores."""
     if len(scores) < 2:
         return
@@ -290,10 +290,10 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[Section]
         heading = f"{episodes[enough]:,.0f} training episodes were enough"
         text = f"Training ran for {episodes[-1]:,.0f} episodes, but improved little after that point."
     caption = "Validation score by number of training episodes."
-    yield Section(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))
+    yield PageSection(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))
 
 
-def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequence[Section]) -> Finding:
+def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequence[PageSection]) -> Finding:
     """Return the report's content for a comparison in a third-party environment."""
     trained, *others = comparison.rows
     best = max(others, key=lambda row: row.per_agent.mean())
@@ -302,10 +302,10 @@ def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequen
     headings, rows = comparison.cells()
     intervals = enumerate(map(mean_interval, comparison.rows))
     dots = [
-        dot(interval.estimate, (interval.low, interval.high), ours=index == 0)
+        make_dot_entry(interval.estimate, (interval.low, interval.high), ours=index == 0)
         for index, interval in intervals
     ]
-    table = Table("Return per test episode", headings, rows, trained.name, dots=dots)
+    table = PageTable("Return per test episode", headings, rows, trained.name, dots=dots)
     more = "more: " if best_return > trained_return else ""
     return Finding(
         f"{title}: {comparison.num_episodes} test episodes, not seen in training",
@@ -317,7 +317,7 @@ def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequen
         f"against {best_return:.4g} for {best.name}.",
         [_SINGLE_RUN_NOTE],
         sections=[
-            Section("Results by policy", comparison.caption().splitlines(), table=table),
+            PageSection("Results by policy", comparison.caption().splitlines(), table=table),
             *sections,
         ],
     )
@@ -331,7 +331,7 @@ def _scarcest_resources(trace: EpisodeTrace) -> list[int]:
 
 def _resource_section(
     before: EpisodeTrace, after: EpisodeTrace, problem: EnvironmentConfig, resource: int
-) -> Section:
+) -> PageSection:
     """Return a section on one resource's grants and backlog, in one episode under two policies."""
     name = problem.resource_ids[resource]
     traces = {"○": before, "●": after}
@@ -348,11 +348,11 @@ def _resource_section(
         heading = f"As much work waits for {name} as with {before.name}"
     drawn, quantity = (waits, "Work waiting for") if backlog or baseline_backlog else (grants, "Use of")
     first, last = drawn.values()
-    return Section(
+    return PageSection(
         heading if backlog or baseline_backlog else f"No work waits for {name}",
         [
-            f"In one test episode, {brief(backlog, 3)} units are waiting on average, against "
-            f"{brief(baseline_backlog, 3)} with {before.name}. "
+            f"In one test episode, {format_compact(backlog, 3)} units are waiting on average, against "
+            f"{format_compact(baseline_backlog, 3)} with {before.name}. "
             f"Utilisation of {name} is {used[1]:.0f} %, against {used[0]:.0f} %."
         ],
         Curves(

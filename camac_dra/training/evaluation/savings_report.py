@@ -22,7 +22,7 @@ from camac_dra.training.evaluation.savings_text import (
     percent,
     standing,
 )
-from camac_dra.utils.reporting.page import Curves, Line, Section, Table, brief, dot
+from camac_dra.utils.reporting.page import Curves, Line, PageSection, PageTable, format_compact, make_dot_entry
 from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -62,15 +62,15 @@ def facts(savings: Savings) -> Iterator[tuple[str, str]]:
     unit = savings.subject.ledger.unit
     if not math.isnan(row.share):
         yield percent(row.share), "of the saving that perfect foresight achieves"
-    baseline = f"{brief(savings.at_once.cost)} {unit.name}".strip()
+    baseline = f"{format_compact(savings.at_once.cost)} {unit.name}".strip()
     yield (
-        f"{brief(row.cost)} {unit.name}".strip(),
+        f"{format_compact(row.cost)} {unit.name}".strip(),
         f"in total, compared with {baseline} if all work runs at once",
     )
     yield percent(row.ledger.on_time, 2), "of the work is on time"
 
 
-def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str]) -> list[Section]:
+def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str]) -> list[PageSection]:
     """Return the report sections: price and usage over a few days, savings per period, and the ranking."""
     return [
         _price_and_use_section(savings, problem),
@@ -97,7 +97,7 @@ def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
     }
 
 
-def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Section:
+def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> PageSection:
     """Return a section that plots the costliest resource's usage in the middle of the first episode."""
     row = savings.subject
     baseline = savings.at_once
@@ -118,8 +118,8 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Sect
     if abs(paid - baseline_paid) > _SAME_PRICE * abs(baseline_paid):
         heading = f"Work moves to times of {'low' if paid < baseline_paid else 'high'} {signal}"
     text = (
-        f"With {noun(row)}, work runs at a mean {signal} of {brief(paid, 3)}{measured_in}, compared with "
-        f"{brief(baseline_paid, 3)} if all work runs at once. The chart shows the middle of the held-out "
+        f"With {noun(row)}, work runs at a mean {signal} of {format_compact(paid, 3)}{measured_in}, compared with "
+        f"{format_compact(baseline_paid, 3)} if all work runs at once. The chart shows the middle of the held-out "
         "period."
     )
     curves = Curves(
@@ -129,10 +129,10 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Sect
         marks=[(step, f"{label} {step // unit + daily}", "") for step in _evenly_spaced(steps[::unit], 4)],
         backdrop=Line(f"{signal}, in{measured_in}" if measured_in else signal, price[steps], steps),
     )
-    return Section(heading, [text], curves)
+    return PageSection(heading, [text], curves)
 
 
-def _period_sections(savings: Savings) -> Iterator[Section]:
+def _period_sections(savings: Savings) -> Iterator[PageSection]:
     """Yield a section that plots per-period savings of the policy, the best rule and the frozen agents."""
     row = savings.subject
     best_rule = savings.best_baseline
@@ -162,10 +162,10 @@ def _period_sections(savings: Savings) -> Iterator[Section]:
         Line(_legend(policy, best_rule), 100 * y, numbers) for policy, y in zip(shown, values, strict=True)
     ]
     marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _evenly_spaced(numbers, _MAX_MARKS)]
-    yield Section(heading, text, Curves("savings", caption, lines, down="{:,.6g} %", marks=marks))
+    yield PageSection(heading, text, Curves("savings", caption, lines, down="{:,.6g} %", marks=marks))
 
 
-def _ranking_section(savings: Savings, remarks: Sequence[str]) -> Section:
+def _ranking_section(savings: Savings, remarks: Sequence[str]) -> PageSection:
     """Return the section with the table of all policies."""
     headings, rows = cells(savings)
     subject = savings.subject
@@ -176,15 +176,15 @@ def _ranking_section(savings: Savings, remarks: Sequence[str]) -> Section:
     if not better:
         beaten = OPTIMUM in savings.rows and savings.rows[OPTIMUM].gain > subject.gain + savings.tolerance
         heading = "Only perfect foresight does better" if beaten else "No alternative does better"
-    table = Table(
+    table = PageTable(
         "Results on the same held-out period",
         headings,
         rows,
         full_name(subject),
         {full_name(row): row.description or "keep the checkpoint's weights" for row in policies},
-        [] if savings.nothing_to_save else [dot(row.gain, (0.0,), ours=row is subject) for row in policies],
+        [] if savings.nothing_to_save else [make_dot_entry(row.gain, (0.0,), ours=row is subject) for row in policies],
     )
-    return Section(heading, [*footnotes(savings), *remarks], table=table)
+    return PageSection(heading, [*footnotes(savings), *remarks], table=table)
 
 
 def _legend(row: Saving, best_rule: Saving | None) -> str:

@@ -25,13 +25,13 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
-from rich.table import Table as ScreenTable
+from rich.table import PageTable as ScreenTable
 
 from camac_dra.training.persistence.run_directory import METRICS, REPORT
 from camac_dra.training.studies.benchmark import RULES, Run, earned
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import FileHandler
-from camac_dra.utils.reporting.page import KINDS, Curves, Finding, Line, Page, Section, Table, dot
+from camac_dra.utils.reporting.page import KINDS, Curves, Finding, Line, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.progress import make_result_table
 from camac_dra.utils.reporting.statistics import (
     Interval,
@@ -181,10 +181,10 @@ class BenchmarkResults:
                 [f"{row['better']}, {row['than']}", f"{100 * row['probability']:.0f} %"]
                 for row in self.improvement
             ]
-            dots = [dot(row["probability"], (row["low"], row["high"]), ours=True) for row in self.improvement]
+            dots = [make_dot_entry(row["probability"], (row["low"], row["high"]), ours=True) for row in self.improvement]
             caption = "Probability that a run of the first beats a run of the second; 50 % is a tie"
-            table = Table(caption, ("pair", "probability"), pairs, dots=dots)
-            sections.append(Section("How certain the ranking is", table=table))
+            table = PageTable(caption, ("pair", "probability"), pairs, dots=dots)
+            sections.append(PageSection("How certain the ranking is", table=table))
         subject = f"{title}: training runs, evaluated on held-out episodes"
         finding = Finding(subject, answer, lead, cautions, sections=sections)
         return Page([finding], NOTES.splitlines(), {"To reproduce this page:": [again]})
@@ -196,7 +196,7 @@ class BenchmarkResults:
         rules = [row for row in self.runs if row["scenario"] == scenario and row["kind"] == RULE]
         return max(rules, key=lambda row: float(row["score"]), default=None)
 
-    def _scenario_section(self, scenario: str, rows: Rows) -> Section:
+    def _scenario_section(self, scenario: str, rows: Rows) -> PageSection:
         """Return a scenario's section: its scores and learning curves."""
         rows = sorted(rows, key=lambda row: -row["score"])
         rule = self._best_rule(scenario)
@@ -211,14 +211,14 @@ class BenchmarkResults:
                 f"learning_{scenario}", "Validation result by number of training episodes.", lines
             )
         cells = [[row["algorithm"], _format_score(row), str(row["runs"])] for row in rows]
-        dots = [dot(row["score"], (row["low"], row["high"]), ours=row is rows[0]) for row in rows]
+        dots = [make_dot_entry(row["score"], (row["low"], row["high"]), ours=row is rows[0]) for row in rows]
         if rule is not None:
             cells.append([f"{rule['algorithm']}, the best rule", f"{100 * rule['score']:.1f}", "none"])
-            dots.append(dot(rule["score"], ours=False))
+            dots.append(make_dot_entry(rule["score"], ours=False))
         headings = ("policy", "score [95 %]", "runs")
-        table = Table("Normalised score, in %", headings, cells, names[0], dots=dots)
+        table = PageTable("Normalised score, in %", headings, cells, names[0], dots=dots)
         where = "Overall" if scenario == ALL else scenario
-        return Section(
+        return PageSection(
             f"{where}: {names[0]} reaches {cells[0][1].split()[0]} %", (), curves if lines else None, table
         )
 

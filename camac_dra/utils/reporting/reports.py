@@ -29,7 +29,7 @@ from camac_dra.utils.reporting.drawing import (
     image_bytes,
     plot_panels,
 )
-from camac_dra.utils.reporting.page import Finding, Line, Page, Section, Table, brief
+from camac_dra.utils.reporting.page import Finding, Line, Page, PageSection, PageTable, format_compact
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -78,13 +78,13 @@ class MetricsExporter:
         columns = ("last", "mean", "min", "max")
         series = collect_series(metrics)
         scalars = _collect_scalars(metrics)
-        rows = [[name, *(brief(summary[f"{name}/{column}"]) for column in columns)] for name in series]
-        rows += [[name, brief(value), "", "", ""] for name, value in scalars.items()]
+        rows = [[name, *(format_compact(summary[f"{name}/{column}"]) for column in columns)] for name in series]
+        rows += [[name, format_compact(value), "", "", ""] for name, value in scalars.items()]
         sparklines = [
             Line(name, curves[name].lines[name], curves[name].x_values) if name in curves else Line(name, [])
             for name in (*series, *scalars)
         ]
-        table = Table(
+        table = PageTable(
             "Each curve runs from the first recorded value to the last",
             ("metric", *_COLUMNS),
             rows,
@@ -92,7 +92,7 @@ class MetricsExporter:
         )
         subject = f"{len(rows)} metrics" if rows else "No metrics were recorded"
         Page(
-            [Finding(subject, ["Metrics"], sections=[Section("All metrics", table=table)] * bool(rows))]
+            [Finding(subject, ["Metrics"], sections=[PageSection("All metrics", table=table)] * bool(rows))]
         ).write(Path(path))
 
     def generate_summary_statistics(self, metrics: Mapping[str, Any]) -> dict[str, float]:

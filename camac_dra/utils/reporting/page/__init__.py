@@ -24,10 +24,10 @@ if TYPE_CHECKING:
     from jinja2 import Environment
 
 # The kinds of series. The values are class names in page.css.
-OURS = "ours"  # the main result
-BEFORE = "before"  # the baseline
-OTHER = "other"
-KINDS = (OURS, BEFORE, OTHER)
+MAIN_SERIES = "ours"  # the main result
+BASELINE_SERIES = "before"  # the baseline
+OTHER_SERIES = "other"
+KINDS = (MAIN_SERIES, BASELINE_SERIES, OTHER_SERIES)
 MAX_REPORT_RESOURCES = 2  # resources shown in a report
 MAX_ROWS = 20  # rows in a per-agent table
 _MAX_CHART_POINTS = 240
@@ -108,7 +108,7 @@ class Curves:
 
 
 @dataclass(frozen=True)
-class Table:
+class PageTable:
     """A table of named rows, each with an optional dot plot or sparkline."""
 
     caption: str
@@ -143,13 +143,13 @@ class Table:
 
 
 @dataclass(frozen=True)
-class Section:
+class PageSection:
     """A section of the page, whose heading states its conclusion."""
 
     heading: str
     paragraphs: Sequence[str] = ()
     curves: Curves | None = None
-    table: Table | None = None
+    table: PageTable | None = None
 
     @property
     def is_wide(self) -> bool:
@@ -168,7 +168,7 @@ class Finding:
     lead: str = ""  # introductory text below the headline
     cautions: Sequence[str] = ()  # caveats
     facts: Sequence[tuple[str, str]] = ()  # two to four key values with their labels
-    sections: Sequence[Section] = ()
+    sections: Sequence[PageSection] = ()
 
 
 @dataclass(frozen=True)
@@ -204,7 +204,7 @@ class Page:
             yield from (section.curves for section in finding.sections if section.curves is not None)
 
 
-def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]) -> Table:
+def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]) -> PageTable:
     """Build a table with one row per name, keeping only the largest rows if there are too many.
 
     Args:
@@ -216,17 +216,17 @@ def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], plot
     baseline, result = (np.asarray(columns[heading], np.float64) for heading in plotted)
     shown = np.argsort(-np.maximum(baseline, result), kind="stable")[:MAX_ROWS]
     note = f"; showing the largest {len(shown)} of {len(names)}" * (len(names) > len(shown))
-    rows = [[names[n], *(brief(amounts[n], 3) for amounts in columns.values())] for n in shown]
-    dots = [{BEFORE: float(baseline[n]), OURS: float(result[n])} for n in shown]
-    return Table(caption + note, ("agent", *columns), rows, dots=dots)
+    rows = [[names[n], *(format_compact(amounts[n], 3) for amounts in columns.values())] for n in shown]
+    dots = [{BASELINE_SERIES: float(baseline[n]), MAIN_SERIES: float(result[n])} for n in shown]
+    return PageTable(caption + note, ("agent", *columns), rows, dots=dots)
 
 
-def dot(value: float, ends: Sequence[float] = (), *, ours: bool) -> dict[str, float]:
-    """Return a `Table.dots` entry for a value and the optional bounds of its confidence interval."""
-    return {OURS if ours else OTHER: value, **dict(zip(("low", "high"), ends, strict=False))}
+def make_dot_entry(value: float, ends: Sequence[float] = (), *, ours: bool) -> dict[str, float]:
+    """Return a `PageTable.dots` entry for a value and the optional bounds of its confidence interval."""
+    return {MAIN_SERIES if ours else OTHER_SERIES: value, **dict(zip(("low", "high"), ends, strict=False))}
 
 
-def brief(value: float, digits: int = 4) -> str:
+def format_compact(value: float, digits: int = 4) -> str:
     """Format a number compactly for a table cell."""
     if not math.isfinite(value):
         return "–"
