@@ -18,7 +18,7 @@ from camac_dra.utils.reporting.page import (
     Page,
     PageSection,
     PageTable,
-    by_name,
+    make_agent_table,
 )
 
 _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts as a tie
@@ -140,7 +140,7 @@ class Deployed:
         return PageSection(
             f"{heading} {name}",
             curves=Curves(f"granted_{index}", f"Units of {name} granted in each decision.", lines),
-            table=by_name(
+            table=make_agent_table(
                 f"Units of {name} per decision", [*compared[name]], columns, (other_label, granted_label)
             ),
         )

@@ -45,7 +45,7 @@ from camac_dra.utils.reporting.page import (
     PageSection,
     PageTable,
     format_compact,
-    by_name,
+    make_agent_table,
     make_dot_entry,
 )
 from camac_dra.utils.reporting.reports import escape_csv_cell
@@ -360,7 +360,7 @@ def _resource_section(
             f"{quantity} {name}, step by step.",
             [Line(after.name, last.sum(axis=1)), Line(before.name, first.sum(axis=1))],
         ),
-        by_name(
+        make_agent_table(
             f"Units of {name} granted and waiting per step, by agent: ○ {before.name}, ● {after.name}",
             problem.agent_ids,
             {heading: amounts.mean(axis=0) for heading, amounts in (grants | waits).items()},

@@ -204,7 +204,7 @@ class Page:
             yield from (section.curves for section in finding.sections if section.curves is not None)
 
 
-def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]) -> PageTable:
+def make_agent_table(caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]) -> PageTable:
     """Build a table with one row per name, keeping only the largest rows if there are too many.
 
     Args:
