@@ -265,7 +265,7 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
                 make_dot_entry(
                     row.measures["efficiency"] if row.share_of_oracle is None else row.share_of_oracle,
                     () if row.interval is None else (row.interval.low, row.interval.high),
-                    ours=row is evaluated,
+                    is_main_series=row is evaluated,
                 )
                 for row, _ in rows
             ],
@@ -302,7 +302,7 @@ def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequen
     headings, rows = comparison.cells()
     intervals = enumerate(map(mean_interval, comparison.rows))
     dots = [
-        make_dot_entry(interval.estimate, (interval.low, interval.high), ours=index == 0)
+        make_dot_entry(interval.estimate, (interval.low, interval.high), is_main_series=index == 0)
         for index, interval in intervals
     ]
     table = PageTable("Return per test episode", headings, rows, trained.name, dots=dots)

@@ -182,7 +182,7 @@ def _ranking_section(savings: Savings, remarks: Sequence[str]) -> PageSection:
         rows,
         full_name(subject),
         {full_name(row): row.description or "keep the checkpoint's weights" for row in policies},
-        [] if savings.nothing_to_save else [make_dot_entry(row.gain, (0.0,), ours=row is subject) for row in policies],
+        [] if savings.nothing_to_save else [make_dot_entry(row.gain, (0.0,), is_main_series=row is subject) for row in policies],
     )
     return PageSection(heading, [*footnotes(savings), *remarks], table=table)
 

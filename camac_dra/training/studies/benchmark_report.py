@@ -181,7 +181,7 @@ class BenchmarkResults:
                 [f"{row['better']}, {row['than']}", f"{100 * row['probability']:.0f} %"]
                 for row in self.improvement
             ]
-            dots = [make_dot_entry(row["probability"], (row["low"], row["high"]), ours=True) for row in self.improvement]
+            dots = [make_dot_entry(row["probability"], (row["low"], row["high"]), is_main_series=True) for row in self.improvement]
             caption = "Probability that a run of the first beats a run of the second; 50 % is a tie"
             table = PageTable(caption, ("pair", "probability"), pairs, dots=dots)
             sections.append(PageSection("How certain the ranking is", table=table))
@@ -211,10 +211,10 @@ class BenchmarkResults:
                 f"learning_{scenario}", "Validation result by number of training episodes.", lines
             )
         cells = [[row["algorithm"], _format_score(row), str(row["runs"])] for row in rows]
-        dots = [make_dot_entry(row["score"], (row["low"], row["high"]), ours=row is rows[0]) for row in rows]
+        dots = [make_dot_entry(row["score"], (row["low"], row["high"]), is_main_series=row is rows[0]) for row in rows]
         if rule is not None:
             cells.append([f"{rule['algorithm']}, the best rule", f"{100 * rule['score']:.1f}", "none"])
-            dots.append(make_dot_entry(rule["score"], ours=False))
+            dots.append(make_dot_entry(rule["score"], is_main_series=False))
         headings = ("policy", "score [95 %]", "runs")
         table = PageTable("Normalised score, in %", headings, cells, names[0], dots=dots)
         where = "Overall" if scenario == ALL else scenario

@@ -221,9 +221,9 @@ def make_agent_table(caption: str, names: Sequence[str], columns: Mapping[str, A
     return PageTable(caption + note, ("agent", *columns), rows, dots=dots)
 
 
-def make_dot_entry(value: float, ends: Sequence[float] = (), *, ours: bool) -> dict[str, float]:
+def make_dot_entry(value: float, ends: Sequence[float] = (), *, is_main_series: bool) -> dict[str, float]:
     """Return a `PageTable.dots` entry for a value and the optional bounds of its confidence interval."""
-    return {MAIN_SERIES if ours else OTHER_SERIES: value, **dict(zip(("low", "high"), ends, strict=False))}
+    return {MAIN_SERIES if is_main_series else OTHER_SERIES: value, **dict(zip(("low", "high"), ends, strict=False))}
 
 
 def format_compact(value: float, digits: int = 4) -> str:
