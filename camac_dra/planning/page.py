@@ -104,7 +104,7 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
         picture,
         f"Work on time with {enough} {unit_name(case, result.resource)}: {shares_text}.",
         [Line(TITLES[name], share, units) for name, share in shares.items()],
-        down="{:g} %",
+        y_format="{:g} %",
         marks=marks,
     )
 

@@ -162,7 +162,7 @@ def _period_sections(savings: Savings) -> Iterator[PageSection]:
         Line(_legend(policy, best_rule), 100 * y, numbers) for policy, y in zip(shown, values, strict=True)
     ]
     marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _evenly_spaced(numbers, _MAX_MARKS)]
-    yield PageSection(heading, text, Curves("savings", caption, lines, down="{:,.6g} %", marks=marks))
+    yield PageSection(heading, text, Curves("savings", caption, lines, y_format="{:,.6g} %", marks=marks))
 
 
 def _ranking_section(savings: Savings, remarks: Sequence[str]) -> PageSection:

@@ -57,7 +57,7 @@ class Curves:
     description: str  # one-sentence description
     lines: Sequence[Line]
     x_format: str = "{:,.6g}"  # format of the x tick labels
-    down: str = "{:,.6g}"  # format of the y tick labels
+    y_format: str = "{:,.6g}"  # format of the y tick labels
     marks: Sequence[tuple[float, str, str]] = ()  # custom x ticks, as (x, label, kind)
     backdrop: Line | None = None  # a shaded area behind the lines, over the same x, with an axis on the right
 
@@ -100,7 +100,7 @@ class Curves:
                 for line, kind, (x, y, lower, upper) in zip(self.lines, KINDS, lines, strict=False)
             ],
             "x": [(scale_x(x), label, kind) for x, label, kind in marks],
-            "y": [(scale_y(y), self.down.format(y)) for y in _choose_ticks(low, high)],
+            "y": [(scale_y(y), self.y_format.format(y)) for y in _choose_ticks(low, high)],
             "backdrop": None
             if self.backdrop is None
             else _layout_backdrop(self.backdrop, scale_x, max_points),
