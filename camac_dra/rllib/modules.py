@@ -39,7 +39,7 @@ from camac_dra.models.base import class_path
 from camac_dra.models.distributions import IMPOSSIBLE, CategoricalHead
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.layers import linear
-from camac_dra.models.team import SHARED, Team
+from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.distributions import Categorical
 from camac_dra.rllib.episodes import MASK, without_mask
@@ -152,11 +152,11 @@ class _Catalog:
 # Helpers shared by all modules
 
 
-def _make_team(module: TorchRLModule) -> Team:
-    """Return a single-agent `Team`, since all agents of a module have the same spaces."""
+def _make_team(module: TorchRLModule) -> PolicyMapping:
+    """Return a single-agent `PolicyMapping`, since all agents of a module have the same spaces."""
     space = without_mask(module.observation_space)
     rows = module.model_config.get("shows_rows", True)
-    return Team(("agent",), (SHARED,), (0,), tuple(space.shape), module.action_space, rows=rows)
+    return PolicyMapping(("agent",), (SHARED,), (0,), tuple(space.shape), module.action_space, rows=rows)
 
 
 def _make_actor(module: TorchRLModule, config: Config) -> Actor:

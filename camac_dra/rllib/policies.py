@@ -15,7 +15,7 @@ from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LI
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.factory import input_shape
-from camac_dra.models.team import SHARED, Team
+from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.rllib.connectors import (
     USE_RLLIB,
     Connectors,
@@ -51,7 +51,7 @@ def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any
         ConfigurationError: a setting is invalid, or ``by_group`` is used on a problem without groups.
     """
     check_one_of("sharing", sharing, SHARINGS, ConfigurationError)
-    team = Team.of(VectorEnvironment(problem), sharing)
+    team = PolicyMapping.of(VectorEnvironment(problem), sharing)
     policy_by_agent = {
         agent: team.policies[policy_index]
         for agent, policy_index in zip(team.agent_ids, team.assignment, strict=True)
@@ -78,7 +78,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     problem, connectors = _inspect_env_runner(algorithm)
     mapping = _constant_mapping(algorithm.config, problem.agent_ids)
     modules = _trained_modules(algorithm, mapping)
-    team = _with_policies(Team.of(VectorEnvironment(problem)), mapping)
+    team = _with_policies(PolicyMapping.of(VectorEnvironment(problem)), mapping)
     weights = {name: _acting_weights(module, team, connectors) for name, module in modules.items()}
     if connectors.scalers:
         pairs = zip(team.agent_ids, mapping, strict=True)
@@ -164,12 +164,12 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
     return modules
 
 
-def _with_policies(team: Team, mapping: list[str]) -> Team:
+def _with_policies(team: PolicyMapping, mapping: list[str]) -> PolicyMapping:
     names = tuple(dict.fromkeys(mapping))
     return replace(team, policies=names, assignment=tuple(names.index(name) for name in mapping))
 
 
-def _acting_weights(module: Any, team: Team, connectors: Connectors) -> Weights:
+def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) -> Weights:
     """Return the actor weights for a checkpoint, omitting the scaler if observations are not scaled."""
     actor = module.actor
     scales = actor.observation_scaler.scales

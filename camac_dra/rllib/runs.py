@@ -25,7 +25,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.policy_loading import joint_policy
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.modules import NETWORK, NetworkSpec
@@ -110,7 +110,7 @@ class RLlibTraining:
         stopping: set when the process is about to exit; the current iteration always completes.
     """
 
-    def __init__(self, config: Config, team: Team) -> None:
+    def __init__(self, config: Config, team: PolicyMapping) -> None:
         """Build the algorithm. Ray must be running."""
         self._run = config
         self.team = team
@@ -239,7 +239,7 @@ def _build(config: AlgorithmConfig) -> Algorithm:
 # From the project's settings to RLlib's
 
 
-def algorithm_config(run: Config, team: Team, steps_done: int = 0) -> AlgorithmConfig:
+def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> AlgorithmConfig:
     """Return the RLlib configuration for a run that has completed ``steps_done`` environment steps."""
     model = run.model
     training = run.training

@@ -15,7 +15,7 @@ import torch
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.devices import copy_to_cpu
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class_for
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import LAG, Counters
@@ -46,7 +46,7 @@ class TrainingAlgorithm(Protocol):
     stopping: bool
 
     @property
-    def team(self) -> Team:
+    def team(self) -> PolicyMapping:
         """The mapping from agents to policies."""
         ...
 
@@ -135,7 +135,7 @@ class ArrayAlgorithm:
         )
 
     @property
-    def team(self) -> Team:
+    def team(self) -> PolicyMapping:
         """The mapping from agents to policies."""
         return self.learner.team
 
@@ -319,7 +319,7 @@ def build_algorithm(
     return ArrayAlgorithm(config, factory, learner)
 
 
-def make_algorithm(config: Config, team: Team | None = None) -> TrainingAlgorithm:
+def make_algorithm(config: Config, team: PolicyMapping | None = None) -> TrainingAlgorithm:
     """Return the algorithm that ``training.trainer`` selects, ready to train.
 
     When resuming, pass the checkpoint's ``team``.
@@ -338,10 +338,10 @@ def make_algorithm(config: Config, team: Team | None = None) -> TrainingAlgorith
     return RLlibTraining(config, team)
 
 
-def _probe_team(config: Config, factory: EnvironmentFactory) -> Team:
+def _probe_team(config: Config, factory: EnvironmentFactory) -> PolicyMapping:
     """Read the agents and spaces from a temporary environment."""
     with closing(factory(1, config.training.seed)) as env:
-        return Team.of(env, config.training.policies)
+        return PolicyMapping.of(env, config.training.policies)
 
 
 def count_extra_processes(config: Config) -> int:

@@ -15,7 +15,7 @@ from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.factory import mention_unused
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.utils.config.requirements import check_requirements, estimate_training
 from camac_dra.utils.errors import ConfigurationError
@@ -46,7 +46,7 @@ def vector_environment(config: Config, num_envs: int, seed: int) -> VectorEnviro
     return env
 
 
-def check_training_setup(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = False) -> Team:
+def check_training_setup(config: Config, team: PolicyMapping | None = None, *, gpu_elsewhere: bool = False) -> PolicyMapping:
     """Validate a configuration by building its training and evaluation environments and its learner.
 
     Nothing is written. Returns the mapping from agents to policies. When resuming, pass the checkpoint's
@@ -71,7 +71,7 @@ def check_training_setup(config: Config, team: Team | None = None, *, gpu_elsewh
     teams = []
     for variant in [config, *([held_out] if held_out != config else [])]:
         env = vector_factory(variant)(1, config.training.seed)
-        teams.append(Team.of(env, config.training.policies))
+        teams.append(PolicyMapping.of(env, config.training.policies))
         learner_class_for(config)(
             config, team or teams[-1]
         )  # raises if the learner does not support the problem

@@ -20,7 +20,7 @@ from camac_dra.models.checkpoints import (
     read_checkpoint,
 )
 from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_config
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.baselines import BaselineResults
@@ -81,7 +81,7 @@ class Experiment:
     """
 
     def __init__(
-        self, config: Config, run: RunDirectory, options: SessionOptions, team: Team | None = None
+        self, config: Config, run: RunDirectory, options: SessionOptions, team: PolicyMapping | None = None
     ) -> None:
         """Build the algorithm and the loop; when resuming, ``team`` comes from the checkpoint."""
         self.config = config
@@ -263,7 +263,7 @@ class Experiment:
         self.close()
 
 
-def _check_setup(config: Config, options: SessionOptions, team: Team | None = None) -> Team:
+def _check_setup(config: Config, options: SessionOptions, team: PolicyMapping | None = None) -> PolicyMapping:
     """Validate the configuration; on a cluster, the GPU may be on another machine."""
     return check_training_setup(config, team, gpu_elsewhere=options.address is not None)
 
@@ -283,7 +283,7 @@ def _provenance(config: Config) -> dict[str, Any]:
 
 def _resumed_config(
     source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], options: SessionOptions
-) -> tuple[Config, Team]:
+) -> tuple[Config, PolicyMapping]:
     """Return the configuration and the policy mapping for a resumed run."""
     if "online" in checkpoint.state:
         raise CheckpointError(

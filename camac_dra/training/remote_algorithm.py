@@ -14,7 +14,7 @@ import ray
 from ray.exceptions import RayError, RayTaskError
 
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 from camac_dra.training.metrics import Counters
 from camac_dra.training.training_loop import seed_global_generators
@@ -43,10 +43,10 @@ class RemoteAlgorithm:
     counters: Counters
     episodes: list[dict[str, float]]
     returns: np.ndarray
-    team: Team
+    team: PolicyMapping
     num_envs: int
 
-    def __init__(self, config: Config, team: Team | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping | None = None) -> None:
         """Reserve ``training.num_gpus``, and build the algorithm on that node; see `make_algorithm`."""
         self.stopping = False
         self.host = "a node with a GPU"
@@ -126,7 +126,7 @@ class _Host:
         records = [self._records.get() for _ in range(self._records.qsize())]
         return result, {name: getattr(self._algorithm, name) for name in MIRRORED}, records
 
-    def _start(self, config: Config, team: Team | None) -> str:
+    def _start(self, config: Config, team: PolicyMapping | None) -> str:
         seed_global_generators(config.training.seed)
         try:
             self._algorithm = make_algorithm(config, team)

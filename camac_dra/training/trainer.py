@@ -21,7 +21,7 @@ from camac_dra.models.checkpoints import Checkpoint, fitting, read_checkpoint, w
 from camac_dra.models.devices import device_of, move_to
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
-from camac_dra.models.team import SHARED, Team
+from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
@@ -110,7 +110,7 @@ class Trainer:
             env.core.agreement = make_agreement(self.config)
         self.metrics_tracker = MetricsTracker()
         self.episodes = self.env_steps = self._calls = 0
-        team = Team.of(SequentialEnvironment(env, 1, 1))  # with the spaces of a subclass
+        team = PolicyMapping.of(SequentialEnvironment(env, 1, 1))  # with the spaces of a subclass
         device = device_of(model)
         networks = wrap_model(model, team, self.config.training.seed)
         self._policy = JointPolicy([networks], team)

@@ -12,7 +12,7 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.environment import Environment
 from camac_dra.models import AttentionNetwork, DQNAgent, JointPolicy
 from camac_dra.models.factory import make_actor
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ModelError
 
@@ -274,7 +274,7 @@ def test_invalid_arguments_are_rejected(env, bus) -> None:
 
 
 def test_recurrent_policy_resets_its_hidden_state_each_episode(env, bus):
-    team = Team.of(env.core)
+    team = PolicyMapping.of(env.core)
     policy = JointPolicy([make_actor(build_config(None, {"model.recurrent_size": 4}), team)], team)
     agents = [Agent(name, env, policy, bus=bus) for name in env.agent_ids]
 

@@ -15,7 +15,7 @@ from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.observer import LAST_REQUEST
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.schema import Config, ModelConfig
@@ -41,7 +41,7 @@ def make_policy(config: Config, seed: int = 0) -> JointPolicy:
     """Return a policy with seeded random weights, whose actions depend on the state."""
     env = SimulatedPlant(config.environment, 0).env
     torch.manual_seed(seed)
-    team = Team.of(env)
+    team = PolicyMapping.of(env)
     model = ModelConfig(hidden_sizes=[16], activation="relu")
     plain = config.with_value("training.normalize_observations", False)
     actor = make_actor(plain.model_copy(update={"model": model}), team)
@@ -138,7 +138,7 @@ def communication_policy(config: Config, seed: int = 0, **options: Any) -> Joint
     """Return a seeded policy for `communication_config`, whose actions depend on the messages it receives."""
     env = SimulatedPlant(config.environment, 0).env
     torch.manual_seed(seed)
-    team = Team.of(env)
+    team = PolicyMapping.of(env)
     model = ModelConfig(type="communication", hidden_sizes=[16], activation="tanh", message_size=5, **options)
     actor = make_actor(config.model_copy(update={"model": model}), team)
     assert actor.observation_scaler is not None

@@ -21,7 +21,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.heuristics.rules import FairShare, Greedy
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ConfigurationError, FleetError, OutputError, PlantError
 from camac_dra.utils.schema import Config
@@ -77,7 +77,7 @@ def policy_with_state(kind):
         config = config.with_value("environment.action_type", "bids")
         return config.with_value("environment.dynamics.synthetic.load", 20.0), PriceWatcher()
     config = build_config(None, {**settings, "model.recurrent_size": 8})
-    team = Team.of(VectorEnvironment(config.environment))
+    team = PolicyMapping.of(VectorEnvironment(config.environment))
     actor = make_actor(config, team, torch.Generator().manual_seed(0))
     with torch.no_grad():
         for weight in actor.parameters():

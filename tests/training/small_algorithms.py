@@ -10,7 +10,7 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.learner import Learner, learner_class
 from camac_dra.utils.schema import Config
@@ -51,7 +51,7 @@ def learner_of(
     """Return a learner for the toy environment."""
     env = ToyVectorEnvironment(1, 0, action_space=space)
     config = config_of(kind, **settings)
-    return learner_class(kind)(config, Team.of(env, config.training.policies))
+    return learner_class(kind)(config, PolicyMapping.of(env, config.training.policies))
 
 
 def algorithm_factory() -> Iterator[Make]:

@@ -18,7 +18,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models import JointPolicy, PolicyNetwork, load_policy
 from camac_dra.models.checkpoints import MANIFEST, find_checkpoint, read_manifest
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.evaluation.comparison import validate
@@ -204,7 +204,7 @@ def test_trainer_score_uses_the_better_mode():
         model.actor.output.bias[0] = 0.5  # the most likely action is to request nothing
     env = Environment({"num_agents": 3, "max_episode_length": 10})
     trainer = Trainer(env, model, {"training": {"evaluation_seed": 1, "evaluation_episodes": 2}})
-    scores = validate(trainer.config, JointPolicy([model.actor], Team.of(env.core)))
+    scores = validate(trainer.config, JointPolicy([model.actor], PolicyMapping.of(env.core)))
     assert trainer.score() == scores["score_sampled"] > scores["score_most_likely"]
 
 

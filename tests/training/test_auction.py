@@ -10,7 +10,7 @@ import torch
 
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.auction import Auction
 from camac_dra.training.evaluation.episodes import evaluate
@@ -143,7 +143,7 @@ def test_other_mechanisms_and_one_step_episodes_are_rejected() -> None:
     with pytest.raises(
         CapabilityError, match=r"requires environment\.mechanism to be 'highest_bid', got 'proportional'"
     ):
-        Auction(config, Team.of(VectorEnvironment(config.environment, 1)))
+        Auction(config, PolicyMapping.of(VectorEnvironment(config.environment, 1)))
     config = problem(max_episode_length=1)
     with pytest.raises(CapabilityError, match="max_episode_length must be at least 2"):
-        Auction(config, Team.of(VectorEnvironment(config.environment, 1)))
+        Auction(config, PolicyMapping.of(VectorEnvironment(config.environment, 1)))

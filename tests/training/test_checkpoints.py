@@ -34,7 +34,7 @@ from camac_dra.models.checkpoints import (
     read_manifest,
     write_checkpoint,
 )
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.persistence.run_directory import CheckpointStore
 from camac_dra.utils import file_handler
 from camac_dra.utils.errors import CheckpointError, OutputError, TrainingDivergedError
@@ -53,7 +53,7 @@ def make_checkpoint(iteration: int = 7, score: float | None = 1.5, rows: int = 3
         state={"clock": 3, "rng": generator.get_state(), "drawn": np.arange(3.0), "names": ["a", None, True]},
         config="environment: {}\n",
         metrics={"training": {"episode_rewards": [0.1, 1 / 3], "episode_losses": [float("nan"), 2.0]}},
-        team=Team.of(VectorEnvironment(ENVIRONMENT)),
+        team=PolicyMapping.of(VectorEnvironment(ENVIRONMENT)),
         iteration=iteration,
         env_steps=iteration * 100,
         score=score,
@@ -202,7 +202,7 @@ def test_state_with_arbitrary_objects_is_rejected(tmp_path: Path) -> None:
 def test_differences_from_another_environment_are_listed(
     saved: Path, changes: dict[str, Any], differing: dict[str, str]
 ) -> None:
-    other = Team.of(VectorEnvironment({**ENVIRONMENT, **changes}))
+    other = PolicyMapping.of(VectorEnvironment({**ENVIRONMENT, **changes}))
     assert read_manifest(saved).team.differences(other) == differing
 
 

@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from camac_dra.models.factory import actor_of, make_actor
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.environments import vector_factory
 from camac_dra.utils.config.config_loader import build_config
@@ -75,7 +75,7 @@ def test_running_statistics_stay_frozen_after_switching_to_training_mode() -> No
 def test_dropout_is_disabled_in_the_market_body_network(root: Path, caplog: pytest.LogCaptureFixture) -> None:
     config = build_config(root / "rllib_configs" / "market.yaml", {"model.body": NETWORK})
     env = vector_factory(config)(1, 0)
-    body = make_actor(config, Team.of(env, "shared")).train().torso.body
+    body = make_actor(config, PolicyMapping.of(env, "shared")).train().torso.body
     features = torch.randn(5, 2, body.input_size)
     assert torch.equal(body(features), body(features))
     assert "Dropout 'layers.1' is off" in caplog.text

@@ -13,7 +13,7 @@ from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.networks.bidding import LENGTHS, served
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.algorithms.market import Market
@@ -51,7 +51,7 @@ def problem(**environment: object) -> Config:
 def learner_and_episode(config: Config) -> tuple[Market, Fragment]:
     """Return a learner, and an episode in which all agents make the same bids."""
     env = VectorEnvironment(config.environment, 2, autoreset=False)
-    learner = Market(config, Team.of(env))
+    learner = Market(config, PolicyMapping.of(env))
     shape = (2, env.num_agents, *env.single_action_space.shape)
     bids = np.broadcast_to((0.7 * np.exp(-PRICES))[:, None], shape).astype(np.float32)
     observations = [env.reset(4)]
@@ -147,7 +147,7 @@ def test_attention_across_resources_is_permutation_equivariant() -> None:
 def test_scenario_without_queues_is_rejected() -> None:
     config = problem(dynamics={"kind": "tests.training.test_market.Machines"})
     with pytest.raises(CapabilityError, match="learns the value of waiting in a queue"):
-        Market(config, Team.of(VectorEnvironment(config.environment, 1)))
+        Market(config, PolicyMapping.of(VectorEnvironment(config.environment, 1)))
 
 
 def test_irrelevant_settings_are_reset_to_their_defaults() -> None:

@@ -11,7 +11,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.models.files import arrays_of, plain
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.rollout.sampling import EnvRunner, EpisodeManager
@@ -26,7 +26,7 @@ def make_runner(seed: int = 1, worker_index: int = 0, **options: Any) -> EnvRunn
     environment = {name: options.pop(name) for name in ENVIRONMENT if name in options}
     config = config_of(seed=seed, fragment_length=12, hidden_sizes=[8], **options)
     factory = partial(ToyVectorEnvironment, **environment)
-    learner = PPO(config, Team.of(factory(1, 0), config.training.policies))
+    learner = PPO(config, PolicyMapping.of(factory(1, 0), config.training.policies))
     actors = list(learner.policies.values())
     return EnvRunner(config, factory, PPO, learner.team, actors, worker_index)
 

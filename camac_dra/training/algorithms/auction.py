@@ -21,7 +21,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Batch, Fragment, UpdateMetrics, as_tensor
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
 from camac_dra.utils.errors import CapabilityError
@@ -36,7 +36,7 @@ class Auction(PPO):
     whole_episodes = True
     default_num_epochs = 8
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, ActorCritic] | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, ActorCritic] | None = None) -> None:
         """Use the networks in ``policies``, or create new ones.
 
         Raises:

@@ -19,7 +19,7 @@ from torch.func import functional_call, vmap
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
@@ -80,7 +80,7 @@ class Evolution(Learner[Population]):
     whole_episodes = True
     on_gpu = False
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, Population] | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, Population] | None = None) -> None:
         """Use the networks in ``policies``, or create new ones.
 
         Raises:

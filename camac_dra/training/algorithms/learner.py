@@ -24,7 +24,7 @@ from camac_dra.models.devices import move_to
 from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import ReturnScaler, RunningMoments
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
@@ -101,7 +101,7 @@ class Learner(ABC, Generic[PolicyT]):
     reused_iterations: ClassVar[int] = 0  # number of earlier iterations whose fragments are reused
     default_num_epochs: ClassVar[int] = 1  # used if ``training.num_epochs`` is not set
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, PolicyT] | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, PolicyT] | None = None) -> None:
         """Use the networks in ``policies``, or create new ones seeded from ``training.seed``.
 
         Raises:

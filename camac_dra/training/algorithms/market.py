@@ -37,7 +37,7 @@ from camac_dra.environment.state import EnvironmentState
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.bidding import LENGTHS, BiddingNetwork, served
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics, as_tensor
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
@@ -70,7 +70,7 @@ class Market(Learner[Bidder]):
     on_gpu = False
     reused_iterations = _BUFFER_ITERATIONS - 1
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, Bidder] | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, Bidder] | None = None) -> None:
         """Use the networks in ``policies``, or create new ones.
 
         Raises:

@@ -15,7 +15,7 @@ from camac_dra.environment.finite import all_finite
 from camac_dra.models.actor import Actor
 from camac_dra.models.replay_buffer import COLUMNS, ExperienceBuffer, Transitions
 from camac_dra.models.scaling import ReturnScaler
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import (
     Batch,
     Fragment,
@@ -68,7 +68,7 @@ class ReplayLearner(Learner[NetworksT]):
     networks move towards the online networks every ``target_update_freq`` updates.
     """
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, NetworksT] | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, NetworksT] | None = None) -> None:
         """Use the networks in ``policies``, or create new ones. The buffers start empty."""
         super().__init__(config, team, policies)
         self.updates = 0

@@ -16,7 +16,7 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import SquashedGaussianHead
 from camac_dra.models.factory import make_actor
 from camac_dra.models.scaling import ReturnScaler
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.training.algorithms.learner import Batch, UpdateMetrics
 from camac_dra.training.algorithms.replay_learner import ReplayLearner, ReplayNetworks
@@ -64,7 +64,7 @@ class SAC(ReplayLearner[SACNetworks]):
     Each of the three losses has gradients only for its own parameters, so they can be summed.
     """
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, SACNetworks] | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, SACNetworks] | None = None) -> None:
         """Use the networks in ``policies``, or create new ones."""
         super().__init__(config, team, policies)
         self.target_entropy = -float(next(iter(self.policies.values())).head.action_shape[0])  # nats

@@ -19,7 +19,7 @@ from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.factory import ModelTorso, actor_of, critic_of, must_take
 from camac_dra.models.layers import linear
 from camac_dra.models.policy_network import PolicyNetwork
-from camac_dra.models.team import SHARED, Team
+from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.training.algorithms.dqn import EpsilonGreedyHead, QNetworks
 from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.algorithms.ppo import ActorCritic
@@ -153,7 +153,7 @@ def _check_same_environment(
         )
 
 
-def wrap_model(model: BaseModel, team: Team, seed: int) -> Actor:
+def wrap_model(model: BaseModel, team: PolicyMapping, seed: int) -> Actor:
     """Return trainable networks that share the model's parameters, so the model is trained in place.
 
     A `DQNAgent` or `PolicyNetwork` already has every network needed. Any other model receives unscaled

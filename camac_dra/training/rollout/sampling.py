@@ -17,7 +17,7 @@ from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnviron
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.files import arrays_of, plain
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
@@ -165,7 +165,7 @@ class EnvRunner:
         config: Config,
         factory: EnvironmentFactory,
         learner: type[Learner],
-        team: Team,
+        team: PolicyMapping,
         actors: Sequence[Actor],
         worker_index: int = 0,
     ) -> None:
