@@ -58,7 +58,7 @@ def resolve_checkpoint_and_config(
     Raises:
         ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.
     """
-    from camac_dra.models.checkpoints import config_text, find_checkpoint, read_manifest
+    from camac_dra.models.checkpoints import read_config_text, find_checkpoint, read_manifest
     from camac_dra.models.policy_loading import changed, saved_config
 
     if args.action_mode is not None and args.policy is not None:
@@ -70,7 +70,7 @@ def resolve_checkpoint_and_config(
             raise ConfigurationError("--checkpoint: is required unless --policy names a heuristic")
         return None, build_config(args.config, overrides, args.size)
     folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
-    text = config_text(read_manifest(folder))
+    text = read_config_text(read_manifest(folder))
     name = f"{folder}/config.yaml"
     _check_no_training_settings(changed(text, name, overrides))
 

@@ -109,9 +109,9 @@ def format_run_summary(experiment: Experiment) -> str:
 
 def _trust_flag(experiment: Experiment) -> list[str]:
     """Return ``["--trust"]`` if the run refers to user code that later commands must import."""
-    from camac_dra.models.policy_loading import code_in
+    from camac_dra.models.policy_loading import find_code_settings
 
-    return ["--trust"] if code_in(experiment.config) else []
+    return ["--trust"] if find_code_settings(experiment.config) else []
 
 
 COMMAND = Command(

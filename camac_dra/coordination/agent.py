@@ -18,7 +18,7 @@ from camac_dra.coordination.state_sync import StateSync
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.base import BaseModel
-from camac_dra.models.factory import as_policy, must_take
+from camac_dra.models.factory import as_policy, check_input_size
 from camac_dra.utils.errors import (
     AgentError,
     BusClosedError,
@@ -106,7 +106,7 @@ class Agent:
         self.env = env
         self.model = model
         if isinstance(model, BaseModel):
-            must_take(model, env.observation_space.shape)
+            check_input_size(model, env.observation_space.shape)
         self._policy = _make_policy(model, env.action_space, seed)
         self.bus = default_bus() if bus is None else bus
         self._shape = env.observation_space.shape

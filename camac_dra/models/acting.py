@@ -390,7 +390,7 @@ class JointPolicy:
         return env.requests_from_actions(self.actions_in(env))
 
 
-def mode_notes(action_mode: str | None) -> list[str]:
+def action_mode_notes(action_mode: str | None) -> list[str]:
     """Return a note for the user if the agents sample their actions, which is not the default."""
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 

@@ -28,7 +28,7 @@ class Actor(nn.Module):
         output: maps features to the head's inputs. If None, the features are used directly.
     """
 
-    ACTS: tuple[str, ...] = ("observation_scaler.", "torso.", "output.", "log_std")
+    INFERENCE_PREFIXES: tuple[str, ...] = ("observation_scaler.", "torso.", "output.", "log_std")
 
     def __init__(
         self,
@@ -81,27 +81,27 @@ class Actor(nn.Module):
             return outputs
         return torch.cat([outputs, self.log_std[:, None].expand_as(outputs)])
 
-    def acting_weights(self) -> dict[str, torch.Tensor]:
+    def inference_weights(self) -> dict[str, torch.Tensor]:
         """Return CPU copies of the weights needed for inference, keyed by name."""
         return {
             name: value.detach().to("cpu", copy=True)
-            for name, value in self._select_acting_weights(self.state_dict())
+            for name, value in self._select_inference_weights(self.state_dict())
         }
 
-    def load_acting_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
+    def load_inference_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
         """Load the weights needed for inference from a policy's state dict.
 
         Raises:
             CheckpointError: the weights do not match the network.
         """
         try:
-            missing, _ = self.load_state_dict(dict(self._select_acting_weights(weights)), strict=False)
+            missing, _ = self.load_state_dict(dict(self._select_inference_weights(weights)), strict=False)
         except RuntimeError as error:
             raise CheckpointError(
                 f"weights do not fit the network: {str(error).splitlines()[-1].strip()}"
             ) from None
-        if missing_names := [name for name, _ in self._select_acting_weights(dict.fromkeys(missing))]:
+        if missing_names := [name for name, _ in self._select_inference_weights(dict.fromkeys(missing))]:
             raise CheckpointError(f"weights do not fit the network: {missing_names[0]} is missing")
 
-    def _select_acting_weights(self, weights: Mapping[str, Any]) -> list[tuple[str, Any]]:
-        return [(name, value) for name, value in weights.items() if name.startswith(self.ACTS)]
+    def _select_inference_weights(self, weights: Mapping[str, Any]) -> list[tuple[str, Any]]:
+        return [(name, value) for name, value in weights.items() if name.startswith(self.INFERENCE_PREFIXES)]

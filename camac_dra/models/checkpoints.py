@@ -245,7 +245,7 @@ def read_checkpoint(
         weights=read_weights(manifest),
         optimizers=state[OPTIMIZER],
         state=state[STATE],
-        config=config_text(manifest),
+        config=read_config_text(manifest),
         metrics=state[METRICS],
         team=manifest.team,
         iteration=manifest.iteration,
@@ -255,11 +255,11 @@ def read_checkpoint(
     )
     if manifest.version != legacy.VERSION:
         return checkpoint
-    settings = settings_in(checkpoint.config, str(path))
+    settings = parse_saved_settings(checkpoint.config, str(path))
     return replace(checkpoint, **migrate_parts(vars(checkpoint), settings, str(path), problem))
 
 
-def config_text(manifest: Manifest) -> str:
+def read_config_text(manifest: Manifest) -> str:
     """Return the text of a checkpoint's configuration, or raise ``CheckpointError``."""
     with fitting(manifest.path):
         return read_part(manifest, CONFIG).decode()
@@ -285,7 +285,7 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
     return weights
 
 
-def settings_in(text: str, name: str) -> dict[str, Any]:
+def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
     """Parse a checkpoint's configuration text, or raise ``CheckpointError``."""
     if len(text) > MOST_BYTES:
         raise CheckpointError(f"{name}: {CONFIG} must be at most {MOST_BYTES} bytes, got {len(text)}")
@@ -357,7 +357,7 @@ def read_policy(folder: Path, name: str | None = None) -> TrainedPolicy:
     return TrainedPolicy(
         folder / WEIGHTS,
         checkpoint.weights[name],
-        settings_in(checkpoint.config, str(folder)),
+        parse_saved_settings(checkpoint.config, str(folder)),
         math.prod(checkpoint.team.observation_shape),
         checkpoint.team.action_space,
     )
@@ -372,7 +372,7 @@ def checkpoints_in(folder: Path) -> list[Path]:
     return sorted(paths, key=lambda path: int(path.name.removeprefix(NAME)))
 
 
-def best_in(folder: Path) -> Manifest | None:
+def best_checkpoint_in(folder: Path) -> Manifest | None:
     """Return the manifest of the highest-scoring checkpoint, or None if no checkpoint was evaluated.
 
     Ties go to the latest checkpoint. Checkpoints with an unreadable manifest are skipped.
@@ -401,7 +401,7 @@ def find_checkpoint(path: StrPath, *, prefer_best: bool) -> Path:
     if (root / MANIFEST).exists():
         return root
     folder = root / FOLDER if (root / FOLDER).is_dir() else root
-    if prefer_best and (best := best_in(folder)) is not None:
+    if prefer_best and (best := best_checkpoint_in(folder)) is not None:
         return best.path
     if checkpoints := checkpoints_in(folder):
         return checkpoints[-1]

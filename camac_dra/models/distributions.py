@@ -20,7 +20,7 @@ from torch.nn import functional
 from camac_dra.environment.foreign.spaces import component_masks
 from camac_dra.utils.errors import ActionError, CapabilityError, ConfigurationError
 
-IMPOSSIBLE = -1e9  # logit of categories that do not exist; finite, so that 0 * log(0) stays 0
+MASKED_LOGIT = -1e9  # logit of categories that do not exist; finite, so that 0 * log(0) stays 0
 LOG_STD_RANGE = (-5.0, 2.0)
 LOG_SQRT_2PI = 0.5 * math.log(2.0 * math.pi)
 
@@ -64,7 +64,7 @@ class ActionHead(ABC):
 
         ``masks`` (A, rows) is False for invalid actions, where A = D * W is the number of categories.
         """
-        return self.distribution(inputs.masked_fill(~masks, IMPOSSIBLE))
+        return self.distribution(inputs.masked_fill(~masks, MASKED_LOGIT))
 
     def mask_of(self, env_mask: Any) -> np.ndarray:
         """Return an environment's action mask as (A,) bool.
@@ -88,7 +88,7 @@ class CategoricalDistribution(ActionDistribution):
         self.head = head
         logits = inputs.unflatten(0, (len(head.sizes), head.width))  # (D, W, rows)
         self.logits = (
-            logits.masked_fill(head.impossible.to(logits.device), IMPOSSIBLE) if head.padded else logits
+            logits.masked_fill(head.impossible.to(logits.device), MASKED_LOGIT) if head.padded else logits
         )
 
     @cached_property
@@ -346,7 +346,7 @@ def make_action_head(space: spaces.Space) -> ActionHead:
     )
 
 
-def certain_head(space: spaces.Space) -> ActionHead:
+def deterministic_head(space: spaces.Space) -> ActionHead:
     """Return the head for a deterministic policy. Raises the same errors as `make_action_head`."""
     head = make_action_head(space)
     if isinstance(head, CategoricalHead):

@@ -20,7 +20,7 @@ from camac_dra.models.distributions import (
     ActionHead,
     DeterministicHead,
     bid_head,
-    certain_head,
+    deterministic_head,
     make_action_head,
     squashed_head,
 )
@@ -50,7 +50,7 @@ from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
 
-_HEADS = {"sac": squashed_head, "evolution": certain_head, "auction": bid_head}
+_HEADS = {"sac": squashed_head, "evolution": deterministic_head, "auction": bid_head}
 
 Generator = torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
@@ -66,7 +66,7 @@ def make_actor(config: Config, team: PolicyMapping, generator: Generator = None)
 def make_critic(
     config: Config, team: PolicyMapping, values: int, generator: Generator = None
 ) -> nn.Sequential:
-    """Build a critic with ``values`` outputs for the configured policy (see `critic_of`).
+    """Build a critic with ``values`` outputs for the configured policy (see `assemble_critic`).
 
     A centralised critic takes the features of all agents, and the critic of a recurrent policy takes that
     policy's hidden state. Any other critic has the same architecture as the policy.
@@ -83,14 +83,14 @@ def make_critic(
         output = nn.Linear(values, values)
         nn.init.eye_(output.weight)
         nn.init.zeros_(output.bias)
-        return critic_of(
+        return assemble_critic(
             _build_from_class(model, shape, values, generator, image_shape=_image_shape(team)), output
         )
     critic_model = model.with_value("type", "attention") if model.type == "communication" else model
     return _add_value_head(_build_torso(critic_model, shape, generator), values, generator)
 
 
-def critic_of(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
+def assemble_critic(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
     """Return a critic that consists of ``torso`` followed by the linear layer ``output``."""
     return nn.Sequential(OrderedDict(torso=torso, output=output))
 
@@ -176,7 +176,7 @@ def _build_bidding_body(model: ModelConfig, resources: int, generator: Generator
 
 
 def _add_value_head(torso: Any, values: int, generator: Generator) -> nn.Sequential:
-    return critic_of(torso, linear(torso.output_size, values, 1.0, generator))
+    return assemble_critic(torso, linear(torso.output_size, values, 1.0, generator))
 
 
 def _build_torso(model: ModelConfig, shape: tuple[int, ...], generator: Generator) -> Any:
@@ -262,7 +262,7 @@ def _check_storable(model: nn.Module) -> None:
             )
 
 
-def mention_unused(config: Config) -> None:
+def warn_unused_settings(config: Config) -> None:
     """Warn about non-default layer settings that a custom network class does not accept."""
     model = config.model
     layers = model.with_value("type", model.network)
@@ -343,7 +343,7 @@ class ModelTorso(nn.Module):
 # Custom models
 
 
-def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> Actor:
+def wrap_in_actor(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> Actor:
     """Wrap a model in an actor. The model is shared, not copied.
 
     The model may be a `PolicyNetwork`, a `BaseModel`, or any torch module that maps (rows, *shape) to action
@@ -372,7 +372,7 @@ def _actor_via_forward(model: PolicyNetwork) -> Actor:
     return actor
 
 
-def must_take(model: BaseModel, shape: tuple[int, ...]) -> None:
+def check_input_size(model: BaseModel, shape: tuple[int, ...]) -> None:
     """Check that a model's input size matches observations of ``shape``.
 
     `DQNAgent` and `PolicyNetwork` take flattened observations. Other models take each row without its mask.
@@ -396,7 +396,7 @@ def as_policy(model: Any, action_size: int, *, seed: Seed = None) -> JointPolicy
         ModelError: the model is of neither kind, or its number of actions differs from ``action_size``.
     """
     if isinstance(model, nn.Module):
-        return JointPolicy([actor_of(model, spaces.Discrete(action_size), seed)])
+        return JointPolicy([wrap_in_actor(model, spaces.Discrete(action_size), seed)])
     if isinstance(model, Policy):
         return model
     raise ModelError(f"model must be a torch module or have an act() method, got {type(model).__name__}")

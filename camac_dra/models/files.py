@@ -53,14 +53,14 @@ def plain(value: Any, path: str = "state") -> Any:
     )
 
 
-def arrays_of(value: Any) -> Any:
+def tensors_to_arrays(value: Any) -> Any:
     """Return ``value`` with its tensors copied to NumPy arrays; the inverse of `plain` for arrays."""
     if isinstance(value, torch.Tensor):
         return value.numpy().copy()
     if isinstance(value, dict):
-        return {key: arrays_of(item) for key, item in value.items()}
+        return {key: tensors_to_arrays(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
-        return type(value)(arrays_of(item) for item in value)
+        return type(value)(tensors_to_arrays(item) for item in value)
     return value
 
 

@@ -24,9 +24,9 @@ from camac_dra.models.checkpoints import (
     find_checkpoint,
     fitting,
     read_checkpoint,
-    settings_in,
+    parse_saved_settings,
 )
-from camac_dra.models.factory import actor_of, make_actor
+from camac_dra.models.factory import wrap_in_actor, make_actor
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import reporting_inexact_migration
@@ -69,12 +69,12 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
         return _load_checkpoint_policy(folder, trust)
     model = load_model(path)
     if isinstance(model, PolicyNetwork):
-        return JointPolicy([actor_of(model, model.action_space)])
+        return JointPolicy([wrap_in_actor(model, model.action_space)])
     if model.action_size is None:
         raise CheckpointError(
             f"{path}: {type(model).__name__} was saved without output_size, so it cannot select actions"
         )
-    return JointPolicy([actor_of(model, spaces.Discrete(model.action_size))])
+    return JointPolicy([wrap_in_actor(model, spaces.Discrete(model.action_size))])
 
 
 def _load_checkpoint_policy(
@@ -105,7 +105,7 @@ def joint_policy(
     actors = []
     for name in team.policies:
         actors.append(make_actor(config, team))
-        actors[-1].load_acting_weights(weights[name])
+        actors[-1].load_inference_weights(weights[name])
     return JointPolicy(actors, team, config, action_mode)
 
 
@@ -141,7 +141,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     if differing.keys() <= may_differ:
         obstacle = _transfer_obstacle(policy.config, policy.team, problem, new_team.observation_shape)
         if obstacle is None:
-            weights = (actor.acting_weights() for actor in policy.actors)
+            weights = (actor.inference_weights() for actor in policy.actors)
             by_policy = dict(zip(new_team.policies, weights, strict=True))
             return joint_policy(policy.config, new_team, by_policy, policy.action_mode)
     raise CheckpointError(
@@ -270,7 +270,7 @@ def saved_config(
         ConfigurationError: a setting is invalid in this version.
     """
     with reporting_inexact_migration(name):
-        settings, _ = drop_retired_settings(settings_in(text, name))
+        settings, _ = drop_retired_settings(parse_saved_settings(text, name))
     if "environment" in unused:
         settings = with_placeholders(settings)
     config = build_config(settings, overrides)
@@ -281,7 +281,7 @@ def saved_config(
 
 def changed(text: str, name: str, overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return the overrides that differ from the checkpoint's configuration."""
-    settings = settings_in(text, name)
+    settings = parse_saved_settings(text, name)
     return {path: value for path, value in overrides.items() if _value_at(settings, path) != value}
 
 
@@ -294,7 +294,7 @@ def _value_at(data: Any, path: str) -> Any:
 # Code that a checkpoint names
 
 
-def code_in(config: Config) -> dict[str, Any]:
+def find_code_settings(config: Config) -> dict[str, Any]:
     """Return the settings that may contain an import path, with their values."""
     settings = {}
     for path, options in CODE_SETTINGS.items():
@@ -326,10 +326,10 @@ def check_code_is_trusted(config: Config, source: str, trust: Trust, exempt: Ite
     """
     if trust is True:
         return
-    trusted = code_in(trust) if isinstance(trust, Config) else {}
+    trusted = find_code_settings(trust) if isinstance(trust, Config) else {}
     untrusted = {
         name: value
-        for name, value in code_in(config).items()
+        for name, value in find_code_settings(config).items()
         if trusted.get(name) != value and not any(f"{name}.".startswith(f"{other}.") for other in exempt)
     }
     if untrusted:

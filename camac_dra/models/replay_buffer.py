@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.models.files import arrays_of, plain
+from camac_dra.models.files import tensors_to_arrays, plain
 from camac_dra.utils.errors import ConfigurationError, ExperienceError, check_integer
 
 COLUMNS = ("states", "actions", "rewards", "next_states", "discounts", "next_masks")
@@ -143,7 +143,7 @@ class ExperienceBuffer:
 
     def set_state(self, state: dict[str, Any]) -> None:
         """Restore a state from `get_state`, or raise `ExperienceError` if its ``max_size`` differs."""
-        columns = arrays_of(state["columns"])
+        columns = tensors_to_arrays(state["columns"])
         num_stored = min(state["added"], state["max_size"])
         if state["max_size"] != self.max_size:
             raise ExperienceError(

@@ -36,7 +36,7 @@ from torch import nn
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import class_path
-from camac_dra.models.distributions import IMPOSSIBLE, CategoricalHead
+from camac_dra.models.distributions import MASKED_LOGIT, CategoricalHead
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.layers import linear
 from camac_dra.models.team import SHARED, PolicyMapping
@@ -230,7 +230,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         inputs = actor.from_features(features).t()
         masks = _split_observations(batch)[1]
         if masks is not None:
-            inputs = inputs.masked_fill(~masks.reshape(inputs.shape), IMPOSSIBLE)
+            inputs = inputs.masked_fill(~masks.reshape(inputs.shape), MASKED_LOGIT)
         if isinstance(actor.head, CategoricalHead) and actor.head.padded:
             inputs = inputs[:, ~actor.head.impossible.flatten().to(inputs.device)]
         return inputs.unflatten(0, embeddings.shape[:2]) if actor.memory_size else inputs

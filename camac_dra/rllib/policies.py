@@ -185,7 +185,7 @@ def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) ->
     scaler_keys = ("observation_scaler.mean", "observation_scaler.scale") if scales else ()
     weights = {
         name: value
-        for name, value in actor.acting_weights().items()
+        for name, value in actor.inference_weights().items()
         if name in scaler_keys or not name.startswith("observation_scaler.")
     }
     if connectors.normalize_actions:

@@ -23,7 +23,7 @@ from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
-from camac_dra.models.files import arrays_of, plain
+from camac_dra.models.files import tensors_to_arrays, plain
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
@@ -203,10 +203,10 @@ class RLlibTraining:
         group = self.rllib.learner_group
         weights = {
             policy: {
-                f"actor.{name}" if name.startswith(Actor.ACTS) else name: value
+                f"actor.{name}" if name.startswith(Actor.INFERENCE_PREFIXES) else name: value
                 for name, value in arrays.items()
             }
-            for policy, arrays in arrays_of(learner["weights"]).items()
+            for policy, arrays in tensors_to_arrays(learner["weights"]).items()
         }
         group.set_state({"learner": {"rl_module": weights, "optimizer": learner["optimizers"]}})
         self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)

@@ -229,7 +229,7 @@ class ArrayAlgorithm:
 
     def send_weights(self) -> None:
         """Send the current weights to the env runners, for their next fragments."""
-        self._sampler.set_weights(self.learner.acting_weights(), self.counters)
+        self._sampler.set_weights(self.learner.inference_weights(), self.counters)
 
     # State
 

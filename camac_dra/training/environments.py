@@ -14,7 +14,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.factory import mention_unused
+from camac_dra.models.factory import warn_unused_settings
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.utils.config.requirements import check_requirements, estimate_training
@@ -59,7 +59,7 @@ def check_training_setup(config: Config, team: PolicyMapping | None = None, *, g
         TraceError, TopologyError: an input file is invalid.
     """
     if team is None:
-        mention_unused(config)
+        warn_unused_settings(config)
     check_requirements(
         config, partial(estimate_training, sizes=learner_class_for(config).sampled, on_cluster=gpu_elsewhere)
     )

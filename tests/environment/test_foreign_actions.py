@@ -13,7 +13,7 @@ from gymnasium import spaces
 
 from camac_dra.environment import ForeignVectorEnvironment
 from camac_dra.environment.foreign.spaces import CommonSpaces
-from camac_dra.models.distributions import certain_head, make_action_head, squashed_head
+from camac_dra.models.distributions import deterministic_head, make_action_head, squashed_head
 from camac_dra.models.team import describe_space, space_of
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from tests.training.foreign_environments import Strict
@@ -57,7 +57,7 @@ def test_continuous_actions_stay_within_the_box_and_reach_its_bounds(alike: bool
         common = env.single_action_space
         assert space_of(describe_space(common)) == common  # as a checkpoint stores it
         unit = np.tile(UNITS[:, None, None], (1, 2, *common.shape))
-        heads = (make(common) for make in (make_action_head, squashed_head, certain_head))
+        heads = (make(common) for make in (make_action_head, squashed_head, deterministic_head))
         scaled = [head.to_environment(torch.from_numpy(unit)) for head in heads]
         for actions in (*scaled, as_rllib_scales(common, unit)):
             env.reset()

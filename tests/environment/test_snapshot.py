@@ -13,7 +13,7 @@ import torch
 from camac_dra.environment.allocation import STRATEGIES
 from camac_dra.environment.dynamics import synthetic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.files import arrays_of, plain
+from camac_dra.models.files import tensors_to_arrays, plain
 from camac_dra.utils.errors import ActionError, CheckpointError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
@@ -205,7 +205,7 @@ def test_a_state_is_plain_data() -> None:
     file = io.BytesIO()
     torch.save(plain(saved), file)
     file.seek(0)
-    other.set_state(arrays_of(torch.load(file, weights_only=True)))
+    other.set_state(tensors_to_arrays(torch.load(file, weights_only=True)))
     expected = rollout(env, 15, np.random.default_rng(1))
     for got, wanted in zip(rollout(other, 15, np.random.default_rng(1)), expected, strict=True):
         np.testing.assert_array_equal(got, wanted)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from camac_dra.models.policy_loading import CODE_SETTINGS, code_in
+from camac_dra.models.policy_loading import CODE_SETTINGS, find_code_settings
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import Node, inlined_schema
@@ -75,4 +75,4 @@ def test_every_string_setting_is_classified_as_code_or_data() -> None:
 def test_import_paths_and_their_string_options_count_as_code(
     section: str, settings: dict[str, Any], code: dict[str, Any]
 ) -> None:
-    assert code_in(build_config({section: settings})) == code
+    assert find_code_settings(build_config({section: settings})) == code

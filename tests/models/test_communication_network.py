@@ -10,7 +10,7 @@ from gymnasium import spaces
 from camac_dra.models import CommunicationNetwork
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
-from camac_dra.models.networks.communication import Listener
+from camac_dra.models.networks.communication import MessagingPolicy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
@@ -116,10 +116,10 @@ def test_explicit_message_passing_matches_the_joint_policy() -> None:
     policy = JointPolicy([actor])
     observations = observe(70)
     observations[::3, 2, -1] = 0.0
-    listener = Listener.of(policy)
+    listener = MessagingPolicy.of(policy)
     assert listener is not None
     neighbours = observations[:, 1:].flatten(0, 1).numpy()
-    messages = listener.speak(neighbours).reshape(70, M, C)
+    messages = listener.encode_messages(neighbours).reshape(70, M, C)
     assert messages.dtype == np.float32
     own = observations[:, 0].numpy()
     mask = observations[:, 1:, -1].numpy() > 0.5

@@ -10,7 +10,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
-from camac_dra.models.distributions import certain_head, make_action_head
+from camac_dra.models.distributions import deterministic_head, make_action_head
 from camac_dra.utils.errors import ActionError, ConfigurationError
 
 
@@ -103,7 +103,7 @@ def test_extreme_standard_deviations_are_bounded() -> None:
 
 
 def test_masked_level_falls_back_to_the_nearest_valid_level() -> None:
-    head = certain_head(spaces.MultiDiscrete([5, 3]))
+    head = deterministic_head(spaces.MultiDiscrete([5, 3]))
     inputs = torch.tensor([[0.0, -9.0], [9.0, 9.0]])  # levels 2 and 2, then 0 and 2
     assert head.distribution(inputs).mode().tolist() == [[2, 2], [0, 2]]
     masks = torch.tensor([[1, 0, 0, 1, 1, 1, 1, 1, 0, 0], [0, 0, 0, 0, 1, 1, 0, 0, 1, 1]]).bool()

@@ -9,7 +9,7 @@ import torch
 from gymnasium import spaces
 from torch.nn.functional import elu
 
-from camac_dra.models.factory import make_actor, mention_unused
+from camac_dra.models.factory import make_actor, warn_unused_settings
 from camac_dra.models.layers import MLP
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
@@ -49,12 +49,12 @@ def test_inference_weights_include_everything_but_the_critic(critic: str) -> Non
     x = torch.randn(4, 6)
     assert torch.equal(policy_a(x), policy_same_seed(x))
     assert not torch.equal(policy_a(x), other(x))
-    sent = policy_a.acting_weights()
+    sent = policy_a.inference_weights()
     assert not any(name.startswith(("value", "return_scaler")) for name in sent)
-    other.load_acting_weights(sent)
+    other.load_inference_weights(sent)
     torch.testing.assert_close(policy_a(x), other(x))
     with pytest.raises(CheckpointError, match=r"do not fit the network: output\..* is missing"):
-        other.load_acting_weights({name: value for name, value in sent.items() if "output" not in name})
+        other.load_inference_weights({name: value for name, value in sent.items() if "output" not in name})
 
 
 CUSTOM = "tests.training.custom_model"
@@ -152,8 +152,8 @@ def test_unused_model_settings_are_warned_about_once(
     config = build_config({}, settings)
     warn_once.cache_clear()
     caplog.clear()
-    mention_unused(config)
-    mention_unused(config)
+    warn_unused_settings(config)
+    warn_unused_settings(config)
     assert [message.split(": ", 1)[1] for message in caplog.messages] == [
         f"{value!r} has no effect with model.type {settings['model.type']!r}" for value in ignored
     ]

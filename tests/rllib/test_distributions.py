@@ -4,7 +4,7 @@ import pytest
 import torch
 from ray.rllib.core.distribution.torch.torch_distribution import TorchCategorical
 
-from camac_dra.models.distributions import IMPOSSIBLE
+from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.rllib.distributions import Categorical
 
 
@@ -14,7 +14,7 @@ def test_values_and_gradients_match_rllib(shape):
     logits = torch.randn(shape)
     other = torch.randn(shape)
     actions = torch.randint(3, shape[:-1])
-    logits[..., -1] = other[..., -1] = IMPOSSIBLE
+    logits[..., -1] = other[..., -1] = MASKED_LOGIT
     logits.requires_grad_()
 
     def evaluate(distribution_class):
@@ -30,7 +30,7 @@ def test_values_and_gradients_match_rllib(shape):
 def test_samples_follow_the_probabilities_and_exclude_masked_actions():
     torch.manual_seed(0)
     probabilities = torch.tensor([0.0, 0.7, 0.0, 0.2, 0.1, 0.0])
-    samples = Categorical(probabilities.log().clamp(min=IMPOSSIBLE).expand(100_000, -1)).sample()
+    samples = Categorical(probabilities.log().clamp(min=MASKED_LOGIT).expand(100_000, -1)).sample()
     shares = samples.bincount(minlength=6) / len(samples)
     torch.testing.assert_close(shares, probabilities, atol=0.005, rtol=0)
     assert not shares[probabilities == 0].any()

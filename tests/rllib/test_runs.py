@@ -68,8 +68,8 @@ def test_run_trains_and_resumes(
     with Experiment.resume(tmp_path / "run", {"training.num_episodes": 32}, options) as experiment:
         before = experiment.algorithm.joint_policy()
         for actor, other in zip(before.actors, trained.actors, strict=True):
-            for key, value in actor.acting_weights().items():
-                np.testing.assert_array_equal(value, other.acting_weights()[key], err_msg=key)
+            for key, value in actor.inference_weights().items():
+                np.testing.assert_array_equal(value, other.inference_weights()[key], err_msg=key)
         assert experiment.train() is Status.COMPLETE
         assert experiment.algorithm.counters.env_steps >= 32 * 5
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from camac_dra.models.factory import actor_of, make_actor
+from camac_dra.models.factory import wrap_in_actor, make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.environments import vector_factory
@@ -66,7 +66,7 @@ def test_running_statistics_stay_frozen_after_switching_to_training_mode() -> No
     model = ModeDependent(4, 3, "BatchNorm1d")
     model(torch.randn(20, 4))
     before = model.layers[1].running_mean.clone()
-    actor = actor_of(model, ToyVectorEnvironment(1, 0).single_action_space)
+    actor = wrap_in_actor(model, ToyVectorEnvironment(1, 0).single_action_space)
     model.train()
     actor(torch.randn(20, 4))
     assert torch.equal(model.layers[1].running_mean, before)

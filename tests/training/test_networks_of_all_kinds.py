@@ -106,11 +106,11 @@ def test_network_trains_resumes_and_acts_the_same_after_loading(kind: str, tmp_p
     with Experiment.start(config_of(kind, tmp_path / "runs", name="whole")) as experiment:
         algorithm = experiment.algorithm
         untrained = algorithm.joint_policy()
-        before = untrained.actors[0].acting_weights()
+        before = untrained.actors[0].inference_weights()
         assert experiment.train() is Status.COMPLETE
         trained = algorithm.joint_policy()
-        assert same(untrained.actors[0].acting_weights(), before)  # the earlier snapshot is unchanged
-        assert not same(trained.actors[0].acting_weights(), before)
+        assert same(untrained.actors[0].inference_weights(), before)  # the earlier snapshot is unchanged
+        assert not same(trained.actors[0].inference_weights(), before)
         # The second fragment begins mid-episode, with a non-zero hidden state.
         assert_learning_sees_what_sampling_saw(algorithm, algorithm.env_runner.sample())
     whole = experiment.run.path

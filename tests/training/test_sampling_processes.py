@@ -40,12 +40,12 @@ def call_on_runners(algorithm: ArrayAlgorithm, function: Any) -> list[Any]:
 
 
 def policy_weights(runner: EnvRunner) -> dict[str, torch.Tensor]:
-    return runner.policy.actors[0].acting_weights()
+    return runner.policy.actors[0].inference_weights()
 
 
 def train(algorithm: ArrayAlgorithm, lag: float = 1.0, actors: int = 2) -> None:
     """Run one iteration, and check that the actors sample ahead with the previous weights."""
-    before = algorithm.learner.policies["shared"].acting_weights()
+    before = algorithm.learner.policies["shared"].inference_weights()
     steps = algorithm.counters.env_steps
     assert algorithm.train()["off_policy_lag"] == algorithm.off_policy_lag == lag
     assert algorithm.counters.env_steps == steps + 30 * actors
@@ -95,7 +95,7 @@ def check_resume(algorithm: ArrayAlgorithm) -> None:
 
 def check_stale_fragments_are_discarded(algorithm: ArrayAlgorithm, caplog: pytest.LogCaptureFixture) -> None:
     """Fragments sampled with outdated weights are not used for training."""
-    weights = algorithm.learner.acting_weights()
+    weights = algorithm.learner.inference_weights()
     now = algorithm.counters.iterations
     algorithm.processes.set_weights(weights, Counters(now + 1))
     with caplog.at_level(logging.WARNING):

@@ -262,8 +262,8 @@ def test_train_episode_reuses_its_environments(
         seen.append((trainer.train_episode()["episode_rewards"], len(constructions)))
         assert not same(weights(model), before)
         assert trainer.episodes == episode
-        acting = trainer._algorithm.env_runner.policy.actors[0].acting_weights()
-        assert same(acting, trainer._learner.policies["shared"].acting_weights())
+        acting = trainer._algorithm.env_runner.policy.actors[0].inference_weights()
+        assert same(acting, trainer._learner.policies["shared"].inference_weights())
     rewards, environments = zip(*seen, strict=True)
     assert len(set(rewards)) == 4
     assert len(set(environments)) == 1

@@ -27,7 +27,7 @@ from camac_dra.models.checkpoints import (
     read_manifest,
     read_part,
 )
-from camac_dra.models.files import arrays_of, fitting
+from camac_dra.models.files import tensors_to_arrays, fitting
 from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
 from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml
@@ -130,7 +130,7 @@ class LearningStore:
             self.resumed_from = latest
         if "online" in stored.state:
             with fitting(source):
-                learner.set_state(arrays_of(stored.state["online"]))
+                learner.set_state(tensors_to_arrays(stored.state["online"]))
 
     def get_agent_state(self, agents: np.ndarray) -> LearnerState:
         """Return a copy of the latest state of these agents (n,)."""

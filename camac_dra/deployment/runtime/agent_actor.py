@@ -39,7 +39,7 @@ from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.networks.communication import Listener
+from camac_dra.models.networks.communication import MessagingPolicy
 from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
 from camac_dra.utils.errors import BusClosedError
 from camac_dra.utils.machine import keep_freed_memory
@@ -96,7 +96,7 @@ class AgentHost:
         self._reader = RequestReader(environment, constraints, 1)
         self._objective = OBJECTIVES[coordination.objective]
         self._bids = environment.action_type == "bids"
-        self._listener = Listener.of(self._policy)
+        self._listener = MessagingPolicy.of(self._policy)
         self._environment = environment
         self._topology = topology
         self._mailboxes = spec.mailboxes
@@ -210,7 +210,7 @@ class AgentHost:
             return self._policy.actions(observed[None], self.agent_indices)[0], CommunicationCost()
         # Each agent sees only its own features; the rest comes by message.
         rows = np.ascontiguousarray(observed[:, 0])  # (n, F + 1)
-        outgoing = self._listener.speak(rows)
+        outgoing = self._listener.encode_messages(rows)
         incoming = self._exchange.run(state.step, outgoing, deadline, gone=inputs.gone, cut=inputs.cut)
         return self._listener.act(rows, incoming.messages, incoming.mask, self.agent_indices), incoming.cost
 

@@ -21,7 +21,7 @@ from camac_dra.deployment.runtime.connection import close_plant, describe_plant,
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.report import Deployed, LearningResult
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.models.acting import JointPolicy, mode_notes
+from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
@@ -88,7 +88,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     """
     _check_deployable(config)
     policy = _load_policy(config, request)
-    for note in mode_notes(getattr(policy, "action_mode", None)):
+    for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
     steps = config.environment.held_out().max_episode_length if request.steps is None else request.steps
     failures: list[CamacError] = []

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import torch
 
 from camac_dra.models.base import EntityModel
-from camac_dra.models.distributions import IMPOSSIBLE
+from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import MLP, Seed, linear, make_generator, split_entities
 from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
 
@@ -125,5 +125,5 @@ def attend(
         weights = logits.softmax(-1)
     else:
         visible = mask[..., None, None, :]
-        weights = logits.masked_fill(~visible, IMPOSSIBLE).softmax(-1) * visible
+        weights = logits.masked_fill(~visible, MASKED_LOGIT).softmax(-1) * visible
     return (weights @ value).transpose(-3, -2).flatten(-2), weights

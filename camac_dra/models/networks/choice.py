@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import torch
 
 from camac_dra.models.base import BaseModel
-from camac_dra.models.distributions import IMPOSSIBLE
+from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, linear, make_generator
 
 
@@ -48,4 +48,4 @@ class ChoiceNetwork(BaseModel):
         scores = self.score(self.mlp(torch.cat([rows, mean_row.expand_as(rows)], dim=-1)))  # (..., L, 1)
         if self.output_size == 1:
             return (scores * valid).sum(dim=-2) / num_valid[..., 0]
-        return scores.masked_fill(~valid, IMPOSSIBLE)[..., 0]
+        return scores.masked_fill(~valid, MASKED_LOGIT)[..., 0]

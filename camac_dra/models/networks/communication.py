@@ -117,7 +117,7 @@ class CommunicationNetwork(EntityModel):
         return self(entities[:, 0], self.encode(entities[:, 1:]), mask[:, 1:])
 
 
-class Listener:
+class MessagingPolicy:
     """Runs a communicating policy for agents that exchange messages across processes.
 
     Attributes:
@@ -132,15 +132,15 @@ class Listener:
         self.message_size = self._network.message_size
 
     @classmethod
-    def of(cls, policy: Any) -> Listener | None:
-        """Return a `Listener` for the policy, or None if its agents send no messages."""
+    def of(cls, policy: Any) -> MessagingPolicy | None:
+        """Return a `MessagingPolicy` for the policy, or None if its agents send no messages."""
         if not isinstance(policy, JointPolicy):
             return None
         actor = policy.actors[0]  # communicating agents share one policy
         communicates = isinstance(getattr(actor.torso, "model", None), CommunicationNetwork)
         return cls(policy) if communicates else None
 
-    def per_decision(self, env: Any) -> tuple[int, int]:
+    def traffic_per_decision(self, env: Any) -> tuple[int, int]:
         """Return the number of messages and the total bytes that the agents send per decision."""
         neighbors, _ = env.topology.neighbor_arrays(env.config.max_neighbors)  # (N, M), -1 for none
         messages = int((neighbors >= 0).sum())
@@ -152,7 +152,7 @@ class Listener:
         return features if scaler is None else scaler.features(features)
 
     @torch.no_grad()
-    def speak(self, rows: np.ndarray) -> np.ndarray:
+    def encode_messages(self, rows: np.ndarray) -> np.ndarray:
         """Encode the agents' own rows (n, F + 1) as outgoing messages (n, C)."""
         return self._network.encode(self._normalize(rows)).cpu().numpy()
 
@@ -164,7 +164,7 @@ class Listener:
 
         Args:
             rows: (n, F + 1) float32, the first row of each agent's observation.
-            messages: (n, M, C) received messages, as produced by `speak`.
+            messages: (n, M, C) received messages, as produced by `encode_messages`.
             mask: (n, M) false for slots without a message.
             agents: (n,) agent indices, or None for all N agents in order.
         """

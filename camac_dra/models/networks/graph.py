@@ -10,7 +10,7 @@ from torch import nn
 from torch.nn import functional
 
 from camac_dra.models.base import EntityModel
-from camac_dra.models.distributions import IMPOSSIBLE
+from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import HIDDEN_GAIN, Seed, linear, make_activation, make_generator, split_entities
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 
@@ -51,7 +51,7 @@ class AttentionLayer(nn.Module):
         query = self.target(nodes).unflatten(-1, self.score.shape)[..., None, :, :]
         scores = (functional.leaky_relu(messages + query, SLOPE) * self.score).sum(-1)  # (..., M, heads)
         visible = mask[..., None]
-        weights = scores.masked_fill(~visible, IMPOSSIBLE).softmax(-2) * visible
+        weights = scores.masked_fill(~visible, MASKED_LOGIT).softmax(-2) * visible
         aggregated = (messages * weights[..., None]).sum(-3)  # (..., heads, D)
         return self.own(nodes) + aggregated.flatten(-2)
 

@@ -16,7 +16,7 @@ from torch.nn import functional
 
 from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
 from camac_dra.models.distributions import (
-    IMPOSSIBLE,
+    MASKED_LOGIT,
     CategoricalDistribution,
     CategoricalHead,
     factored_head,
@@ -57,13 +57,13 @@ class QNetworks(ReplayNetworks[QNetwork]):
         self.target = target.requires_grad_(False)
         self.return_scaler = return_scaler
 
-    def acting_weights(self) -> dict[str, torch.Tensor]:
+    def inference_weights(self) -> dict[str, torch.Tensor]:
         """Return copies of the inference weights, together with epsilon."""
-        return {**super().acting_weights(), "epsilon": torch.tensor(self.head.epsilon)}
+        return {**super().inference_weights(), "epsilon": torch.tensor(self.head.epsilon)}
 
-    def load_acting_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
-        """Load the weights and epsilon returned by `acting_weights`."""
-        super().load_acting_weights(weights)
+    def load_inference_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
+        """Load the weights and epsilon returned by `inference_weights`."""
+        super().load_inference_weights(weights)
         self.head.epsilon = float(weights["epsilon"])
 
     def by_component(self, q: torch.Tensor, masks: torch.Tensor | None = None) -> torch.Tensor:
@@ -72,10 +72,10 @@ class QNetworks(ReplayNetworks[QNetwork]):
         Padding, and actions for which ``masks`` (rows, O) is false, are set to ``IMPOSSIBLE``.
         """
         if masks is not None:
-            q = q.masked_fill(~masks, IMPOSSIBLE)
+            q = q.masked_fill(~masks, MASKED_LOGIT)
         q = q.unflatten(-1, (len(self.head.sizes), self.head.width))
         impossible = self.head.impossible[..., 0].to(q.device)
-        return q.masked_fill(impossible, IMPOSSIBLE) if self.head.padded else q
+        return q.masked_fill(impossible, MASKED_LOGIT) if self.head.padded else q
 
     def credited(self, values: torch.Tensor) -> torch.Tensor:
         """Return per-component values (rows, D, 1) as (rows, D) with factored credit, or else their mean."""
@@ -211,8 +211,8 @@ class EpsilonGreedyDistribution(CategoricalDistribution):
         self._epsilon = head.epsilon
         self._choices = head.last + 1  # (D, 1) or (D, rows)
         self._possible: torch.Tensor | None = None  # (D, W, rows) bool; None if all actions are valid
-        if (inputs <= IMPOSSIBLE).any():
-            self._possible = self.logits > IMPOSSIBLE
+        if (inputs <= MASKED_LOGIT).any():
+            self._possible = self.logits > MASKED_LOGIT
             self._choices = self._possible.sum(1)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:

@@ -38,7 +38,7 @@ class Population(Actor):
         noise: (M / 2, D) perturbations, which the first half of the members adds and the second subtracts.
     """
 
-    ACTS = (*Actor.ACTS, "noise")
+    INFERENCE_PREFIXES = (*Actor.INFERENCE_PREFIXES, "noise")
 
     def __init__(self, actor: Actor, members: int) -> None:
         super().__init__(actor.head, actor.input_shape, actor.torso, actor.output, actor.observation_scaler)

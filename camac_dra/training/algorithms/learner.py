@@ -21,7 +21,7 @@ from torch import nn
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.devices import move_to
-from camac_dra.models.files import arrays_of, plain
+from camac_dra.models.files import tensors_to_arrays, plain
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
@@ -295,9 +295,9 @@ class Learner(ABC, Generic[PolicyT]):
 
     # State
 
-    def acting_weights(self) -> dict[str, Any]:
+    def inference_weights(self) -> dict[str, Any]:
         """Return the weights needed for inference, by policy."""
-        return {name: policy.acting_weights() for name, policy in self.policies.items()}
+        return {name: policy.inference_weights() for name, policy in self.policies.items()}
 
     def get_state(self) -> dict[str, Any]:
         """Return a copy of the weights, optimisers, normalisers and generator as plain data."""
@@ -321,7 +321,7 @@ class Learner(ABC, Generic[PolicyT]):
             self.optimizers[name].load_state_dict(state["optimizers"][name])
         self._observation_moments = {name: _stored_moments(state, name) for name in self._observation_moments}
         moments = state["return_moments"]
-        self._return_moments = {name: RunningMoments(**arrays_of(moments[name])) for name in self.policies}
+        self._return_moments = {name: RunningMoments(**tensors_to_arrays(moments[name])) for name in self.policies}
         self.generator.set_state(state["generator"])
         self.set_schedules(env_steps)
 
@@ -345,8 +345,8 @@ def _return_scaler(policy: Actor) -> ReturnScaler | None:
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
     """Return a policy's observation moments from a saved learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
-        return RobustMoments.continuing(RunningMoments(**arrays_of(state["observation_moments"])))
-    return RobustMoments(**arrays_of(state["observation_sums"][name]))
+        return RobustMoments.continuing(RunningMoments(**tensors_to_arrays(state["observation_moments"])))
+    return RobustMoments(**tensors_to_arrays(state["observation_sums"][name]))
 
 
 @contextmanager

@@ -14,7 +14,7 @@ import numpy as np
 import torch
 
 from camac_dra.models.actor import Actor
-from camac_dra.models.distributions import IMPOSSIBLE, ActionDistribution, factored_head
+from camac_dra.models.distributions import MASKED_LOGIT, ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stacked
 from camac_dra.training.algorithms.learner import (
@@ -77,7 +77,7 @@ class ActorCritic(Actor):
             features = self.torso(x)
         inputs = self.from_features(features)  # (O, rows)
         if masks is not None:
-            inputs = inputs.masked_fill(~masks.t(), IMPOSSIBLE)
+            inputs = inputs.masked_fill(~masks.t(), MASKED_LOGIT)
         values = self.values(features if self.critic_uses_hidden_state else x, joint)
         return self.head.distribution(inputs), values
 

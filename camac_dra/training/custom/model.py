@@ -16,7 +16,7 @@ from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.dqn_agent import DQNAgent
-from camac_dra.models.factory import ModelTorso, actor_of, critic_of, must_take
+from camac_dra.models.factory import ModelTorso, wrap_in_actor, assemble_critic, check_input_size
 from camac_dra.models.layers import linear
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, PolicyMapping
@@ -162,13 +162,13 @@ def wrap_model(model: BaseModel, team: PolicyMapping, seed: int) -> Actor:
     Raises:
         ModelError: the model's sizes do not match the environment, or it does not score actions.
     """
-    must_take(model, team.observation_shape)
+    check_input_size(model, team.observation_shape)
     if model.action_size is None and not isinstance(model, PolicyNetwork):
         raise ModelError(
             f"{type(model).__name__} cannot be trained, because it has no output layer to score actions. "
             "Pass output_size, or add a custom output layer"
         )
-    actor = actor_of(model, team.action_space)
+    actor = wrap_in_actor(model, team.action_space)
     if isinstance(model, DQNAgent):
         head = EpsilonGreedyHead.of(team.action_space)
         return QNetworks(model.online, model.target, head, model.observation_scaler)
@@ -178,7 +178,7 @@ def wrap_model(model: BaseModel, team: PolicyMapping, seed: int) -> Actor:
         return ActorCritic(model.actor, model.value, model.return_scaler)
     scores = actor.head.num_outputs
     output = linear(scores, 1, 1.0, torch.Generator().manual_seed(seed))
-    return ActorCritic(actor, critic_of(ModelTorso(copy_to_cpu(model), scores), output))
+    return ActorCritic(actor, assemble_critic(ModelTorso(copy_to_cpu(model), scores), output))
 
 
 def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learner) -> Checkpoint:

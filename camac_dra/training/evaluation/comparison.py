@@ -14,7 +14,7 @@ from rich.table import Table
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.models.acting import JointPolicy, mode_notes
+from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
 from camac_dra.training.evaluation.baselines import BaselineResults, default_price_heuristics, run_baselines
 from camac_dra.training.evaluation.episodes import (
@@ -340,7 +340,7 @@ def remarks(comparison: Comparison) -> list[str]:
     """Return notes on the action mode, and on baselines that use extra information or were omitted."""
     extra_information = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
-        *mode_notes(comparison.action_mode),
+        *action_mode_notes(comparison.action_mode),
         *(
             f"{name} knows {information}; the agents do not."
             for name, information in extra_information.items()

@@ -25,7 +25,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import RequestPolicy
-from camac_dra.models.networks.communication import Listener
+from camac_dra.models.networks.communication import MessagingPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.utils.errors import OracleError, OutOfTimeError
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
@@ -241,9 +241,9 @@ def _select_agreement(
 def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[str, Any]:
     """Return the decision mode and the rounds, messages and bytes per decision."""
     agreement = env.agreement
-    listener = Listener.of(policy)
+    listener = MessagingPolicy.of(policy)
     # Learned communication takes one extra round before the agreement.
-    learned, learned_size = (0, 0) if listener is None else listener.per_decision(env)
+    learned, learned_size = (0, 0) if listener is None else listener.traffic_per_decision(env)
     if agreement is not None or learned:
         return {
             "decides": "together",

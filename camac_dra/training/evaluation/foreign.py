@@ -18,7 +18,7 @@ from gymnasium import spaces
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, draw_seed, group_of
 from camac_dra.environment.foreign.spaces import possible_actions
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.models.acting import JointPolicy, mode_notes
+from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
@@ -239,7 +239,7 @@ class ForeignComparison(ComparisonResult):
 
     def caption(self) -> str:
         """Return the text under the table."""
-        return "\n".join([NOTES, *mode_notes(self.action_mode)])
+        return "\n".join([NOTES, *action_mode_notes(self.action_mode)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return the column headings and one row of cells per policy."""

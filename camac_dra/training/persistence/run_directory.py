@@ -18,7 +18,7 @@ from camac_dra.models.checkpoints import (
     NAME,
     Checkpoint,
     Manifest,
-    best_in,
+    best_checkpoint_in,
     checkpoints_in,
     read_manifest,
     write_checkpoint,
@@ -67,7 +67,7 @@ class CheckpointStore:
 
     def best(self) -> Manifest | None:
         """Return the manifest of the highest-scoring checkpoint, or None if none was evaluated."""
-        return best_in(self.folder)
+        return best_checkpoint_in(self.folder)
 
     def recover(self) -> None:
         """Restore any checkpoint whose replacement was interrupted by a crash."""

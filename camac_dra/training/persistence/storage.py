@@ -14,7 +14,7 @@ from camac_dra.models.checkpoints import (
     FOLDER,
     checkpoints_in,
     read_checkpoint,
-    settings_in,
+    parse_saved_settings,
     write_checkpoint,
 )
 from camac_dra.training.persistence.mirror import mirrored
@@ -107,7 +107,7 @@ def _relocate(run_dir: Path, moved: Mapping[str, str]) -> None:
     with lock_directory(run_dir):
         for path in checkpoints_in(run_dir / FOLDER) if moved else ():
             checkpoint = read_checkpoint(path)
-            before = settings_in(checkpoint.config, str(path))
+            before = parse_saved_settings(checkpoint.config, str(path))
             if (now := replaced(before, moved)) != before:
                 write_checkpoint(path, replace(checkpoint, config=dump_yaml(now)), replace=True)
 
@@ -115,7 +115,7 @@ def _relocate(run_dir: Path, moved: Mapping[str, str]) -> None:
 def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -> dict[str, Any]:
     """Return the settings that differ from the existing run; reject any that cannot be changed."""
     path = run_dir / CONFIG
-    saved = build_config(replaced(settings_in(path.read_text("utf-8"), str(path)), moved) if moved else path)
+    saved = build_config(replaced(parse_saved_settings(path.read_text("utf-8"), str(path)), moved) if moved else path)
     before = comparable_settings(saved, LOCATION_SETTINGS)
     now = comparable_settings(config, LOCATION_SETTINGS)
     changes = {}

@@ -16,7 +16,7 @@ import torch
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
-from camac_dra.models.files import arrays_of, plain
+from camac_dra.models.files import tensors_to_arrays, plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
@@ -210,13 +210,13 @@ class EnvRunner:
         self.policy.reset()
 
     def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
-        """Load weights from `Learner.acting_weights`, taken at the training progress ``counters``.
+        """Load weights from `Learner.inference_weights`, taken at the training progress ``counters``.
 
         A worker that receives its first weights mid-run has been restarted. It reseeds, so that it does not
         repeat its first episodes.
         """
         for name, actor in zip(self._team.policies, self.policy.actors, strict=True):
-            actor.load_acting_weights(weights[name])
+            actor.load_inference_weights(weights[name])
         if self.worker_index and self._updates < 0 < counters.iterations:
             self.reset_episodes(counters.env_steps)
         self._updates = counters.iterations
@@ -265,10 +265,10 @@ class EnvRunner:
         case, the running episodes are restarted with a warning.
         """
         try:
-            self.env.set_state(arrays_of(state["environment"]))
-            self._episodes.observations = arrays_of(state["observations"])
+            self.env.set_state(tensors_to_arrays(state["environment"]))
+            self._episodes.observations = tensors_to_arrays(state["observations"])
             unknown = np.full_like(self._episodes.earned, np.nan)  # older checkpoints lack this entry
-            self._episodes.earned = arrays_of(state.get("earned", unknown))
+            self._episodes.earned = tensors_to_arrays(state.get("earned", unknown))
             self.policy.memory = plain(state["memory"])
             self._timed_out = bool(state["cut"])
         except EpisodesLostError as error:
