@@ -29,7 +29,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, read_policy
-from camac_dra.models.files import fitting, load_weights, read_model_file, write_model_file
+from camac_dra.models.files import reporting_corruption, load_weights, read_model_file, write_model_file
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema.model import NETWORKS
@@ -104,7 +104,7 @@ class BaseModel(nn.Module, ABC):
             CheckpointError: the file is missing, unrecognised or corrupt, or belongs to a different model.
         """
         if (folder := checkpoint_folder_of(path)) is not None:
-            with fitting(path):
+            with reporting_corruption(path):
                 self.act_as(read_policy(folder, policy))
             return
         content = read_model_file(path)

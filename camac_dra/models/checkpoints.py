@@ -31,7 +31,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as legacy
-from camac_dra.models.files import dump_tensors, fitting, load_tensors, plain
+from camac_dra.models.files import dump_tensors, reporting_corruption, load_tensors, plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
 from camac_dra.utils.config.config_file import MOST_BYTES, parse_yaml
@@ -236,7 +236,7 @@ def read_checkpoint(
     if not to_act:
         for name in (OPTIMIZER, STATE):
             state[name] = load_tensors(read_part(manifest, name), f"{path}/{name}")
-        with fitting(path):
+        with reporting_corruption(path):
             state[METRICS] = json.loads(read_part(manifest, METRICS))
     for name, value in state.items():
         if not isinstance(value, dict):
@@ -261,7 +261,7 @@ def read_checkpoint(
 
 def read_config_text(manifest: Manifest) -> str:
     """Return the text of a checkpoint's configuration, or raise ``CheckpointError``."""
-    with fitting(manifest.path):
+    with reporting_corruption(manifest.path):
         return read_part(manifest, CONFIG).decode()
 
 

@@ -144,7 +144,7 @@ def _check_expanded_size(value: Any, max_bytes: int) -> None:
 
 
 @contextmanager
-def fitting(path: StrPath) -> Iterator[None]:
+def reporting_corruption(path: StrPath) -> Iterator[None]:
     """Report errors raised in the block as a corrupt checkpoint.
 
     Raises:
@@ -221,7 +221,7 @@ def read_model_file(path: StrPath) -> dict[str, Any]:
             "get the original behaviour",
             path,
         )
-        with fitting(path):
+        with reporting_corruption(path):
             try:
                 record = models.migrate(record)
             except models.InexactError as error:

@@ -22,7 +22,7 @@ from camac_dra.models.base import find_model_class, load_model
 from camac_dra.models.checkpoints import (
     checkpoint_folder_of,
     find_checkpoint,
-    fitting,
+    reporting_corruption,
     read_checkpoint,
     parse_saved_settings,
 )
@@ -87,7 +87,7 @@ def _load_checkpoint_policy(
     folder = find_checkpoint(path, prefer_best=True)
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
     config = saved_config(checkpoint.config, str(folder), trust=trust, unused=("environment", "coordination"))
-    with fitting(folder):
+    with reporting_corruption(folder):
         return joint_policy(config, checkpoint.team, checkpoint.weights, checkpoint.action_mode)
 
 

@@ -20,7 +20,7 @@ from camac_dra.environment.topology import Topology
 from camac_dra.migrations import checkpoints as legacy
 from camac_dra.migrations.models import COMMIT, InexactError
 from camac_dra.migrations.observations import Problem
-from camac_dra.models.files import fitting
+from camac_dra.models.files import reporting_corruption
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError
@@ -51,7 +51,7 @@ def migrate_parts(
         CheckpointError: the checkpoint is corrupt or cannot be migrated exactly.
     """
     team: PolicyMapping = old_parts["team"]
-    with fitting(name), reporting_inexact_migration(name):
+    with reporting_corruption(name), reporting_inexact_migration(name):
         current_settings, retired = legacy.drop_retired_settings(settings, to_act=not old_parts["state"])
         config = build_config(current_settings)
         team = _with_policies(team, config)

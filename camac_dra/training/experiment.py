@@ -16,7 +16,7 @@ from camac_dra.models.checkpoints import (
     Checkpoint,
     checkpoints_in,
     find_checkpoint,
-    fitting,
+    reporting_corruption,
     read_checkpoint,
 )
 from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_config
@@ -168,7 +168,7 @@ class Experiment:
             run.checkpoints.keep = config.training.keep_checkpoints
             experiment = cls(config, run, options, team)
             undo.callback(experiment.close)
-            with fitting(source):
+            with reporting_corruption(source):
                 experiment.loop.restore(checkpoint)
             if (lost := checkpoint.lost or experiment.algorithm.lost_on_resume()) is not None:
                 options.display.say(lost)

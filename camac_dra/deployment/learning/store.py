@@ -27,7 +27,7 @@ from camac_dra.models.checkpoints import (
     read_manifest,
     read_part,
 )
-from camac_dra.models.files import tensors_to_arrays, fitting
+from camac_dra.models.files import tensors_to_arrays, reporting_corruption
 from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
 from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml
@@ -54,7 +54,7 @@ def weights_digest(checkpoint: Path) -> str:
 
 def has_learned_online(checkpoint: Path) -> bool:
     """Return whether a checkpoint's agents have learned in a deployment."""
-    with fitting(checkpoint):
+    with reporting_corruption(checkpoint):
         return bool(json.loads(read_part(read_manifest(checkpoint), METRICS)).get(_DECISIONS_KEY))
 
 
@@ -129,7 +129,7 @@ class LearningStore:
             self._origin = stored.state.get("origin", self._origin)
             self.resumed_from = latest
         if "online" in stored.state:
-            with fitting(source):
+            with reporting_corruption(source):
                 learner.set_state(tensors_to_arrays(stored.state["online"]))
 
     def get_agent_state(self, agents: np.ndarray) -> LearnerState:
