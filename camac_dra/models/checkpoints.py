@@ -31,7 +31,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as legacy
-from camac_dra.models.files import dump_tensors, reporting_corruption, load_tensors, plain
+from camac_dra.models.files import dump_tensors, reporting_corruption, load_tensors, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
 from camac_dra.utils.config.config_file import MOST_BYTES, parse_yaml
@@ -148,7 +148,7 @@ def _check_finite(state: Any, path: str = "") -> None:
     if isinstance(state, Mapping | list | tuple):
         for name, part in state.items() if isinstance(state, Mapping) else enumerate(state):
             _check_finite(part, f"{path}/{name}" if path else str(name))
-    elif isinstance(state, torch.Tensor | np.ndarray) and not plain(state).isfinite().all():
+    elif isinstance(state, torch.Tensor | np.ndarray) and not to_plain(state).isfinite().all():
         raise TrainingDivergedError(f"cannot save the checkpoint: {path} must be finite, got NaN or infinity")
 
 

@@ -29,7 +29,7 @@ MAX_EXPANSION = 8  # maximum ratio of loaded size to file size; allows shared me
 ALLOWED_CALLABLES = ("torch._utils _rebuild_tensor_v2", "collections OrderedDict", "_codecs encode")
 
 
-def plain(value: Any, path: str = "state") -> Any:
+def to_plain(value: Any, path: str = "state") -> Any:
     """Return a copy of ``value`` with all arrays and tensors converted to CPU tensors, keeping containers.
 
     Raises:
@@ -45,16 +45,16 @@ def plain(value: Any, path: str = "state") -> Any:
     if value is None or type(value) in (bool, int, float, str, bytes):
         return value
     if isinstance(value, dict):
-        return {key: plain(item, f"{path}.{key}") for key, item in value.items()}
+        return {key: to_plain(item, f"{path}.{key}") for key, item in value.items()}
     if isinstance(value, (list, tuple)):
-        return type(value)(plain(item, f"{path}[{i}]") for i, item in enumerate(value))
+        return type(value)(to_plain(item, f"{path}[{i}]") for i, item in enumerate(value))
     raise CheckpointError(
         f"{path} must consist of numbers, strings, arrays and containers, got {type(value).__name__}"
     )
 
 
 def tensors_to_arrays(value: Any) -> Any:
-    """Return ``value`` with its tensors copied to NumPy arrays; the inverse of `plain` for arrays."""
+    """Return ``value`` with its tensors copied to NumPy arrays; the inverse of `to_plain` for arrays."""
     if isinstance(value, torch.Tensor):
         return value.numpy().copy()
     if isinstance(value, dict):
@@ -65,9 +65,9 @@ def tensors_to_arrays(value: Any) -> Any:
 
 
 def dump_tensors(value: Any, name: str) -> bytes:
-    """Serialise any value that `plain` accepts to bytes that `load_tensors` can read."""
+    """Serialise any value that `to_plain` accepts to bytes that `load_tensors` can read."""
     buffer = io.BytesIO()
-    torch.save(plain(value, name), buffer)
+    torch.save(to_plain(value, name), buffer)
     return buffer.getvalue()
 
 
@@ -168,7 +168,7 @@ def load_weights(network: nn.Module, weights: Any, name: str) -> None:
     Raises:
         CheckpointError: the weights do not match the network. ``name`` gives their source in the message.
     """
-    before = plain(network.state_dict())
+    before = to_plain(network.state_dict())
     try:
         network.load_state_dict(weights)
     except (RuntimeError, TypeError, AttributeError) as error:

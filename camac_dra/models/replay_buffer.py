@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.models.files import tensors_to_arrays, plain
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.utils.errors import ConfigurationError, ExperienceError, check_integer
 
 COLUMNS = ("states", "actions", "rewards", "next_states", "discounts", "next_masks")
@@ -139,7 +139,7 @@ class ExperienceBuffer:
             "added": self._added,
             "generator": self._rng.bit_generator.state,
         }
-        return plain(state)
+        return to_plain(state)
 
     def set_state(self, state: dict[str, Any]) -> None:
         """Restore a state from `get_state`, or raise `ExperienceError` if its ``max_size`` differs."""

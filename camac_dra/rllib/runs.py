@@ -23,7 +23,7 @@ from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
-from camac_dra.models.files import tensors_to_arrays, plain
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
@@ -189,7 +189,7 @@ class RLlibTraining:
             policy: {name.removeprefix("actor."): torch.tensor(value) for name, value in arrays.items()}
             for policy, arrays in state["rl_module"].items()
         }
-        self._latest = {"weights": plain(weights), "optimizers": plain(state["optimizer"])}
+        self._latest = {"weights": to_plain(weights), "optimizers": to_plain(state["optimizer"])}
         return self._latest
 
     def set_training_state(self, state: dict[str, Any]) -> None:

@@ -13,7 +13,7 @@ import torch
 from camac_dra.environment.allocation import STRATEGIES
 from camac_dra.environment.dynamics import synthetic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.files import tensors_to_arrays, plain
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.utils.errors import ActionError, CheckpointError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
@@ -203,7 +203,7 @@ def test_a_state_is_plain_data() -> None:
     saved = env.get_state()
     assert_plain(saved)
     file = io.BytesIO()
-    torch.save(plain(saved), file)
+    torch.save(to_plain(saved), file)
     file.seek(0)
     other.set_state(tensors_to_arrays(torch.load(file, weights_only=True)))
     expected = rollout(env, 15, np.random.default_rng(1))

@@ -10,7 +10,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
-from camac_dra.models.files import tensors_to_arrays, plain
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.algorithms.ppo import PPO
@@ -115,10 +115,10 @@ def test_sampling_does_not_use_the_global_generators() -> None:
 
 def test_plain_state_round_trips_and_reports_unsupported_values() -> None:
     state = {"a": np.arange(3), "b": [1, None, ("x", np.float64(2.5))], "big": 2**100, "rng": b"xy"}
-    there = plain(state)
+    there = to_plain(state)
     assert isinstance(there["a"], torch.Tensor)
     back = tensors_to_arrays(there)
     np.testing.assert_array_equal(back["a"], state["a"])
     assert {k: v for k, v in back.items() if k != "a"} == {k: v for k, v in state.items() if k != "a"}
     with pytest.raises(CheckpointError, match=r"state\.a\[1\] must consist of .*, got object"):
-        plain({"a": [1, object()]})
+        to_plain({"a": [1, object()]})

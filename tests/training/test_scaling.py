@@ -11,7 +11,7 @@ import pytest
 import torch
 
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.models.files import plain
+from camac_dra.models.files import to_plain
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.environments import vector_factory
@@ -114,7 +114,7 @@ def test_shared_scaler_in_an_old_checkpoint_initialises_every_policy(make: Make)
     shared = RunningMoments(100.0, np.full(FEATURES, 2.0), np.full(FEATURES, 900.0))
     state = algorithm.learner.get_state()
     del state["observation_sums"]
-    algorithm.learner.set_state({**state, "observation_moments": plain(asdict(shared))}, 0)
+    algorithm.learner.set_state({**state, "observation_moments": to_plain(asdict(shared))}, 0)
     fragment = algorithm.env_runner.sample()
     algorithm.learner.scale_observations([fragment])
     for agent, scaler in enumerate(scalers(algorithm)):

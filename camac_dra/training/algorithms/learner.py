@@ -21,7 +21,7 @@ from torch import nn
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.devices import move_to
-from camac_dra.models.files import tensors_to_arrays, plain
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
@@ -302,12 +302,12 @@ class Learner(ABC, Generic[PolicyT]):
     def get_state(self) -> dict[str, Any]:
         """Return a copy of the weights, optimisers, normalisers and generator as plain data."""
         return {
-            "weights": {name: plain(policy.state_dict()) for name, policy in self.policies.items()},
+            "weights": {name: to_plain(policy.state_dict()) for name, policy in self.policies.items()},
             "optimizers": {name: optimizer.state_dict() for name, optimizer in self.optimizers.items()},
             "observation_sums": {
-                name: plain(asdict(each)) for name, each in self._observation_moments.items()
+                name: to_plain(asdict(each)) for name, each in self._observation_moments.items()
             },
-            "return_moments": {name: plain(asdict(each)) for name, each in self._return_moments.items()},
+            "return_moments": {name: to_plain(asdict(each)) for name, each in self._return_moments.items()},
             "generator": self.generator.get_state(),
         }
 

@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch import nn, optim
 
-from camac_dra.models.files import plain
+from camac_dra.models.files import to_plain
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError, check_one_of
 
 OPTIMIZERS: dict[str, Any] = {
@@ -85,11 +85,11 @@ class Optimizer:
 
     def state_dict(self) -> dict[str, Any]:
         """Return a copy of the optimiser's state, without the parameters."""
-        return plain(self._optimizer.state_dict())
+        return to_plain(self._optimizer.state_dict())
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore a state from `state_dict`."""
-        self._optimizer.load_state_dict(plain(state))  # copied, since torch would share the tensors
+        self._optimizer.load_state_dict(to_plain(state))  # copied, since torch would share the tensors
 
 
 def _total_norm(gradients: list[torch.Tensor]) -> float:

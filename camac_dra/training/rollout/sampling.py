@@ -16,7 +16,7 @@ import torch
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
-from camac_dra.models.files import tensors_to_arrays, plain
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
@@ -247,7 +247,7 @@ class EnvRunner:
 
     def get_sampling_state(self) -> dict[str, Any]:
         """Return the state needed to resume sampling exactly, as plain data and without weights."""
-        return plain(
+        return to_plain(
             {
                 "environment": self.env.get_state(),
                 "observations": self._episodes.observations,
@@ -269,7 +269,7 @@ class EnvRunner:
             self._episodes.observations = tensors_to_arrays(state["observations"])
             unknown = np.full_like(self._episodes.earned, np.nan)  # older checkpoints lack this entry
             self._episodes.earned = tensors_to_arrays(state.get("earned", unknown))
-            self.policy.memory = plain(state["memory"])
+            self.policy.memory = to_plain(state["memory"])
             self._timed_out = bool(state["cut"])
         except EpisodesLostError as error:
             logger.warning("Restarting the running episodes: %s", error)
