@@ -45,7 +45,7 @@ class RobustMoments:
         return cls(0.0, np.zeros(size), np.zeros(0, np.int64), np.zeros((3, 0, size)))
 
     @classmethod
-    def continuing(cls, moments: RunningMoments) -> RobustMoments:
+    def from_running_moments(cls, moments: RunningMoments) -> RobustMoments:
         """Reconstruct the sums from plain moments, assuming that the data had no outliers."""
         size = len(moments.mean)
         varied = moments.count * (moments.squares > 0.0)

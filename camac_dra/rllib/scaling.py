@@ -106,7 +106,7 @@ class ObservationScaling(RLlibCallback):
         """
         for name, actor in _get_actors(algorithm.env_runner.module).items():
             if name not in self._moments:  # continue from restored moments, if any
-                self._moments[name] = RobustMoments.continuing(actor.observation_scaler.moments())
+                self._moments[name] = RobustMoments.from_running_moments(actor.observation_scaler.moments())
         for runner_moments in algorithm.env_runner_group.foreach_env_runner(_pop_moments):
             for name, sampled in runner_moments.items():
                 if isinstance(sampled, TrainingDivergedError):

@@ -120,7 +120,7 @@ def test_binary_feature_with_a_large_offset_is_preserved(offset: float) -> None:
 
 def test_robust_moments_resume_from_running_moments() -> None:
     values = np.random.default_rng(0).normal(5.0, 2.0, 2000)
-    earlier = RobustMoments.continuing(RunningMoments.of(column(values[:1000])))
+    earlier = RobustMoments.from_running_moments(RunningMoments.of(column(values[:1000])))
     assert_moments_of(values, earlier.add(column(np.append(values[1000:], 1e9))).without_outliers())
 
 

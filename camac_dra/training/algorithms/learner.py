@@ -137,7 +137,7 @@ class Learner(ABC, Generic[PolicyT]):
         seed = np.random.SeedSequence([config.training.seed, 2**31]).generate_state(1)
         self.generator = torch.Generator().manual_seed(int(seed[0]))
         self._observation_moments = {
-            name: RobustMoments.continuing(policy.observation_scaler.moments())
+            name: RobustMoments.from_running_moments(policy.observation_scaler.moments())
             for name, policy in self.policies.items()
             if policy.observation_scaler is not None
         }
@@ -345,7 +345,7 @@ def _return_scaler(policy: Actor) -> ReturnScaler | None:
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
     """Return a policy's observation moments from a saved learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
-        return RobustMoments.continuing(RunningMoments(**tensors_to_arrays(state["observation_moments"])))
+        return RobustMoments.from_running_moments(RunningMoments(**tensors_to_arrays(state["observation_moments"])))
     return RobustMoments(**tensors_to_arrays(state["observation_sums"][name]))
 
 
