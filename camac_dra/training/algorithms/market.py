@@ -191,7 +191,7 @@ class Market(Learner[Bidder]):
         inputs = []
         gains = []
         for observed in x.flatten(1, 2):
-            step_inputs, memory = network.look(observed, memory)
+            step_inputs, memory = network.build_features(observed, memory)
             inputs.append(step_inputs)
             gains.append(network.gain(observed, network.waiting(step_inputs)))
         return torch.cat(inputs), torch.stack(gains).unflatten(1, x.shape[1:3]).double().numpy()
