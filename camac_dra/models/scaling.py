@@ -152,7 +152,7 @@ class EntityScaler(ObservationScaler):
         return entities[entities[:, -1] > 0.5][:, :-1]
 
 
-def stacked(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
+def stack_scalers(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
     """Combine N per-agent scalers into one scaler for observations (..., N, *shape)."""
     joint = copy.deepcopy(scalers[0])
     shape = (len(scalers), 1, -1) if isinstance(joint, EntityScaler) else (len(scalers), -1)

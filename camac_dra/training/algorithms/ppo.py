@@ -16,7 +16,7 @@ import torch
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import MASKED_LOGIT, ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
-from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stacked
+from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stack_scalers
 from camac_dra.training.algorithms.learner import (
     Batch,
     Fragment,
@@ -168,7 +168,7 @@ class PPO(Learner[ActorCritic]):
         """Return a scaler that normalises each agent with its own policy's moments; None without scaling."""
         policies = [self.policies[self.team.policies[index]] for index in self.team.assignment]
         scalers = [policy.observation_scaler for policy in policies if policy.observation_scaler is not None]
-        return stacked(scalers) if scalers else None
+        return stack_scalers(scalers) if scalers else None
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return PPO's loss on a minibatch, and the metrics to log.
