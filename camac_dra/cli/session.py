@@ -59,7 +59,7 @@ def resolve_checkpoint_and_config(
         ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.
     """
     from camac_dra.models.checkpoints import read_config_text, find_checkpoint, read_manifest
-    from camac_dra.models.policy_loading import changed, saved_config
+    from camac_dra.models.policy_loading import changed_overrides, saved_config
 
     if args.action_mode is not None and args.policy is not None:
         raise ConfigurationError(
@@ -72,7 +72,7 @@ def resolve_checkpoint_and_config(
     folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
     text = read_config_text(read_manifest(folder))
     name = f"{folder}/config.yaml"
-    _check_no_training_settings(changed(text, name, overrides))
+    _check_no_training_settings(changed_overrides(text, name, overrides))
 
     def load_config(settings: dict[str, Any]) -> Config:
         if args.config is not None or args.size is not None:

@@ -279,7 +279,7 @@ def saved_config(
     return config
 
 
-def changed(text: str, name: str, overrides: Mapping[str, Any]) -> dict[str, Any]:
+def changed_overrides(text: str, name: str, overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return the overrides that differ from the checkpoint's configuration."""
     settings = parse_saved_settings(text, name)
     return {path: value for path, value in overrides.items() if _value_at(settings, path) != value}

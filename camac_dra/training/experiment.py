@@ -19,7 +19,7 @@ from camac_dra.models.checkpoints import (
     reporting_corruption,
     read_checkpoint,
 )
-from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_config
+from camac_dra.models.policy_loading import Trust, changed_overrides, load_policy, saved_config
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.environments import check_training_setup
@@ -291,7 +291,7 @@ def _resumed_config(
             f"run. To continue learning, run: deploy --learn --checkpoint {source}"
         )
     name = f"{source}/{CONFIG}"
-    for setting in changed(checkpoint.config, name, overrides):
+    for setting in changed_overrides(checkpoint.config, name, overrides):
         if setting not in CHANGEABLE_ON_RESUME:
             raise ConfigurationError(
                 f"--{setting}: cannot be changed when a run is resumed, since the saved state depends on "
