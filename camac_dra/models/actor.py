@@ -63,7 +63,7 @@ class Actor(nn.Module):
 
     def step(self, observations: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the head's inputs (O, rows) and the next hidden state (rows, M) for raw observations."""
-        features, memory = self.torso.remember(self.scaled(observations), memory)
+        features, memory = self.torso.recurrent_step(self.scaled(observations), memory)
         return self.from_features(features), memory
 
     def scaled(self, observations: torch.Tensor) -> torch.Tensor:

@@ -141,7 +141,7 @@ class RecurrentTorso(nn.Module):
         nn.init.zeros_(self.cell.bias_hh)
         self.output_size = self.memory_size = recurrent_size  # M
 
-    def remember(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    def recurrent_step(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Advance one step on (rows, input_size); return the new state (rows, M) as features and as state."""
         memory = self.cell(self.mlp(x), memory)
         return memory, memory

@@ -88,14 +88,14 @@ class BiddingNetwork(nn.Module):
         """Whether the input scaler has been fitted."""
         return bool(self.scaler.mean.any())
 
-    def remember(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    def recurrent_step(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return bids (n, P * R) for observations (n, F), and the updated hidden state (n, M)."""
         features, memory = self.build_features(x, memory)
         return self.bids(x, self.gain(x, self.waiting(features))), memory
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return bids (n, P * R) computed from an empty hidden state."""
-        return self.remember(x, x.new_zeros(len(x), self.memory_size))[0]
+        return self.recurrent_step(x, x.new_zeros(len(x), self.memory_size))[0]
 
     def build_features(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the per-resource input features (n, R, S) and the updated hidden state (n, M)."""
