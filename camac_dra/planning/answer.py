@@ -13,8 +13,8 @@ from camac_dra.planning.capacity import Need
 from camac_dra.planning.inputs import YEAR, Case
 from camac_dra.planning.learning import PAST
 from camac_dra.planning.progress import StageProgress
-from camac_dra.planning.queues import TINY, QueueOutcome, Work, play
-from camac_dra.planning.rules import WAYS
+from camac_dra.planning.queues import TINY, QueueOutcome, Work, simulate_queues
+from camac_dra.planning.rules import SHARING_RULES
 from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, PausableWork, Simulator, WholeJobs
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.inference.units import Measure
@@ -135,7 +135,7 @@ class ResourcePlan:
 def count_stages(case: Case, has_deadlines: bool) -> int:
     """Return the total number of progress stages for all resources."""
     return len(case.work) * (
-        len(WAYS) + 2 * bool(case.jobs) + len(_TYPICAL_DEADLINES) * (not has_deadlines) + 1
+        len(SHARING_RULES) + 2 * bool(case.jobs) + len(_TYPICAL_DEADLINES) * (not has_deadlines) + 1
     )
 
 
@@ -214,12 +214,12 @@ def _compare_sharing_rules(
     by_identity = dict[Hashable, tuple[Need, float]]()
     needs = dict[str, Need]()
     value_share_if_scarce = dict[str, float]()
-    for name, factory in WAYS.items():
+    for name, factory in SHARING_RULES.items():
         progress.begin(f"simulating {factory.title}")
         rule = pausable.rule(name)
         if rule.identity not in by_identity:
             need = pausable.need(name, pausable.standard(question.in_time))
-            done = play(recent, rule, np.array([recent.wanted])).worth[0]
+            done = simulate_queues(recent, rule, np.array([recent.wanted])).worth[0]
             by_identity[rule.identity] = need, float(done) / worth
         needs[name], value_share_if_scarce[name] = by_identity[rule.identity]
     return needs, value_share_if_scarce

@@ -9,7 +9,7 @@ from functools import cache
 
 import numpy as np
 
-from camac_dra.planning.queues import TINY, QueueOutcome, Rule, Work, play, share_in_time
+from camac_dra.planning.queues import TINY, QueueOutcome, Rule, Work, simulate_queues, share_in_time
 
 _COARSE_POINTS = 70  # points in the coarse grid
 _FINE_POINTS = 16  # points in the refinement between two coarse points
@@ -58,7 +58,7 @@ def need_of(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
 
     @cache
     def targets_met(units: float) -> tuple[bool, bool]:
-        outcome = play(work, rule, np.array([units]))
+        outcome = simulate_queues(work, rule, np.array([units]))
         return bool(standard.meets_overall_target(outcome)[0]), bool(
             standard.meets_weekly_targets(outcome)[0]
         )

@@ -17,7 +17,7 @@ import numpy as np
 
 from camac_dra.environment.allocation.deadlines import Order
 from camac_dra.planning.compilation import compiled
-from camac_dra.planning.queues import Rule, Work, play
+from camac_dra.planning.queues import Rule, Work, simulate_queues
 
 _LOADS = np.array([0.09, 0.125, 0.21, 0.33, 0.5, 0.67, 0.83])  # backlog / capacity / longest deadline
 _CAPACITIES = np.geomspace(0.6, 1.7, 12)  # multiples of mean demand, simulated together
@@ -58,7 +58,7 @@ def _learn_gains(training: Work) -> np.ndarray:
     for iteration in range(_ITERATIONS):
         order = _order_by_bid(training, gains)
         history: list[tuple[np.ndarray, np.ndarray]] = []
-        play(training, Rule(order), capacities, history)
+        simulate_queues(training, Rule(order), capacities, history)
         load, rank = (
             np.array(column) for column in zip(*history[: len(training.amounts)], strict=True)
         )  # (T, B) each

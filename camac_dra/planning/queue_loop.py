@@ -1,4 +1,4 @@
-"""The compiled step loop behind `queues.play`, for one rule at one capacity.
+"""The compiled step loop behind `queues.simulate_queues`, for one rule at one capacity.
 
 Only agents with a backlog are visited, steps in which nothing waits and all arrivals fit are skipped, and a
 span of steps with constant service rates is simulated at once. Indices are unsigned where possible, so that

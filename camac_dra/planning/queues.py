@@ -228,7 +228,7 @@ class QueueOutcome:
         return {name: part.sum(axis=1) / max(self.demanded.sum(), TINY) for name, part in parts.items()}
 
 
-def play(
+def simulate_queues(
     work: Work, rule: Rule, capacities: np.ndarray, history: list[tuple[np.ndarray, np.ndarray]] | None = None
 ) -> QueueOutcome:
     """Simulate the workload at each capacity (B,), until all work is done or overdue.

@@ -17,7 +17,7 @@ from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, exampl
 from camac_dra.planning.page import build_finding
 from camac_dra.planning.phrases import unit_name
 from camac_dra.planning.progress import Screen
-from camac_dra.planning.rules import POOL, WAYS
+from camac_dra.planning.rules import POOL, SHARING_RULES
 from camac_dra.planning.simulators import WholeJobs
 from camac_dra.planning.words import cautions, caveats, headline, table_headings, table_rows
 from camac_dra.tables import Columns
@@ -238,7 +238,7 @@ def _json_results(case: Case, result: ResourcePlan) -> dict[str, Any]:
         "unit": unit_name(case, result.resource),
         "step_seconds": case.step_seconds,
         "enough_for": "whole jobs" if case.jobs else "pausable work",
-        "rules_for_pausable_work": list(WAYS),
+        "rules_for_pausable_work": list(SHARING_RULES),
         "jobs": _job_counts(result),
         "today": result.today,
         "today_is_guessed": case.guessed,

@@ -44,7 +44,7 @@ def _bidding_rule(work: Work) -> Rule:
 
 FIXED_QUOTAS = FixedQuotas.name
 POOL = LeastSlack.name
-WAYS = {
+SHARING_RULES = {
     **{
         discipline.name: RuleFactory(discipline.description, partial(_static_rule, discipline))
         for discipline in PATIENCE_HEURISTICS

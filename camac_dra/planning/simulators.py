@@ -9,8 +9,8 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.planning.capacity import Need, ServiceLevel, need_of
-from camac_dra.planning.queues import QueueOutcome, Rule, Work, play, share_in_time
-from camac_dra.planning.rules import FIXED_QUOTAS, POOL, WAYS
+from camac_dra.planning.queues import QueueOutcome, Rule, Work, simulate_queues, share_in_time
+from camac_dra.planning.rules import FIXED_QUOTAS, POOL, SHARING_RULES
 from camac_dra.planning.whole_jobs import Jobs, replay, required_job_capacity, round_up_until_sufficient
 from camac_dra.tables.cells.timestamps import HOUR
 
@@ -21,7 +21,7 @@ JOBS_FIXED = "whole_jobs_fixed_quotas"
 
 @dataclass(frozen=True)
 class PausableWork:
-    """Work that can be split and paused, served step by step under the rules in `WAYS`."""
+    """Work that can be split and paused, served step by step under the rules in `SHARING_RULES`."""
 
     work: Work
     step_seconds: float | None  # None: unknown
@@ -53,12 +53,12 @@ class PausableWork:
     def rule(self, name: str) -> Rule:
         """Return the named rule, cached so that bids are learned only once."""
         if name not in self._rules:
-            self._rules[name] = WAYS[name].rule(self.work)
+            self._rules[name] = SHARING_RULES[name].rule(self.work)
         return self._rules[name]
 
     def outcome(self, rule: str, capacities: np.ndarray) -> QueueOutcome:
         """Return the outcome of a rule at each capacity."""
-        return play(self.work, self.rule(rule), capacities)
+        return simulate_queues(self.work, self.rule(rule), capacities)
 
     def in_time(self, rule: str, capacities: np.ndarray) -> np.ndarray:
         """Return the share of all work that is on time at each capacity."""

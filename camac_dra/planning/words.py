@@ -19,7 +19,7 @@ from camac_dra.planning.phrases import (
     unit_name,
 )
 from camac_dra.planning.queues import TINY
-from camac_dra.planning.rules import POOL, WAYS
+from camac_dra.planning.rules import POOL, SHARING_RULES
 from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, WholeJobs
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.inference.units import POWER, Measure
@@ -34,7 +34,7 @@ _PAUSABLE_CAVEAT = (
     "figure."
 )
 TITLES = {
-    **{name: factory.title for name, factory in WAYS.items()},
+    **{name: factory.title for name, factory in SHARING_RULES.items()},
     JOBS_FIXED: "whole jobs, a fixed share for each team",
     JOBS_POOL: "whole jobs, one pool",
 }
@@ -184,7 +184,7 @@ def _trend_warning(case: Case, result: ResourcePlan, subject: str) -> list[str]:
 def _service_order_note(case: Case, result: ResourcePlan) -> list[str]:
     """Return a note that compares the service orders, if they differ noticeably when capacity is scarce."""
     value_shares = {
-        WAYS[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name] for name in _POOLED_RULES
+        SHARING_RULES[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name] for name in _POOLED_RULES
     }
     if (
         result.scarce_capacity <= 0.0
@@ -277,7 +277,7 @@ def table_rows(result: ResourcePlan) -> list[list[str]]:
     """
     left_out = () if _values_differ(result) else _POOLED_RULES[1:]
     needs = [(name, need) for name, need in result.needs.items() if name not in left_out]
-    needs.sort(key=lambda need: (need[0] in WAYS, -(need[1].needed or np.inf)))
+    needs.sort(key=lambda need: (need[0] in SHARING_RULES, -(need[1].needed or np.inf)))
     if not isinstance(result.simulator, WholeJobs):
         return [
             [TITLES[name], format_capacity(need.needed), format_capacity(need.enough)] for name, need in needs
@@ -285,7 +285,7 @@ def table_rows(result: ResourcePlan) -> list[list[str]]:
     # Omit the second column for pausable work: it uses a different standard and is not comparable.
     return [
         [f"if pausable: {TITLES[name]}", format_capacity(need.needed), ""]
-        if name in WAYS
+        if name in SHARING_RULES
         else [TITLES[name], format_capacity(need.needed), format_capacity(need.enough)]
         for name, need in needs
     ]

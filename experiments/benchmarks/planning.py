@@ -36,8 +36,8 @@ from _optimum import best_worth
 from camac_dra.planning.capacity import need_of
 from camac_dra.planning.inputs import EXAMPLES, Source, example_or_file, read_case
 from camac_dra.planning.learning import PAST
-from camac_dra.planning.queues import Work, play
-from camac_dra.planning.rules import POOL, WAYS
+from camac_dra.planning.queues import Work, simulate_queues
+from camac_dra.planning.rules import POOL, SHARING_RULES
 from camac_dra.planning.simulators import PausableWork, rounded_up
 from camac_dra.utils.command_line import run_command
 
@@ -73,11 +73,11 @@ def compute_scores(work: Work, held_out: int, capacities: np.ndarray) -> dict[st
     third = len(work.amounts) // THIRDS
     rotated = np.roll(work.amounts, -(held_out + 1) * third, axis=0)[: THIRDS * third]
     work = replace(work, amounts=rotated)  # the `learned` rule holds out the last third
-    rules = {name: WAYS[name].rule(work) for name in COMPARED}
+    rules = {name: SHARING_RULES[name].rule(work) for name in COMPARED}
     test_work = replace(work, amounts=rotated[-third:])
     units = capacities * work.wanted
     best = np.array([best_worth(test_work, capacity) for capacity in units])
-    return {name: 100.0 * play(test_work, rule, units).worth / best for name, rule in rules.items()}
+    return {name: 100.0 * simulate_queues(test_work, rule, units).worth / best for name, rule in rules.items()}
 
 
 def backtest_capacity(name: str) -> list[dict[str, Any]]:
@@ -93,8 +93,8 @@ def backtest_capacity(name: str) -> list[dict[str, Any]]:
         past = replace(work, amounts=work.amounts[:cut])
         last = replace(work, amounts=work.amounts[cut:])
         standard = PausableWork(past, case.step_seconds).standard(99.0)
-        enough = rounded_up(need_of(past, WAYS[POOL].rule(past), standard).enough, whole=False)
-        on_time = float(play(last, WAYS[POOL].rule(last), np.array([enough])).total_in_time[0])
+        enough = rounded_up(need_of(past, SHARING_RULES[POOL].rule(past), standard).enough, whole=False)
+        on_time = float(simulate_queues(last, SHARING_RULES[POOL].rule(last), np.array([enough])).total_in_time[0])
         growth = last.busiest_week / past.busiest_week - 1.0
         print(f"{Path(file or name).stem}, {resource}: {enough:g} units sufficed for the first two thirds.")
         print(f"  In the last third, {100 * on_time:.1f} % of the work was on time,", end=" ")
@@ -109,8 +109,8 @@ def time_all_rules(hours: int) -> float:
     """Return the CPU seconds needed to simulate all rules at 70 capacities, including learning."""
     work = generate_work(hours, AGENTS)
     started = time.process_time()
-    for way in WAYS.values():
-        play(work, way.rule(work), np.linspace(0.8, 2.0, 70) * work.wanted)
+    for way in SHARING_RULES.values():
+        simulate_queues(work, way.rule(work), np.linspace(0.8, 2.0, 70) * work.wanted)
     return time.process_time() - started
 
 

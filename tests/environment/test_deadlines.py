@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import heuristics_of
-from camac_dra.planning.queues import Work, play
-from camac_dra.planning.rules import WAYS
+from camac_dra.planning.queues import Work, simulate_queues
+from camac_dra.planning.rules import SHARING_RULES
 from camac_dra.utils.errors import ConfigurationError
 from tests.planning.test_queues import work_of
 
@@ -74,7 +74,7 @@ def test_each_baseline_matches_the_planning_simulator(rule: str, tmp_path: Path)
         work = work_of(seed, steps=30)
         units = 0.8 * work.wanted
         _, metrics = run_baseline(problem_of(work, units, tmp_path), rule)
-        expected = play(work, WAYS[rule].rule(work), np.array([units])).total_in_time[0]
+        expected = simulate_queues(work, SHARING_RULES[rule].rule(work), np.array([units])).total_in_time[0]
         assert 1.0 - metrics["lost_share"] == pytest.approx(expected)
         assert metrics["lost_share"] > 0.01
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from camac_dra.planning.queues import play
-from camac_dra.planning.rules import WAYS
+from camac_dra.planning.queues import simulate_queues
+from camac_dra.planning.rules import SHARING_RULES
 from experiments.benchmarks._optimum import best_worth
 from tests.planning.test_queues import work_of
 
@@ -22,9 +22,9 @@ def test_no_sharing_rule_exceeds_the_optimum() -> None:
         for units in work.wanted * np.array([0.7, 1.1]):
             best = best_worth(work, units)
             best_for_equal_values = best_worth(equal_values, units)
-            for factory in WAYS.values():
-                assert play(work, factory.rule(work), np.array([units])).worth[0] <= best + 1e-6
-            reached = play(equal_values, WAYS["least_slack"].rule(equal_values), np.array([units])).worth[0]
+            for factory in SHARING_RULES.values():
+                assert simulate_queues(work, factory.rule(work), np.array([units])).worth[0] <= best + 1e-6
+            reached = simulate_queues(equal_values, SHARING_RULES["least_slack"].rule(equal_values), np.array([units])).worth[0]
             np.testing.assert_allclose(reached, best_for_equal_values)
 
 
@@ -42,6 +42,6 @@ def test_learned_bids_are_near_optimal_on_held_out_data() -> None:
     held_out = replace(work, amounts=amounts[336:])
     units = work.wanted * np.array([0.9, 1.2])
     best = np.array([best_worth(held_out, capacity) for capacity in units])
-    share = {name: play(held_out, factory.rule(work), units).worth / best for name, factory in WAYS.items()}
+    share = {name: simulate_queues(held_out, factory.rule(work), units).worth / best for name, factory in SHARING_RULES.items()}
     assert share["learned"].min() >= 0.97
     assert share["learned"].mean() > max(share["least_slack"].mean(), share["worth_first"].mean())

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from camac_dra.planning import capacity, learning, queues
 from camac_dra.planning.capacity import ServiceLevel, need_of
 from camac_dra.planning.inputs import EXAMPLES, read_case
-from camac_dra.planning.queues import QueueOutcome, Work, play, share_in_time
-from camac_dra.planning.rules import FIXED_QUOTAS, WAYS
+from camac_dra.planning.queues import QueueOutcome, Work, simulate_queues, share_in_time
+from camac_dra.planning.rules import FIXED_QUOTAS, SHARING_RULES
 from tests.planning.by_age import in_time
 
-SIMPLE = [name for name in WAYS if name != "learned"]
+SIMPLE = [name for name in SHARING_RULES if name != "learned"]
 
 
 def work_of(seed: int, steps: int = 60, agents: int = 5) -> Work:
@@ -46,23 +46,23 @@ def assert_same(outcome: QueueOutcome, other: QueueOutcome) -> None:
 def test_simulating_several_steps_at_once_matches_single_stepping(rule: str) -> None:
     for seed in range(20):
         work = sparse_work(seed)
-        sharing_rule = WAYS[rule].rule(work)
+        sharing_rule = SHARING_RULES[rule].rule(work)
         capacities = np.array([0.0, 0.3 * work.wanted, work.wanted, 2.0, 5.0, 40.0])
-        outcome = play(work, sharing_rule, capacities)
+        outcome = simulate_queues(work, sharing_rule, capacities)
         assert_same(
-            outcome, play(work, sharing_rule, capacities, history=[])
+            outcome, simulate_queues(work, sharing_rule, capacities, history=[])
         )  # recording simulates every step
         assert outcome.total_in_time[3] == pytest.approx(in_time(work, rule, 2.0), abs=1e-9)
 
 
-@pytest.mark.parametrize("rule", WAYS)
+@pytest.mark.parametrize("rule", SHARING_RULES)
 def test_merging_equivalent_agents_preserves_the_on_time_share(rule: str) -> None:
     for seed in range(5):
         work = work_of(seed, steps=150, agents=20)
         work = replace(work, patience=np.where(work.patience > 2, 30, 2))
-        sharing_rule = WAYS[rule].rule(work)
+        sharing_rule = SHARING_RULES[rule].rule(work)
         capacities = work.wanted * np.array([0.5, 0.9, 1.2])
-        expected = play(work, sharing_rule, capacities).total_in_time
+        expected = simulate_queues(work, sharing_rule, capacities).total_in_time
         np.testing.assert_allclose(share_in_time(work, sharing_rule, capacities), expected, atol=1e-12)
 
 
@@ -77,19 +77,19 @@ def test_compiled_loop_resumes_correctly_between_calls() -> None:
         worth=np.tile(work.worth, repeats),
         team=np.tile(work.team, repeats),
     )
-    few = play(work, WAYS["least_slack"].rule(work), np.array([work.wanted]))
-    outcome = play(many, WAYS["least_slack"].rule(many), np.array([many.wanted]))
+    few = simulate_queues(work, SHARING_RULES["least_slack"].rule(work), np.array([work.wanted]))
+    outcome = simulate_queues(many, SHARING_RULES["least_slack"].rule(many), np.array([many.wanted]))
     np.testing.assert_allclose(outcome.waits / repeats, few.waits, atol=1e-6)
     np.testing.assert_allclose(outcome.overdue / repeats, few.overdue, atol=1e-6)
 
 
 def test_threaded_and_serial_simulations_give_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     work = work_of(0)
-    rule = WAYS["quotas_lent"].rule(work)
+    rule = SHARING_RULES["quotas_lent"].rule(work)
     capacities = work.wanted * np.linspace(0.5, 1.5, 9)
-    serial = play(work, rule, capacities)
+    serial = simulate_queues(work, rule, capacities)
     monkeypatch.setattr(queues, "_MIN_THREADED_SIZE", 0)
-    assert_same(play(work, rule, capacities), serial)
+    assert_same(simulate_queues(work, rule, capacities), serial)
 
 
 @pytest.mark.slow
@@ -97,7 +97,7 @@ def test_threaded_and_serial_simulations_give_the_same_results(monkeypatch: pyte
 def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cases = [(work, WAYS[rule].rule(work)) for work in map(work_of, range(4))]
+    cases = [(work, SHARING_RULES[rule].rule(work)) for work in map(work_of, range(4))]
     standard = ServiceLevel(0.95, np.array(0.5))
     bisected = [need_of(*case, standard) for case in cases]
     first = capacity._index_after_last_failure
@@ -108,7 +108,7 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
 
 
 def test_non_monotonic_search_returns_a_capacity_above_the_last_failure() -> None:
-    assert not WAYS["learned"].rule(work_of(0)).static
+    assert not SHARING_RULES["learned"].rule(work_of(0)).static
     assert (
         capacity._index_after_last_failure(
             np.arange(8.0), lambda units: units not in (0.0, 6.0), monotone=False
@@ -123,20 +123,20 @@ def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None
     for amounts in np.random.default_rng(0).integers(1, 30, (20, 3)) / 10.0:
         work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
         for rule in SIMPLE:
-            sharing_rule = WAYS[rule].rule(work)
+            sharing_rule = SHARING_RULES[rule].rule(work)
             need = need_of(work, sharing_rule, ServiceLevel(share, np.array(np.inf)))
             assert need.needed == pytest.approx(share * amounts.sum(), rel=1e-12)
-            assert not play(work, sharing_rule, np.array([work.today])).waits.any()
+            assert not simulate_queues(work, sharing_rule, np.array([work.today])).waits.any()
 
 
 def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent(monkeypatch: pytest.MonkeyPatch) -> None:
     work = replace(work_of(0, steps=3_000), patience=np.array([1, 200, 200, 30, 30]))
     units = work.wanted * np.array([0.7, 0.9, 1.0])
-    exact = WAYS["learned"].rule(work)
+    exact = SHARING_RULES["learned"].rule(work)
     monkeypatch.setattr(learning, "_MAX_GAINS", 0)
-    coarse = WAYS["learned"].rule(work)
+    coarse = SHARING_RULES["learned"].rule(work)
     assert (exact.hold, coarse.hold) == (1, 5)
-    assert (play(work, coarse, units).worth >= 0.99 * play(work, exact, units).worth).all()
+    assert (simulate_queues(work, coarse, units).worth >= 0.99 * simulate_queues(work, exact, units).worth).all()
 
 
 @pytest.mark.parametrize("rule", SIMPLE)
@@ -144,7 +144,7 @@ def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
     for seed in range(5):
         work = work_of(seed)
         capacities = work.wanted * np.array([0.5, 0.9, 1.2, 2.0])
-        shares = play(work, WAYS[rule].rule(work), capacities).total_in_time
+        shares = simulate_queues(work, SHARING_RULES[rule].rule(work), capacities).total_in_time
         expected = [in_time(work, rule, units) for units in capacities]
         np.testing.assert_allclose(shares, expected, atol=1e-9)
 
@@ -153,19 +153,19 @@ def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
 @pytest.mark.parametrize("rule", SIMPLE)
 def test_gpu_teams_capacity_is_accurate_to_one_per_cent(rule: str) -> None:
     work = read_case(EXAMPLES["gpu_teams"]).work["gpus"]
-    needed = need_of(work, WAYS[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))).needed
+    needed = need_of(work, SHARING_RULES[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))).needed
     assert needed is not None
     assert in_time(work, rule, 0.99 * needed) < 0.99 <= in_time(work, rule, 1.01 * needed)
 
 
 @pytest.mark.slow
-@given(st.integers(0, 10_000), st.sampled_from(list(WAYS)), st.booleans())
+@given(st.integers(0, 10_000), st.sampled_from(list(SHARING_RULES)), st.booleans())
 def test_served_late_waiting_and_lost_shares_sum_to_one(seed: int, rule: str, idle: bool) -> None:
     work = work_of(seed, steps=20)
     if idle:
         work.quotas[0] = 0.0
     capacities = work.wanted * np.array([0.1, 0.8, 3.0])
-    shares = play(work, WAYS[rule].rule(work), capacities).shares()
+    shares = simulate_queues(work, SHARING_RULES[rule].rule(work), capacities).shares()
     np.testing.assert_allclose(sum(shares.values()), 1.0)
     assert all((share > -1e-12).all() for share in shares.values())
     used = (shares["served"] + shares["late"]) * work.amounts.sum()
@@ -177,13 +177,13 @@ def test_three_hour_example_matches_a_manual_calculation() -> None:
     """Two agents request 3 and 1 units from a capacity of 2; only the second can wait an hour."""
     amounts = np.array([[3.0, 1.0], [0.0, 0.0], [0.0, 0.0]])
     work = Work(amounts, np.array([1, 2]), np.ones(2), np.array([0, 1]), np.array([1.0, 1.0]))
-    pool = play(work, WAYS["least_slack"].rule(work), np.array([2.0]))
+    pool = simulate_queues(work, SHARING_RULES["least_slack"].rule(work), np.array([2.0]))
     assert pool.overdue[0, 0].tolist() == [1.0, 0.0]
     assert pool.waits[0, 0].tolist() == [1.0, 1.0]  # one unit is late by an hour, one waits for an hour
     history: list[tuple[np.ndarray, np.ndarray]] = []
-    play(work, WAYS["least_slack"].rule(work), np.array([2.0, 3.5, 4.0]), history)
+    simulate_queues(work, SHARING_RULES["least_slack"].rule(work), np.array([2.0, 3.5, 4.0]), history)
     assert history[0][1].tolist() == [0, 1, 2]  # the cut hits urgent work, deferrable work, or no work
-    fixed = play(work, WAYS[FIXED_QUOTAS].rule(work), np.array([2.0]))
+    fixed = simulate_queues(work, SHARING_RULES[FIXED_QUOTAS].rule(work), np.array([2.0]))
     assert fixed.overdue[0, 0].tolist() == [2.0, 0.0]
     assert fixed.waits[0, 0].tolist() == [3.0, 0.0]  # 2 after the first hour, 1 after the second
 
@@ -191,7 +191,7 @@ def test_three_hour_example_matches_a_manual_calculation() -> None:
 def test_recommended_capacity_covers_the_busiest_week_despite_long_deadlines() -> None:
     amounts = np.concatenate([np.full((20, 1), 2.0), np.full((20, 1), 6.0)])
     work = Work(amounts, np.array([100]), np.ones(1), np.zeros(1, int), np.array([6.0]), steps_in_week=20)
-    rule = WAYS["least_slack"].rule(work)
+    rule = SHARING_RULES["least_slack"].rule(work)
     need = need_of(work, rule, ServiceLevel(1.0, np.full((2, 1), 1000.0)))
     assert need.needed == pytest.approx(160.0 / 139.0, rel=0.01)  # the table's 40 steps, and 99 more
     assert need.enough == pytest.approx(6.0)
