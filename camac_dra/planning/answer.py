@@ -11,7 +11,7 @@ import numpy as np
 
 from camac_dra.planning.capacity import Need
 from camac_dra.planning.inputs import YEAR, Case
-from camac_dra.planning.learning import PAST
+from camac_dra.planning.learning import TRAINING_FRACTION
 from camac_dra.planning.progress import StageProgress
 from camac_dra.planning.queues import TINY, QueueOutcome, Work, simulate_queues
 from camac_dra.planning.rules import SHARING_RULES
@@ -151,7 +151,7 @@ def plan_resource(
     """
     periods_per_year = _billing_periods_per_year(case, resource, question)
     pausable = PausableWork(case.work[resource], case.step_seconds)
-    simulator = WholeJobs(case.jobs[resource], case.guessed) if case.jobs else pausable
+    simulator = WholeJobs(case.jobs[resource], case.quotas_guessed) if case.jobs else pausable
     needs, value_share_if_scarce = _compare_sharing_rules(pausable, question, progress)
     standard = simulator.standard(question.in_time)
     for rule in (JOBS_POOL, JOBS_FIXED) if case.jobs else ():
@@ -172,13 +172,13 @@ def plan_resource(
         growth_percent,
         _capacity_after_growth(simulator, need, enough, growth_percent),
         enough_by_deadline,
-        scarce_capacity=_held_out_work(pausable.work).wanted,
+        scarce_capacity=_held_out_work(pausable.work).mean_demand,
         value_share_if_scarce=value_share_if_scarce,
         current_outcome=simulator.current_outcome,
         pooled_outcome=simulator.outcome(simulator.pool, np.array([enough])),
         reduced_outcome=simulator.outcome(simulator.pool, np.array([_reduce_capacity(simulator, need)])),
         saved=saved,
-        cheapest=_find_cheapest_capacity(simulator, pausable.work.wanted, question, periods_per_year),
+        cheapest=_find_cheapest_capacity(simulator, pausable.work.mean_demand, question, periods_per_year),
     )
 
 
@@ -219,7 +219,7 @@ def _compare_sharing_rules(
         rule = pausable.rule(name)
         if rule.identity not in by_identity:
             need = pausable.need(name, pausable.standard(question.in_time))
-            done = simulate_queues(recent, rule, np.array([recent.wanted])).worth[0]
+            done = simulate_queues(recent, rule, np.array([recent.mean_demand])).worth[0]
             by_identity[rule.identity] = need, float(done) / worth
         needs[name], value_share_if_scarce[name] = by_identity[rule.identity]
     return needs, value_share_if_scarce
@@ -227,7 +227,7 @@ def _compare_sharing_rules(
 
 def _held_out_work(work: Work) -> Work:
     """Return the last third of the workload, which is held out from bid learning."""
-    return replace(work, amounts=work.amounts[round(PAST * len(work.amounts)) :])
+    return replace(work, amounts=work.amounts[round(TRAINING_FRACTION * len(work.amounts)) :])
 
 
 def _capacity_by_deadline(

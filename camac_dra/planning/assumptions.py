@@ -15,7 +15,7 @@ def assumptions(case: Case, source: Source, question: Question) -> list[str]:
     if all(is_money(case, resource) for resource in case.work):
         return list(_budget_assumptions(case, source))
     sentences = [_deadline_assumption(case, source)]
-    if case.guessed:
+    if case.quotas_guessed:
         sentences.append(
             "Each team's current quota is assumed to be its peak demand, unless you pass --quotas."
         )
@@ -41,7 +41,7 @@ def _budget_assumptions(case: Case, source: Source) -> Iterator[str]:
         yield "Spending cannot be deferred: it occurs in the time step that the table shows."
     else:
         yield f"How long spending can be deferred: {source.patience}."
-    if case.guessed:
+    if case.quotas_guessed:
         yield "Each team's current budget is assumed to be its peak spending, unless you pass --quotas."
 
 

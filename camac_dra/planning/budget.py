@@ -17,7 +17,7 @@ def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
     """Return the budget headline (one or two lines) and the clause that completes its sentence."""
     single_team = len(case.teams) == 1
     clause = "to cover this spending" if single_team else "if all teams share it"
-    if not case.guessed:
+    if not case.quotas_guessed:
         have = f"Your budgets add up to {format_amount(case, result.resource, result.today)}."
         need = "You need {}" if result.enough > result.today else "{} is enough"
         return [have, need.format(format_number(result.enough))], clause
@@ -29,7 +29,7 @@ def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
 def budget_cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
     """Return the sentence that defines a sufficient budget."""
     spending = "each week's spending" if case.step_seconds else "the spending"
-    mean = format_number(result.work.wanted)
+    mean = format_number(result.work.mean_demand)
     return [
         f"A budget is enough if it covers at least {question.in_time:g} % of {spending}. Unspent money does "
         f"not carry over. Spending averages {mean} and peaks at {format_number(result.peak)}."

@@ -49,7 +49,7 @@ class ServiceLevel:
         return np.asarray(self.is_share_sufficient(outcome.in_time).all(axis=1) & waits_acceptable)
 
 
-def need_of(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
+def required_capacity(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
     """Return the minimum capacities at which a rule meets the service level, to within a few tenths of 1 %.
 
     A capacity below the busiest week's mean demand is never enough, whatever the deadline: the queue would

@@ -65,7 +65,7 @@ class Case:
     teams: Sequence[str]
     step_seconds: float | None  # None if the step length is unknown or varies
     period: str  # the date range
-    guessed: bool  # whether the quotas default to each team's peak demand
+    quotas_guessed: bool  # whether the quotas default to each team's peak demand
     notes: Sequence[str]  # lines that describe how the table and the quotas were interpreted
     units: Mapping[str, Unit]  # by resource; applies to both work and quotas
     jobs: Mapping[str, Jobs]  # by resource; empty unless the table is a job log
@@ -226,7 +226,7 @@ def build_case(demand: Demand, source: Source) -> Case:
         teams,
         demand.step_seconds,
         period=" to ".join(time.partition("T")[0] for time in demand.period),
-        guessed=not workload.quotas,
+        quotas_guessed=not workload.quotas,
         notes=[*demand.notes, *workload.notes],
         units=dict(zip(demand.resources, units, strict=True)),
         jobs=jobs,

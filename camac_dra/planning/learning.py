@@ -24,7 +24,7 @@ _CAPACITIES = np.geomspace(0.6, 1.7, 12)  # multiples of mean demand, simulated 
 _ITERATIONS = 8
 _MAX_GAINS = 1e8  # largest T x V x P learned at full resolution; run time grows with this product
 _COARSE_PATIENCE = 48  # longest deadline after coarsening, in steps
-PAST = 2.0 / 3.0  # fraction of the table used for learning; the rest is held out
+TRAINING_FRACTION = 2.0 / 3.0  # fraction of the table used for learning; the rest is held out
 
 
 def learn_bidding_rule(work: Work) -> Rule:
@@ -35,7 +35,7 @@ def learn_bidding_rule(work: Work) -> Rule:
     longest = int(work.patience.max())
     size = len(work.amounts) * len(np.unique(work.worth)) * longest
     hold = 1 if size <= _MAX_GAINS else math.ceil(longest / _COARSE_PATIENCE)
-    training = replace(work, amounts=work.amounts[: max(1, round(PAST * len(work.amounts)))])
+    training = replace(work, amounts=work.amounts[: max(1, round(TRAINING_FRACTION * len(work.amounts)))])
     gains = _learn_gains(training if hold == 1 else _coarsen(training, hold))
     return Rule(_order_by_bid(work, np.repeat(gains, hold, axis=2)), hold=hold)
 
@@ -51,7 +51,7 @@ def _learn_gains(training: Work) -> np.ndarray:
     """Learn the expected gain from delaying work by one step, for each load, value and slack (X, V, P)."""
     values = np.unique(training.worth)  # (V,)
     longest = int(training.patience.max())
-    capacities = training.wanted * _CAPACITIES
+    capacities = training.mean_demand * _CAPACITIES
     # Start from the optimistic estimate that nearly all waiting work is served later.
     gains = np.tile(values[:, None] * 0.9 ** (1.0 / np.arange(1, longest + 1)), (len(_LOADS) + 1, 1, 1))
     gains[..., 0] = 0.0

@@ -43,7 +43,7 @@ def _key_figures(case: Case, result: ResourcePlan, question: Question) -> Iterat
         yield format_number(result.enough), f"{name} is enough"
         yield format_number(result.enough_after_growth), f"is enough with {growth:g} % more spending"
         return
-    if case.guessed or saved <= 0.0:
+    if case.quotas_guessed or saved <= 0.0:
         yield format_number(result.enough), f"{name} are enough{' in one pool' * (len(case.teams) > 1)}"
     else:
         yield format_number(saved), f"fewer {name}, {100.0 * saved / result.today:.0f} % of what you have"
@@ -73,7 +73,7 @@ def _sections(case: Case, result: ResourcePlan, question: Question, picture: str
     headings = ("sharing rule", *table_headings(case, result, question))
     table = PageTable(f"{name} needed", headings, table_rows(result), TITLES[result.simulator.pool])
     yield PageSection(heading, [words], _curves(case, result, picture), table)
-    if not (case.guessed or single_team):
+    if not (case.quotas_guessed or single_team):
         yield _wait_section(case, result)
 
 
@@ -85,7 +85,7 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
     # A mark further to the right would squeeze the curves against the left edge.
     if result.today <= _MAX_PLOTTED_MULTIPLE * result.enough:
         marks.append(
-            (result.today, f"{format_number(result.today)} {'unshared' if case.guessed else 'today'}", BASELINE_SERIES)
+            (result.today, f"{format_number(result.today)} {'unshared' if case.quotas_guessed else 'today'}", BASELINE_SERIES)
         )
     else:
         marks.append((2.0 * result.enough, format_number(2.0 * result.enough), OTHER_SERIES))

@@ -74,7 +74,7 @@ class Work:
         return float(self.quotas.sum())
 
     @property
-    def wanted(self) -> float:
+    def mean_demand(self) -> float:
         """Mean demand per step."""
         return float(self.totals.mean())
 

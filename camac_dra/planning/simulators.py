@@ -8,7 +8,7 @@ from functools import cached_property
 
 import numpy as np
 
-from camac_dra.planning.capacity import Need, ServiceLevel, need_of
+from camac_dra.planning.capacity import Need, ServiceLevel, required_capacity
 from camac_dra.planning.queues import QueueOutcome, Rule, Work, simulate_queues, share_in_time
 from camac_dra.planning.rules import FIXED_QUOTAS, POOL, SHARING_RULES
 from camac_dra.planning.whole_jobs import Jobs, replay, required_job_capacity, round_up_until_sufficient
@@ -70,11 +70,11 @@ class PausableWork:
 
     def need(self, rule: str, standard: ServiceLevel) -> Need:
         """Return the capacity that a rule requires."""
-        return need_of(self.work, self.rule(rule), standard)
+        return required_capacity(self.work, self.rule(rule), standard)
 
     def rounded(self, units: float | None) -> float:
         """Round a capacity up; the result is an integer if all quotas are integers."""
-        return rounded_up(units, whole=_are_integers(self.work.quotas))
+        return round_up_capacity(units, whole=_are_integers(self.work.quotas))
 
     def recommended(self, need: Need, standard: ServiceLevel) -> float:
         """Return the recommended pool capacity: ``need.enough``, rounded up."""
@@ -100,7 +100,7 @@ class WholeJobs:
     """Jobs that keep their units from start to end: first come, first served, with EASY backfilling."""
 
     jobs: Jobs
-    guessed: bool  # whether the quotas are guessed, which leaves no current waits to compare with
+    quotas_guessed: bool  # whether the quotas are guessed, which leaves no current waits to compare with
 
     pool = JOBS_POOL
     fixed = JOBS_FIXED
@@ -123,7 +123,7 @@ class WholeJobs:
     @property
     def extra_wait(self) -> float:
         """Allowed increase in a team's mean wait over today's, in steps."""
-        if self.guessed:
+        if self.quotas_guessed:
             return math.inf
         return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE
 
@@ -150,7 +150,7 @@ class WholeJobs:
 
     def rounded(self, units: float | None) -> float:
         """Round a capacity up; the result is an integer if all job sizes are integers."""
-        return rounded_up(units, self.whole)
+        return round_up_capacity(units, self.whole)
 
     def recommended(self, need: Need, standard: ServiceLevel) -> float:
         """Return the recommended pool capacity, rounded up and verified by a replay."""
@@ -177,7 +177,7 @@ class WholeJobs:
 Simulator = PausableWork | WholeJobs
 
 
-def rounded_up(units: float | None, whole: bool) -> float:
+def round_up_capacity(units: float | None, whole: bool) -> float:
     """Round a capacity up to two or three significant digits, and to an integer if ``whole``."""
     if not units or math.isinf(units):
         return math.inf if units is None else units

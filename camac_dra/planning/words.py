@@ -55,14 +55,14 @@ def _capacity_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str
     enough = f"{format_number(result.enough)}{format_rate(case, result.resource, result.enough)}"
     verb = "is" if result.enough == 1.0 else "are"
     clause = _sharing_clause(case, result)
-    if case.guessed:
+    if case.quotas_guessed:
         if len(case.teams) > 1:
             clause += f". Sizing each team for its own peak would take {have}"
         return [f"{format_amount(case, result.resource, result.enough)} {verb} enough"], clause
     you_have = f"You have {format_amount(case, result.resource, result.today)}."
     if result.enough >= result.today:
-        if result.today < result.work.wanted:
-            mean = format_number(result.work.wanted)
+        if result.today < result.work.mean_demand:
+            mean = format_number(result.work.mean_demand)
             clause += f". Average demand is {mean}, so with {have} the queue keeps growing"
         need = "You need them all" if result.enough == result.today else f"You need {enough}"
         return [you_have, need], clause
@@ -144,7 +144,7 @@ def cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
         _define_enough(case, result, question),
         *_explain_binding_target(case, result, question),
     ]
-    if case.guessed and len(case.teams) > 1:
+    if case.quotas_guessed and len(case.teams) > 1:
         sentences.append("To see how much sharing saves, pass each team's current quota with --quotas.")
     if len(set(result.enough_by_deadline.values())) > 1:
         capacities = [f"{format_number(units)} {when}" for when, units in result.enough_by_deadline.items()]
@@ -201,7 +201,7 @@ def _service_order_note(case: Case, result: ResourcePlan) -> list[str]:
 
 def _capped_demand_warning(case: Case, result: ResourcePlan) -> list[str]:
     """Return a warning if the table seems to record usage capped by the quotas, rather than true demand."""
-    if case.guessed:
+    if case.quotas_guessed:
         return []
     work = result.work
     full = np.zeros(len(work.quotas))  # share of the steps
@@ -225,7 +225,7 @@ def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
     verb = "starts" if case.jobs else "is"
     means = f"Enough means that {question.in_time:g} % of {work} {verb} on time"
     if len(case.teams) > 1 and math.isfinite(result.simulator.extra_wait):
-        than = "it would with a quota equal to its peak" if case.guessed else "today"
+        than = "it would with a quota equal to its peak" if case.quotas_guessed else "today"
         means += (
             f", and no team waits over {format_wait(result.simulator.extra_wait, case)} longer than {than}"
         )

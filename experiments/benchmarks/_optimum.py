@@ -8,7 +8,7 @@ from camac_dra.environment.allocation.deadlines import max_waiting
 from camac_dra.planning.queues import Work
 
 
-def best_worth(work: Work, capacity: float) -> float:
+def optimal_value(work: Work, capacity: float) -> float:
     """Return the maximum value of on-time work, an upper bound for every sharing rule.
 
     Raises:

@@ -31,14 +31,14 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
-from _optimum import best_worth
+from _optimum import optimal_value
 
-from camac_dra.planning.capacity import need_of
+from camac_dra.planning.capacity import required_capacity
 from camac_dra.planning.inputs import EXAMPLES, Source, example_or_file, read_case
-from camac_dra.planning.learning import PAST
+from camac_dra.planning.learning import TRAINING_FRACTION
 from camac_dra.planning.queues import Work, simulate_queues
 from camac_dra.planning.rules import POOL, SHARING_RULES
-from camac_dra.planning.simulators import PausableWork, rounded_up
+from camac_dra.planning.simulators import PausableWork, round_up_capacity
 from camac_dra.utils.command_line import run_command
 
 CAPACITIES = np.array([0.9, 1.0, 1.1, 1.2, 1.4, 1.7])  # multiples of the mean demand
@@ -75,8 +75,8 @@ def compute_scores(work: Work, held_out: int, capacities: np.ndarray) -> dict[st
     work = replace(work, amounts=rotated)  # the `learned` rule holds out the last third
     rules = {name: SHARING_RULES[name].rule(work) for name in COMPARED}
     test_work = replace(work, amounts=rotated[-third:])
-    units = capacities * work.wanted
-    best = np.array([best_worth(test_work, capacity) for capacity in units])
+    units = capacities * work.mean_demand
+    best = np.array([optimal_value(test_work, capacity) for capacity in units])
     return {name: 100.0 * simulate_queues(test_work, rule, units).worth / best for name, rule in rules.items()}
 
 
@@ -89,11 +89,11 @@ def backtest_capacity(name: str) -> list[dict[str, Any]]:
     case = read_case(example_or_file(Source(file or name, patience=patience if file else None)))
     rows = []
     for resource, work in case.work.items():
-        cut = round(PAST * len(work.amounts))
+        cut = round(TRAINING_FRACTION * len(work.amounts))
         past = replace(work, amounts=work.amounts[:cut])
         last = replace(work, amounts=work.amounts[cut:])
         standard = PausableWork(past, case.step_seconds).standard(99.0)
-        enough = rounded_up(need_of(past, SHARING_RULES[POOL].rule(past), standard).enough, whole=False)
+        enough = round_up_capacity(required_capacity(past, SHARING_RULES[POOL].rule(past), standard).enough, whole=False)
         on_time = float(simulate_queues(last, SHARING_RULES[POOL].rule(last), np.array([enough])).total_in_time[0])
         growth = last.busiest_week / past.busiest_week - 1.0
         print(f"{Path(file or name).stem}, {resource}: {enough:g} units sufficed for the first two thirds.")
@@ -110,7 +110,7 @@ def time_all_rules(hours: int) -> float:
     work = generate_work(hours, AGENTS)
     started = time.process_time()
     for way in SHARING_RULES.values():
-        simulate_queues(work, way.rule(work), np.linspace(0.8, 2.0, 70) * work.wanted)
+        simulate_queues(work, way.rule(work), np.linspace(0.8, 2.0, 70) * work.mean_demand)
     return time.process_time() - started
 
 

@@ -76,7 +76,7 @@ def compare(path: Path, patience: str) -> Comparison:
     if not case.jobs:
         raise SystemExit(f"{path.name}: is not a job log with submission times and runtimes")
     resource, jobs = next(iter(case.jobs.items()))
-    whole = search(WholeJobs(jobs, case.guessed))
+    whole = search(WholeJobs(jobs, case.quotas_guessed))
     pausable = search(PausableWork(case.work[resource], case.step_seconds))
     return Comparison(len(jobs.submit), whole, pausable, reading_seconds)
 

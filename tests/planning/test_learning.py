@@ -9,7 +9,7 @@ import pytest
 
 from camac_dra.planning.queues import simulate_queues
 from camac_dra.planning.rules import SHARING_RULES
-from experiments.benchmarks._optimum import best_worth
+from experiments.benchmarks._optimum import optimal_value
 from tests.planning.test_queues import work_of
 
 
@@ -19,9 +19,9 @@ def test_no_sharing_rule_exceeds_the_optimum() -> None:
     for seed in range(5):
         work = work_of(seed, steps=30)
         equal_values = replace(work, worth=np.ones(5))
-        for units in work.wanted * np.array([0.7, 1.1]):
-            best = best_worth(work, units)
-            best_for_equal_values = best_worth(equal_values, units)
+        for units in work.mean_demand * np.array([0.7, 1.1]):
+            best = optimal_value(work, units)
+            best_for_equal_values = optimal_value(equal_values, units)
             for factory in SHARING_RULES.values():
                 assert simulate_queues(work, factory.rule(work), np.array([units])).worth[0] <= best + 1e-6
             reached = simulate_queues(equal_values, SHARING_RULES["least_slack"].rule(equal_values), np.array([units])).worth[0]
@@ -40,8 +40,8 @@ def test_learned_bids_are_near_optimal_on_held_out_data() -> None:
         worth=np.array([1.0, 1.0, 2.0, 2.0, 4.0, 4.0]),
     )
     held_out = replace(work, amounts=amounts[336:])
-    units = work.wanted * np.array([0.9, 1.2])
-    best = np.array([best_worth(held_out, capacity) for capacity in units])
+    units = work.mean_demand * np.array([0.9, 1.2])
+    best = np.array([optimal_value(held_out, capacity) for capacity in units])
     share = {name: simulate_queues(held_out, factory.rule(work), units).worth / best for name, factory in SHARING_RULES.items()}
     assert share["learned"].min() >= 0.97
     assert share["learned"].mean() > max(share["least_slack"].mean(), share["worth_first"].mean())

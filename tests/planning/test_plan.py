@@ -135,7 +135,7 @@ def test_quotas_may_be_a_column_of_the_table(tmp_path: Path) -> None:
     case = make_plan(str(path), quotas="has").case
     assert list(case.work) == ["gpus"]
     assert case.work["gpus"].quotas.tolist() == [5.0, 7.0]
-    assert not case.guessed
+    assert not case.quotas_guessed
 
 
 @pytest.mark.parametrize("name", ["has", "GPUs", "units"])

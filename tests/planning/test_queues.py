@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from camac_dra.planning import capacity, learning, queues
-from camac_dra.planning.capacity import ServiceLevel, need_of
+from camac_dra.planning.capacity import ServiceLevel, required_capacity
 from camac_dra.planning.inputs import EXAMPLES, read_case
 from camac_dra.planning.queues import QueueOutcome, Work, simulate_queues, share_in_time
 from camac_dra.planning.rules import FIXED_QUOTAS, SHARING_RULES
@@ -47,7 +47,7 @@ def test_simulating_several_steps_at_once_matches_single_stepping(rule: str) -> 
     for seed in range(20):
         work = sparse_work(seed)
         sharing_rule = SHARING_RULES[rule].rule(work)
-        capacities = np.array([0.0, 0.3 * work.wanted, work.wanted, 2.0, 5.0, 40.0])
+        capacities = np.array([0.0, 0.3 * work.mean_demand, work.mean_demand, 2.0, 5.0, 40.0])
         outcome = simulate_queues(work, sharing_rule, capacities)
         assert_same(
             outcome, simulate_queues(work, sharing_rule, capacities, history=[])
@@ -61,7 +61,7 @@ def test_merging_equivalent_agents_preserves_the_on_time_share(rule: str) -> Non
         work = work_of(seed, steps=150, agents=20)
         work = replace(work, patience=np.where(work.patience > 2, 30, 2))
         sharing_rule = SHARING_RULES[rule].rule(work)
-        capacities = work.wanted * np.array([0.5, 0.9, 1.2])
+        capacities = work.mean_demand * np.array([0.5, 0.9, 1.2])
         expected = simulate_queues(work, sharing_rule, capacities).total_in_time
         np.testing.assert_allclose(share_in_time(work, sharing_rule, capacities), expected, atol=1e-12)
 
@@ -77,8 +77,8 @@ def test_compiled_loop_resumes_correctly_between_calls() -> None:
         worth=np.tile(work.worth, repeats),
         team=np.tile(work.team, repeats),
     )
-    few = simulate_queues(work, SHARING_RULES["least_slack"].rule(work), np.array([work.wanted]))
-    outcome = simulate_queues(many, SHARING_RULES["least_slack"].rule(many), np.array([many.wanted]))
+    few = simulate_queues(work, SHARING_RULES["least_slack"].rule(work), np.array([work.mean_demand]))
+    outcome = simulate_queues(many, SHARING_RULES["least_slack"].rule(many), np.array([many.mean_demand]))
     np.testing.assert_allclose(outcome.waits / repeats, few.waits, atol=1e-6)
     np.testing.assert_allclose(outcome.overdue / repeats, few.overdue, atol=1e-6)
 
@@ -86,7 +86,7 @@ def test_compiled_loop_resumes_correctly_between_calls() -> None:
 def test_threaded_and_serial_simulations_give_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     work = work_of(0)
     rule = SHARING_RULES["quotas_lent"].rule(work)
-    capacities = work.wanted * np.linspace(0.5, 1.5, 9)
+    capacities = work.mean_demand * np.linspace(0.5, 1.5, 9)
     serial = simulate_queues(work, rule, capacities)
     monkeypatch.setattr(queues, "_MIN_THREADED_SIZE", 0)
     assert_same(simulate_queues(work, rule, capacities), serial)
@@ -99,12 +99,12 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
 ) -> None:
     cases = [(work, SHARING_RULES[rule].rule(work)) for work in map(work_of, range(4))]
     standard = ServiceLevel(0.95, np.array(0.5))
-    bisected = [need_of(*case, standard) for case in cases]
+    bisected = [required_capacity(*case, standard) for case in cases]
     first = capacity._index_after_last_failure
     monkeypatch.setattr(
         capacity, "_index_after_last_failure", lambda grid, passes, _: first(grid, passes, False)
     )
-    assert [need_of(*case, standard) for case in cases] == bisected
+    assert [required_capacity(*case, standard) for case in cases] == bisected
 
 
 def test_non_monotonic_search_returns_a_capacity_above_the_last_failure() -> None:
@@ -124,14 +124,14 @@ def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None
         work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
         for rule in SIMPLE:
             sharing_rule = SHARING_RULES[rule].rule(work)
-            need = need_of(work, sharing_rule, ServiceLevel(share, np.array(np.inf)))
+            need = required_capacity(work, sharing_rule, ServiceLevel(share, np.array(np.inf)))
             assert need.needed == pytest.approx(share * amounts.sum(), rel=1e-12)
             assert not simulate_queues(work, sharing_rule, np.array([work.today])).waits.any()
 
 
 def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent(monkeypatch: pytest.MonkeyPatch) -> None:
     work = replace(work_of(0, steps=3_000), patience=np.array([1, 200, 200, 30, 30]))
-    units = work.wanted * np.array([0.7, 0.9, 1.0])
+    units = work.mean_demand * np.array([0.7, 0.9, 1.0])
     exact = SHARING_RULES["learned"].rule(work)
     monkeypatch.setattr(learning, "_MAX_GAINS", 0)
     coarse = SHARING_RULES["learned"].rule(work)
@@ -143,7 +143,7 @@ def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent(monkeypatch: py
 def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
     for seed in range(5):
         work = work_of(seed)
-        capacities = work.wanted * np.array([0.5, 0.9, 1.2, 2.0])
+        capacities = work.mean_demand * np.array([0.5, 0.9, 1.2, 2.0])
         shares = simulate_queues(work, SHARING_RULES[rule].rule(work), capacities).total_in_time
         expected = [in_time(work, rule, units) for units in capacities]
         np.testing.assert_allclose(shares, expected, atol=1e-9)
@@ -153,7 +153,7 @@ def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
 @pytest.mark.parametrize("rule", SIMPLE)
 def test_gpu_teams_capacity_is_accurate_to_one_per_cent(rule: str) -> None:
     work = read_case(EXAMPLES["gpu_teams"]).work["gpus"]
-    needed = need_of(work, SHARING_RULES[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))).needed
+    needed = required_capacity(work, SHARING_RULES[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))).needed
     assert needed is not None
     assert in_time(work, rule, 0.99 * needed) < 0.99 <= in_time(work, rule, 1.01 * needed)
 
@@ -164,7 +164,7 @@ def test_served_late_waiting_and_lost_shares_sum_to_one(seed: int, rule: str, id
     work = work_of(seed, steps=20)
     if idle:
         work.quotas[0] = 0.0
-    capacities = work.wanted * np.array([0.1, 0.8, 3.0])
+    capacities = work.mean_demand * np.array([0.1, 0.8, 3.0])
     shares = simulate_queues(work, SHARING_RULES[rule].rule(work), capacities).shares()
     np.testing.assert_allclose(sum(shares.values()), 1.0)
     assert all((share > -1e-12).all() for share in shares.values())
@@ -192,6 +192,6 @@ def test_recommended_capacity_covers_the_busiest_week_despite_long_deadlines() -
     amounts = np.concatenate([np.full((20, 1), 2.0), np.full((20, 1), 6.0)])
     work = Work(amounts, np.array([100]), np.ones(1), np.zeros(1, int), np.array([6.0]), steps_in_week=20)
     rule = SHARING_RULES["least_slack"].rule(work)
-    need = need_of(work, rule, ServiceLevel(1.0, np.full((2, 1), 1000.0)))
+    need = required_capacity(work, rule, ServiceLevel(1.0, np.full((2, 1), 1000.0)))
     assert need.needed == pytest.approx(160.0 / 139.0, rel=0.01)  # the table's 40 steps, and 99 more
     assert need.enough == pytest.approx(6.0)
