@@ -7,16 +7,16 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from camac_dra.planning.derived_settings import costs_for, schedule_for
+from camac_dra.planning.derived_settings import derive_costs, derive_schedule
 from camac_dra.planning.inputs import (
     EXAMPLE_ZONES,
-    Known,
+    WorkloadOptions,
     Source,
-    columns_of,
-    deadlines_of,
-    example_or_file,
-    known_of,
-    settings_of,
+    column_selection,
+    deadlines_in_seconds,
+    resolve_example,
+    parse_workload_options,
+    environment_settings,
 )
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.configuration import CORRECTIONS, Derived, NewFiles, close_calls, read_and_ask
@@ -48,14 +48,14 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     """
     columns = Columns(**{field.name: options.get(field.name) for field in fields(Columns)})
     requested = Source(options["file"], columns, options["quotas"], options["patience"], options["worth"])
-    source = example_or_file(requested)
+    source = resolve_example(requested)
     _check_options(options, source)
     new_files = NewFiles.of(Path(requested.file), options["output"], priced=options["price"] is not None)
     path = Path(source.file)
     if ask is None:
-        demand = read_demand(path, columns_of(source), deadlines=deadlines_of(source))
+        demand = read_demand(path, column_selection(source), deadlines=deadlines_in_seconds(source))
     else:
-        demand = read_and_ask(path, columns_of(source), ask, deadlines_of(source))
+        demand = read_and_ask(path, column_selection(source), ask, deadlines_in_seconds(source))
     zone = options["timezone"]
     if zone is None and source is not requested:
         zone = EXAMPLE_ZONES[requested.file]
@@ -64,11 +64,11 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
         )
     if zone is not None:
         demand = in_zone(demand, zone)
-    known = known_of(demand, source)
-    settings = settings_of(demand, source, known)
+    known = parse_workload_options(demand, source)
+    settings = environment_settings(demand, source, known)
     derived = _derive(demand, source, known, options, zone)
     new_files.write(demand, path, settings, derived)
-    arguments = source.said()
+    arguments = source.to_arguments()
     for name in (*_PRICE_OPTIONS, "timezone"):
         arguments += [] if options[name] is None else [f"--{name}", options[name]]
     lines = [*demand.notes, *known.notes]
@@ -109,13 +109,13 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
 
 
 def _derive(
-    demand: Demand, source: Source, known: Known, options: Mapping[str, Any], zone: str | None
+    demand: Demand, source: Source, known: WorkloadOptions, options: Mapping[str, Any], zone: str | None
 ) -> Derived:
     """Return the prices, aligned with the demand's time steps, and the settings derived from the options."""
     if source.patience is None:
         return Derived(timezone=zone)
     patience = int(known.patience.max())
-    schedule = schedule_for(demand, patience)
+    schedule = derive_schedule(demand, patience)
     trace_zone = zone or fixed_zone(demand.utc_offset)  # the trace itself has no offsets
     if options["price"] is None:
         return Derived(schedule, timezone=trace_zone)
@@ -133,4 +133,4 @@ def _derive(
         options["price"], options["price_column"], options["price_time"], options["decimal"]
     )
     prices = align_prices(read_prices(reading, demand.resources), demand, zone)
-    return Derived(schedule, prices, costs_for(demand, prices, known.worth), trace_zone)
+    return Derived(schedule, prices, derive_costs(demand, prices, known.worth), trace_zone)

@@ -23,7 +23,7 @@ _LOSS_COST = 9  # including the forgone value, late work costs ten times the mea
 _MIN_LATE_COST_RATIO = 2.0  # minimum cost of late work, as a multiple of the highest price
 
 
-def schedule_for(demand: Demand, patience: int) -> Schedule:
+def derive_schedule(demand: Demand, patience: int) -> Schedule:
     """Return the training schedule for a demand table; ``patience`` is the longest deadline, in steps."""
     training = demand.first_held_out
     length = demand.episode_length
@@ -33,7 +33,7 @@ def schedule_for(demand: Demand, patience: int) -> Schedule:
     return Schedule(length, max(_MIN_EPISODES, round(_TRAINING_STEPS / length)), [32], 0.003)
 
 
-def costs_for(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
+def derive_costs(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
     """Return the agents' weights (N,) and the lateness cost, scaled to the training period's prices.
 
     Raises:

@@ -40,7 +40,7 @@ class Source:
     patience: str | None = None  # such as 4h, or large=12h,small=1h
     worth: str | None = None  # such as research=1,web=4
 
-    def said(self) -> list[str]:
+    def to_arguments(self) -> list[str]:
         """Return the ``--quotas``, ``--patience`` and ``--worth`` options as command-line arguments."""
         options = {"--quotas": self.quotas, "--patience": self.patience, "--worth": self.worth}
         return [word for option, text in options.items() if text is not None for word in (option, text)]
@@ -83,7 +83,7 @@ class Case:
         return YEAR / self.step_seconds
 
 
-def example_or_file(source: Source) -> Source:
+def resolve_example(source: Source) -> Source:
     """Expand the name of a built-in example into its files and options; return other sources unchanged.
 
     Options that the user set take precedence over the example's options.
@@ -99,7 +99,7 @@ def example_or_file(source: Source) -> Source:
 
 
 @dataclass(frozen=True)
-class Known:
+class WorkloadOptions:
     """The parsed workload options: each agent's team, deadline and value, and each team's quota."""
 
     teams: Sequence[str]
@@ -111,19 +111,19 @@ class Known:
     notes: Sequence[str]  # how the quotas and the patience were interpreted
 
 
-def columns_of(source: Source) -> Columns:
+def column_selection(source: Source) -> Columns:
     """Return the column selection, including the quota column unless the quotas are in a separate file."""
     in_column = source.quotas is not None and not Path(source.quotas).exists()
     return replace(source.columns, quota=source.quotas if in_column else None)
 
 
-def deadlines_of(source: Source) -> list[float]:
+def deadlines_in_seconds(source: Source) -> list[float]:
     """Return the ``--patience`` values that have a time unit, in seconds."""
     times = (in_seconds(part.rpartition("=")[2].strip()) for part in (source.patience or "").split(","))
     return [seconds for seconds in times if seconds]
 
 
-def known_of(demand: Demand, source: Source) -> Known:
+def parse_workload_options(demand: Demand, source: Source) -> WorkloadOptions:
     """Parse ``--quotas``, ``--patience`` and ``--worth`` for the agents in a demand table.
 
     Raises:
@@ -144,10 +144,10 @@ def known_of(demand: Demand, source: Source) -> Known:
     steps = np.clip(patience + 1e-9, 1.0, len(demand.times)).astype(int)
     deadline = patience * (source.patience is not None)
     notes = [*quotas.notes, *_patience_notes(demand, source.patience, patience, steps)]
-    return Known(teams, team, steps, deadline, worth, quotas.units, notes)
+    return WorkloadOptions(teams, team, steps, deadline, worth, quotas.units, notes)
 
 
-def settings_of(demand: Demand, source: Source, workload: Known) -> dict[str, Any]:
+def environment_settings(demand: Demand, source: Source, workload: WorkloadOptions) -> dict[str, Any]:
     """Convert the parsed deadlines, values and quotas to settings for the ``environment`` section."""
     settings = dict[str, Any]()
     if source.patience is not None:
@@ -187,7 +187,7 @@ def load_demand(source: Source) -> Demand:
     Raises:
         TraceError: the table cannot be read.
     """
-    demand = read_demand(source.file, columns_of(_with_default_step(source)), deadlines=deadlines_of(source))
+    demand = read_demand(source.file, column_selection(_with_default_step(source)), deadlines=deadlines_in_seconds(source))
     demand.notes += _reading_notes(demand)
     return demand
 
@@ -199,7 +199,7 @@ def build_case(demand: Demand, source: Source) -> Case:
         TraceError: the quotas cannot be read, or do not fit the demand.
         ConfigurationError: ``--patience`` or ``--worth`` is invalid.
     """
-    workload = known_of(demand, _with_default_step(source))
+    workload = parse_workload_options(demand, _with_default_step(source))
     teams = list(dict.fromkeys([*workload.teams, *workload.quotas]))
     amounts = demand.amounts[~demand.gaps] if demand.has_gaps else demand.amounts
     scales = _power_scales(demand)
@@ -280,7 +280,7 @@ def _power_scales(demand: Demand) -> np.ndarray:
     return np.array([unit.level_seconds / demand.step_seconds for unit in demand.units])
 
 
-def _build_work(resource_demand: np.ndarray, workload: Known, quotas: np.ndarray | None, week: int) -> Work:
+def _build_work(resource_demand: np.ndarray, workload: WorkloadOptions, quotas: np.ndarray | None, week: int) -> Work:
     """Return the workload of the agents with nonzero demand in ``resource_demand`` (T, N).
 
     If ``quotas`` is None, each team's quota is its peak demand.
@@ -305,7 +305,7 @@ def _build_work(resource_demand: np.ndarray, workload: Known, quotas: np.ndarray
 
 
 def _build_jobs(
-    log: JobLog, resource: int, workload: Known, quotas: np.ndarray | None, *, timed: bool
+    log: JobLog, resource: int, workload: WorkloadOptions, quotas: np.ndarray | None, *, timed: bool
 ) -> Jobs:
     """Return the jobs that use one resource.
 

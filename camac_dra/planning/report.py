@@ -13,7 +13,7 @@ from typing import Any
 from camac_dra.planning.answer import Question, ResourcePlan, count_stages, plan_resource
 from camac_dra.planning.assumptions import assumptions
 from camac_dra.planning.budget import is_money
-from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, example_or_file, load_demand
+from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, resolve_example, load_demand
 from camac_dra.planning.page import build_finding
 from camac_dra.planning.phrases import unit_name
 from camac_dra.planning.progress import Screen
@@ -51,7 +51,7 @@ class CapacityPlan:
         If given, ``screen`` shows how the table was interpreted before simulation starts, then the progress.
         """
         screen = screen or Screen()
-        resolved = example_or_file(source)
+        resolved = resolve_example(source)
         has_deadlines = resolved.patience is not None
         with screen.working() as progress:
             progress.begin(f"reading {Path(source.file).name}")
@@ -141,7 +141,7 @@ class CapacityPlan:
         source = self.source
         names = (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
         path = next(name for name in names if not Path(name).exists())
-        workload_options = replace(source, patience=source.patience or "1").said()
+        workload_options = replace(source, patience=source.patience or "1").to_arguments()
         per_step = {
             result.resource: float(f"{result.enough / self.case.scale[result.resource]:.12g}")
             for result in self.answers

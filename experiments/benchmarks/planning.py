@@ -34,7 +34,7 @@ import pandas as pd
 from _optimum import optimal_value
 
 from camac_dra.planning.capacity import required_capacity
-from camac_dra.planning.inputs import EXAMPLES, Source, example_or_file, read_case
+from camac_dra.planning.inputs import EXAMPLES, Source, resolve_example, read_case
 from camac_dra.planning.learning import TRAINING_FRACTION
 from camac_dra.planning.queues import Work, simulate_queues
 from camac_dra.planning.rules import POOL, SHARING_RULES
@@ -86,7 +86,7 @@ def backtest_capacity(name: str) -> list[dict[str, Any]]:
     ``name`` is ``FILE=PATIENCE`` or the name of an example.
     """
     file, _, patience = name.rpartition("=")
-    case = read_case(example_or_file(Source(file or name, patience=patience if file else None)))
+    case = read_case(resolve_example(Source(file or name, patience=patience if file else None)))
     rows = []
     for resource, work in case.work.items():
         cut = round(TRAINING_FRACTION * len(work.amounts))

@@ -10,7 +10,7 @@ import pytest
 
 import camac_dra
 from camac_dra.environment import VectorEnvironment
-from camac_dra.planning.derived_settings import schedule_for
+from camac_dra.planning.derived_settings import derive_schedule
 from camac_dra.run import main
 from camac_dra.tables import Demand, configuration
 from camac_dra.utils.config.config_loader import build_config
@@ -87,7 +87,7 @@ def test_trace_timestamps_are_in_the_configured_time_zone(option: list[str], zon
 def test_episode_length_and_count_are_derived_from_the_demand(
     seconds: int, steps: int, patience: int, length: int, episodes: int
 ) -> None:
-    schedule = schedule_for(Demand(["0"] * steps, np.ones((steps, 1, 1)), ["a"], ["gpus"], seconds), patience)
+    schedule = derive_schedule(Demand(["0"] * steps, np.ones((steps, 1, 1)), ["a"], ["gpus"], seconds), patience)
     assert (schedule.episode_length, schedule.num_episodes) == (length, episodes)
 
 
