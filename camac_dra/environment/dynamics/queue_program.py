@@ -22,7 +22,7 @@ from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.time_limit import check_time_left
 
-SECONDS = 2e-5  # solve time per variable, on one core
+SECONDS_PER_VARIABLE = 2e-5  # solve time per variable, on one core
 CERTIFICATE_TOLERANCE = 1e-6  # maximum relative gap between the certified bound and the solution
 _ROUNDING = 1e-9
 
@@ -144,7 +144,7 @@ def _minimise(
     touched = np.flatnonzero(np.diff(narrow.indptr))
     narrow = narrow[touched]
     bounded = right[touched]
-    check_time_left(SECONDS * len(free))
+    check_time_left(SECONDS_PER_VARIABLE * len(free))
     # Presolving takes longer than it saves here.
     solution = solve_lp(-cost[free], narrow, bounded, upper[free], presolve=False, method="highs-ds")
     multipliers = np.maximum(-solution.ineqlin.marginals, 0.0)

@@ -16,7 +16,7 @@ import numpy as np
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.agreement import AGREEMENTS, Agreement
 from camac_dra.environment.dynamics import dynamics_class
-from camac_dra.environment.dynamics.queue_program import SECONDS
+from camac_dra.environment.dynamics.queue_program import SECONDS_PER_VARIABLE
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.settings import environment_section
@@ -183,7 +183,7 @@ def reference_points(
     cells = num_episodes * section.max_episode_length * section.num_agents * section.num_resources
     try:
         # Queues need one large linear programme over all steps; other scenarios solve a small one per step.
-        seconds_per_cell = 2.0 * SECONDS if issubclass(dynamics_class(section), Queues) else 0.1 * SECONDS
+        seconds_per_cell = 2.0 * SECONDS_PER_VARIABLE if issubclass(dynamics_class(section), Queues) else 0.1 * SECONDS_PER_VARIABLE
         check_time_left(cells * seconds_per_cell)  # before gigabytes are recorded
         recorded = record_episodes(section, num_episodes, seed)
         solution = solve_oracle(recorded)
