@@ -15,9 +15,9 @@ MAIN_JOB = "gpu_carbon"  # the main job's configuration
 
 def run_main_job() -> int:
     """Plan the example's capacity, train agents, deploy them on Ray, and compare them with baselines."""
-    from camac_dra.planning.report import Plan
+    from camac_dra.planning.report import CapacityPlan
 
-    plan = Plan.of_options({"file": EXAMPLE})
+    plan = CapacityPlan.of_options({"file": EXAMPLE})
     print(plan.headline())
     print(f"Plan:        {plan.write(None, None, format_command('plan', EXAMPLE))}\n", flush=True)
     config = build_config(MAIN_JOB)

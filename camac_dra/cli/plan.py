@@ -43,11 +43,11 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     # Arrow's default allocator reserves a gigabyte of address space, which `ulimit -v` counts.
     os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
     from camac_dra.planning.progress import Screen
-    from camac_dra.planning.report import Plan
+    from camac_dra.planning.report import CapacityPlan
 
     screen = Screen(sys.stdout, sys.stderr)
     try:
-        plan = Plan.of_options(vars(args), screen)
+        plan = CapacityPlan.of_options(vars(args), screen)
         screen.show([plan.text(reading=False)])
         with screen.working() as progress:
             progress.begin("drawing the report")
