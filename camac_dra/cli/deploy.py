@@ -119,7 +119,7 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
     """Return the configuration and the deployment request for the parsed options."""
     from camac_dra.deployment.runtime.chaos import ChaosSpec
-    from camac_dra.deployment.runtime.deploy import Request, lasting_log_folder, log_folder
+    from camac_dra.deployment.runtime.deploy import Request, persistent_log_folder, log_folder
     from camac_dra.deployment.runtime.deployment import Options
 
     chaos = ChaosSpec.parse(args.chaos)
@@ -136,7 +136,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     folder, config = resolve_checkpoint_and_config(args, settings)
     log = args.log or log_folder(folder)
     if args.learn and args.log is None and args.plant is not None and folder is not None:
-        log = lasting_log_folder(folder, args.plant, shadow=args.shadow)
+        log = persistent_log_folder(folder, args.plant, shadow=args.shadow)
     request = Request(
         checkpoint=folder,
         rule=args.policy,

@@ -42,7 +42,7 @@ OPTIONS = {
 
 def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     prepare_session(quiet=True)
-    from camac_dra.deployment.learning.store import SEEN_TIME, has_learned_online
+    from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
@@ -73,8 +73,8 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     show(result.table())  # print this first, since writing the files may fail
     caveats = []
     if args.policy is None and folder is not None and has_learned_online(folder):
-        caveats.append(SEEN_TIME)
-        print(fill(SEEN_TIME, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
+        caveats.append(ONLINE_LEARNING_CAVEAT)
+        print(fill(ONLINE_LEARNING_CAVEAT, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), args.record)
     if args.json is not None:

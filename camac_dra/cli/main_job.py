@@ -25,7 +25,7 @@ def run_main_job() -> int:
     display = prepare_session(quiet=False)
     from camac_dra.deployment.runtime.deploy import Request, deploy
     from camac_dra.deployment.runtime.deployment import Options
-    from camac_dra.deployment.trial import RecordedGrants, assumptions, rivals_in_background
+    from camac_dra.deployment.trial import RecordedGrants, assumptions, baselines_in_background
     from camac_dra.training.evaluation.comparison import select_heuristics
     from camac_dra.training.experiment import Experiment, SessionOptions
     from camac_dra.utils.reporting.progress import show
@@ -33,7 +33,7 @@ def run_main_job() -> int:
     print(*assumptions(config), "", sep="\n", flush=True)
     names = select_heuristics(config)
     with (
-        rivals_in_background(config, names) as baselines,
+        baselines_in_background(config, names) as baselines,
         Experiment.start(config, SessionOptions(display)) as experiment,
     ):
         if code := run_training(experiment, display):

@@ -70,7 +70,7 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
 
 
 @contextmanager
-def rivals_in_background(
+def baselines_in_background(
     config: Config, names: Sequence[str]
 ) -> Iterator[Callable[[], BaselineResults | None]]:
     """Run the baselines in a subprocess, and yield a function that waits for their results.

@@ -15,7 +15,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from camac_dra import run
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
-from camac_dra.deployment.learning.store import SEEN_TIME, LearningStore
+from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.environment.observations.slack import SlackFeature
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
@@ -237,7 +237,7 @@ def test_evaluate_warns_about_data_leakage_after_online_learning(
         assert run.main(["evaluate", "--checkpoint", str(checkpoint), "--heuristics", "none"]) == 0
         screen = " ".join(capsys.readouterr().out.split())
         page = Path(screen.rpartition("Report: ")[2]).read_text()
-        assert [SEEN_TIME in screen, SEEN_TIME in page] == [checkpoint == tmp_path] * 2
+        assert [ONLINE_LEARNING_CAVEAT in screen, ONLINE_LEARNING_CAVEAT in page] == [checkpoint == tmp_path] * 2
 
 
 @pytest.mark.slow

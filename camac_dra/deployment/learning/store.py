@@ -36,7 +36,7 @@ from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.schema import Config
 
 LEARNED = "learned"  # in the deployment's log folder
-SEEN_TIME = (
+ONLINE_LEARNING_CAVEAT = (
     "These agents kept learning during a deployment. If that deployment covered the same period as this "
     "evaluation, the data is no longer held out, and both rows of agent results are too optimistic. For a "
     "fair test, run init on newer tables and pass the resulting file to evaluate as --config."

@@ -302,7 +302,7 @@ def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:
     return (run or Path("runs")) / f"{prefix}_{datetime.now():%Y%m%d_%H%M%S}"
 
 
-def lasting_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
+def persistent_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
     """Return a log folder that is the same for the same agents and plant, so that learning resumes."""
     key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
     return (find_run_directory(checkpoint) or Path("runs")) / f"deployed_{key}"
