@@ -19,7 +19,7 @@ from camac_dra.planning.inputs import (
     environment_settings,
 )
 from camac_dra.tables import Columns, Demand, read_demand
-from camac_dra.tables.configuration import CORRECTIONS, Derived, NewFiles, close_calls, read_and_ask
+from camac_dra.tables.configuration import CORRECTIONS, Derived, NewFiles, describe_ambiguities, read_interactively
 from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.prices.alignment import align_prices
 from camac_dra.tables.prices.reading import PriceOptions, read_prices
@@ -55,7 +55,7 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     if ask is None:
         demand = read_demand(path, column_selection(source), deadlines=deadlines_in_seconds(source))
     else:
-        demand = read_and_ask(path, column_selection(source), ask, deadlines_in_seconds(source))
+        demand = read_interactively(path, column_selection(source), ask, deadlines_in_seconds(source))
     zone = options["timezone"]
     if zone is None and source is not requested:
         zone = EXAMPLE_ZONES[requested.file]
@@ -72,7 +72,7 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     for name in (*_PRICE_OPTIONS, "timezone"):
         arguments += [] if options[name] is None else [f"--{name}", options[name]]
     lines = [*demand.notes, *known.notes]
-    lines += [*close_calls(demand, path, source.columns, arguments), CORRECTIONS]
+    lines += [*describe_ambiguities(demand, path, source.columns, arguments), CORRECTIONS]
     if derived.prices is not None:
         lines += derived.prices.notes
     if "resource_limits" not in settings:

@@ -11,7 +11,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queues import Queues
-from camac_dra.tables.strict_csv import Trace, ahead_of_utc
+from camac_dra.tables.strict_csv import Trace, parse_utc_offsets
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -63,6 +63,6 @@ def _training_timezone(queues: Queues) -> tzinfo | None:
     if dynamics.kind == "replay" and dynamics.replay is not None and dynamics.replay.timezone is None:
         # Traces read dates without an offset as UTC, so only the text tells the two apart.
         times = next(Trace(dynamics.replay.demand, ("timestamp",)).parts()).text("timestamp")
-        if np.isnan(ahead_of_utc(times[:1].astype(str).to_series())[0]):
+        if np.isnan(parse_utc_offsets(times[:1].astype(str).to_series())[0]):
             return None
     return queues.timezone

@@ -46,7 +46,7 @@ _COSTS = """\
 """
 
 
-def read_and_ask(
+def read_interactively(
     path: Path, columns: Columns, ask: Callable[[str], str], deadlines: Sequence[float] = ()
 ) -> Demand:
     """Read the demand in a table, and prompt the user whenever a column's role is ambiguous.
@@ -152,7 +152,7 @@ class NewFiles:
             undo.pop_all()
 
 
-def close_calls(
+def describe_ambiguities(
     demand: Demand, source: Path, columns: Columns, extra_options: Sequence[str] = ()
 ) -> Iterator[str]:
     """Yield a message for each ambiguous role, and an ``init`` command for each way to resolve it."""

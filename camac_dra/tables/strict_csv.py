@@ -144,7 +144,7 @@ class Trace:
         saving skips or repeats are rejected. If ``optional`` is true, empty cells become NaT.
         """
         first = pd.Series([self._first[self.columns.index(column)]])
-        first_offset = ahead_of_utc(first)[0] if first[0] else None  # seconds ahead of UTC
+        first_offset = parse_utc_offsets(first)[0] if first[0] else None  # seconds ahead of UTC
 
         def convert(cells: pd.Series) -> pd.Series:
             nonlocal first_offset
@@ -152,7 +152,7 @@ class Trace:
             times = pd.to_datetime(cells, format="ISO8601", errors="coerce", utc=True).dt.tz_localize(None)
             rule = "must be a date and time as in 2019-05-01T08:15:00-07:00"
             self._reject_cells(cells, present & times.isna(), column, rule)
-            ahead = ahead_of_utc(cells)
+            ahead = parse_utc_offsets(cells)
             if first_offset is None:
                 first_offset = next(iter(ahead[present]), None)
             local = first_offset is None or np.isnan(first_offset)
@@ -257,7 +257,7 @@ class Trace:
         return read_rows(self._path, with_line_feeds(self._file.chunks()), self._header, columns)
 
 
-def ahead_of_utc(times: pd.Series) -> np.ndarray:
+def parse_utc_offsets(times: pd.Series) -> np.ndarray:
     """Return the trailing UTC offset (J,) of each text, such as Z or -07:00, in seconds; NaN if absent."""
     codes, ends = pd.factorize(times.str.slice(11).str.slice(-6))  # few are different
     ahead = np.full(len(ends), np.nan)

@@ -9,7 +9,7 @@ import pytest
 from camac_dra.planning import make_plan
 from camac_dra.run import main
 from camac_dra.tables import Columns, read_demand
-from camac_dra.tables.configuration import close_calls, configuration, read_and_ask
+from camac_dra.tables.configuration import describe_ambiguities, configuration, read_interactively
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_user_is_prompted_to_choose_between_ambiguous_columns(
         asked.append(question)
         return answer
 
-    assert read_and_ask(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == first
+    assert read_interactively(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == first
     assert asked == ["Which value is right for --amount? 1: 'running', 2: 'pending' [1] "]
 
 
@@ -43,7 +43,7 @@ def test_end_of_input_keeps_the_best_column(ambiguous_table: Path) -> None:
     def ask(_: str) -> str:
         raise EOFError
 
-    assert read_and_ask(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == 2.0
+    assert read_interactively(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == 2.0
 
 
 def test_non_interactive_init_prints_a_command_for_each_choice(
@@ -63,7 +63,7 @@ def test_non_interactive_init_prints_a_command_for_each_choice(
 def test_a_suggested_command_has_each_option_once(ambiguous_table: Path) -> None:
     demand = read_demand(ambiguous_table)
     demand.close = {"amount": ("mean:running", "sum:running")}
-    _, *commands = close_calls(demand, ambiguous_table, Columns(amount="running"))
+    _, *commands = describe_ambiguities(demand, ambiguous_table, Columns(amount="running"))
     assert [command.count("--amount") for command in commands] == [1, 1]
 
 
