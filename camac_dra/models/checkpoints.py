@@ -34,7 +34,7 @@ from camac_dra.migrations import checkpoints as legacy
 from camac_dra.models.files import dump_tensors, reporting_corruption, load_tensors, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
-from camac_dra.utils.config.config_file import MOST_BYTES, parse_yaml
+from camac_dra.utils.config.config_file import MAX_CONFIG_BYTES, parse_yaml
 from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import (
     CheckpointError,
@@ -287,8 +287,8 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
 
 def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
     """Parse a checkpoint's configuration text, or raise ``CheckpointError``."""
-    if len(text) > MOST_BYTES:
-        raise CheckpointError(f"{name}: {CONFIG} must be at most {MOST_BYTES} bytes, got {len(text)}")
+    if len(text) > MAX_CONFIG_BYTES:
+        raise CheckpointError(f"{name}: {CONFIG} must be at most {MAX_CONFIG_BYTES} bytes, got {len(text)}")
     data = parse_yaml(text, name)
     if not isinstance(data, dict):
         raise CheckpointError(f"{name}: {CONFIG} must contain a mapping of sections")

@@ -16,7 +16,7 @@ from camac_dra.utils.schema.yaml_format import MAX_DEPTH, dump_yaml, inline_yaml
 
 __all__ = ["SHIPPED", "Origin", "dump_yaml", "inline_yaml", "parse_yaml", "read_config_file"]
 
-MOST_BYTES = 4 * 2**20
+MAX_CONFIG_BYTES = 4 * 2**20
 
 _PACKAGE = Path(__file__).resolve().parents[2]
 _FOLDERS = (_PACKAGE / "configs", _PACKAGE.parent / "rllib_configs")  # as installed, and in the repository
@@ -89,7 +89,7 @@ def _resolve_paths(data: Any, folder: Path) -> Any:
 
 def _read_text(path: Path) -> str:
     try:
-        raw = read_file(path, MOST_BYTES)
+        raw = read_file(path, MAX_CONFIG_BYTES)
     except FileNotFoundError:
         folder = path.parent
         others = [str(folder / other.name) for other in folder.iterdir()] if folder.is_dir() else []
