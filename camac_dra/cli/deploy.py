@@ -119,7 +119,7 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
     """Return the configuration and the deployment request for the parsed options."""
     from camac_dra.deployment.runtime.chaos import ChaosSpec
-    from camac_dra.deployment.runtime.deploy import Request, persistent_log_folder, log_folder
+    from camac_dra.deployment.runtime.deploy import Request, log_folder, persistent_log_folder
     from camac_dra.deployment.runtime.deployment import Options
 
     chaos = ChaosSpec.parse(args.chaos)

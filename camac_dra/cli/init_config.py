@@ -10,16 +10,22 @@ from typing import Any
 from camac_dra.planning.derived_settings import derive_costs, derive_schedule
 from camac_dra.planning.inputs import (
     EXAMPLE_ZONES,
-    WorkloadOptions,
     Source,
+    WorkloadOptions,
     column_selection,
     deadlines_in_seconds,
-    resolve_example,
-    parse_workload_options,
     environment_settings,
+    parse_workload_options,
+    resolve_example,
 )
 from camac_dra.tables import Columns, Demand, read_demand
-from camac_dra.tables.configuration import CORRECTIONS, Derived, NewFiles, describe_ambiguities, read_interactively
+from camac_dra.tables.configuration import (
+    CORRECTIONS,
+    Derived,
+    NewFiles,
+    describe_ambiguities,
+    read_interactively,
+)
 from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.prices.alignment import align_prices
 from camac_dra.tables.prices.reading import PriceOptions, read_prices

@@ -58,7 +58,7 @@ def resolve_checkpoint_and_config(
     Raises:
         ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.
     """
-    from camac_dra.models.checkpoints import read_config_text, find_checkpoint, read_manifest
+    from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
     from camac_dra.models.policy_loading import changed_overrides, saved_config
 
     if args.action_mode is not None and args.policy is not None:

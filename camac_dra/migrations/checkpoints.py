@@ -30,7 +30,7 @@ VERSION_2 = (  # the error message for version 2 checkpoints
 Tensors = dict[str, torch.Tensor]  # by name
 
 
-def manifest(record: Mapping[str, Any]) -> dict[str, Any]:
+def convert_manifest(record: Mapping[str, Any]) -> dict[str, Any]:
     """Return the manifest in the current format, without the mapping from agents to policies.
 
     A damaged manifest may raise any exception.
@@ -89,7 +89,7 @@ def drop_retired_settings(
     return result, {path: REPLACED[path][1] for path in retired.refused if path in REPLACED}
 
 
-def kinds(
+def split_policies(
     policies: Sequence[str], assignment: Sequence[int], problem: Problem | None
 ) -> dict[str, tuple[str, Sequence[int]]]:
     """Return a mapping from each converted policy's name to (source policy, agent indices).
@@ -128,7 +128,7 @@ _NOT_LEARNED = re.compile(r"target\.|epsilon$|(observation|return)_scaler\.")
 
 
 @dataclass(frozen=True)
-class Policy:
+class LegacyPolicy:
     """One policy's version 1 weights, with the context needed to convert them."""
 
     weights: Tensors
@@ -233,11 +233,11 @@ def _split_vector(vector: torch.Tensor, weights: Tensors) -> Tensors:
 # The rest of the training state
 
 
-def training(
+def convert_training_state(
     optimizers: Mapping[str, Any],
     state: Mapping[str, Any],
     metrics: Mapping[str, Any],
-    policies: Mapping[str, Policy],
+    policies: Mapping[str, LegacyPolicy],
 ) -> dict[str, Any]:
     """Convert the training state. Running episodes and replay buffers are dropped, with a note in ``lost``.
 

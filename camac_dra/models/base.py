@@ -29,7 +29,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, read_policy
-from camac_dra.models.files import reporting_corruption, load_weights, read_model_file, write_model_file
+from camac_dra.models.files import load_weights, read_model_file, reporting_corruption, write_model_file
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema.model import NETWORKS

@@ -31,7 +31,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as legacy
-from camac_dra.models.files import dump_tensors, reporting_corruption, load_tensors, to_plain
+from camac_dra.models.files import dump_tensors, load_tensors, reporting_corruption, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
 from camac_dra.utils.config.config_file import MAX_CONFIG_BYTES, parse_yaml
@@ -169,7 +169,7 @@ def read_manifest(path: StrPath) -> Manifest:
                 f"running {made_by()}){hint}"
             )
         if record["version"] == legacy.VERSION:
-            record = legacy.manifest(record)
+            record = legacy.convert_manifest(record)
         return Manifest(
             path=folder,
             iteration=int(record["iteration"]),

@@ -22,11 +22,11 @@ from camac_dra.models.base import find_model_class, load_model
 from camac_dra.models.checkpoints import (
     checkpoint_folder_of,
     find_checkpoint,
-    reporting_corruption,
-    read_checkpoint,
     parse_saved_settings,
+    read_checkpoint,
+    reporting_corruption,
 )
-from camac_dra.models.factory import wrap_in_actor, make_actor
+from camac_dra.models.factory import make_actor, wrap_in_actor
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import reporting_inexact_migration

@@ -62,9 +62,9 @@ def migrate_parts(
             if len(team.policies) > 1 and target.agent_ids != trained.agent_ids:
                 target = trained  # the mismatch is reported later, when the agents are compared
             observed = _observation_parameters(trained, target, settings)
-        kinds = legacy.kinds(team.policies, team.assignment, observed)
+        kinds = legacy.split_policies(team.policies, team.assignment, observed)
         policies = {
-            kind: legacy.Policy(
+            kind: legacy.LegacyPolicy(
                 weights=old_parts["weights"][policy],
                 problem=observed,
                 agents=agents,
@@ -83,7 +83,7 @@ def migrate_parts(
             "weights": {kind: migration.migrate() for kind, migration in policies.items()}
         }
         if old_parts["state"]:
-            parts |= legacy.training(
+            parts |= legacy.convert_training_state(
                 old_parts["optimizers"], old_parts["state"], old_parts["metrics"], policies
             )
         if "lost" in parts:

@@ -9,7 +9,7 @@ from functools import cache
 
 import numpy as np
 
-from camac_dra.planning.queues import TINY, QueueOutcome, Rule, Work, simulate_queues, share_in_time
+from camac_dra.planning.queues import TINY, QueueOutcome, Rule, Work, share_in_time, simulate_queues
 
 _COARSE_POINTS = 70  # points in the coarse grid
 _FINE_POINTS = 16  # points in the refinement between two coarse points

@@ -187,7 +187,9 @@ def load_demand(source: Source) -> Demand:
     Raises:
         TraceError: the table cannot be read.
     """
-    demand = read_demand(source.file, column_selection(_with_default_step(source)), deadlines=deadlines_in_seconds(source))
+    demand = read_demand(
+        source.file, column_selection(_with_default_step(source)), deadlines=deadlines_in_seconds(source)
+    )
     demand.notes += _reading_notes(demand)
     return demand
 
@@ -280,7 +282,9 @@ def _power_scales(demand: Demand) -> np.ndarray:
     return np.array([unit.level_seconds / demand.step_seconds for unit in demand.units])
 
 
-def _build_work(resource_demand: np.ndarray, workload: WorkloadOptions, quotas: np.ndarray | None, week: int) -> Work:
+def _build_work(
+    resource_demand: np.ndarray, workload: WorkloadOptions, quotas: np.ndarray | None, week: int
+) -> Work:
     """Return the workload of the agents with nonzero demand in ``resource_demand`` (T, N).
 
     If ``quotas`` is None, each team's quota is its peak demand.

@@ -12,7 +12,16 @@ from camac_dra.planning.inputs import Case
 from camac_dra.planning.phrases import format_money, format_number, format_wait, unit_name
 from camac_dra.planning.words import TITLES, cautions, headline, table_headings, table_rows
 from camac_dra.tables.inference.units import Measure
-from camac_dra.utils.reporting.page import BASELINE_SERIES, OTHER_SERIES, MAIN_SERIES, Curves, Finding, Line, PageSection, PageTable
+from camac_dra.utils.reporting.page import (
+    BASELINE_SERIES,
+    MAIN_SERIES,
+    OTHER_SERIES,
+    Curves,
+    Finding,
+    Line,
+    PageSection,
+    PageTable,
+)
 
 _SMALL_SAVING_RATIO = 0.95  # fraction of the fixed-share capacity above which pooling saves little
 _MAX_PLOTTED_MULTIPLE = 4.0  # multiple of the recommended capacity up to which the current one is plotted
@@ -85,7 +94,11 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
     # A mark further to the right would squeeze the curves against the left edge.
     if result.today <= _MAX_PLOTTED_MULTIPLE * result.enough:
         marks.append(
-            (result.today, f"{format_number(result.today)} {'unshared' if case.quotas_guessed else 'today'}", BASELINE_SERIES)
+            (
+                result.today,
+                f"{format_number(result.today)} {'unshared' if case.quotas_guessed else 'today'}",
+                BASELINE_SERIES,
+            )
         )
     else:
         marks.append((2.0 * result.enough, format_number(2.0 * result.enough), OTHER_SERIES))

@@ -250,9 +250,9 @@ def simulate_queues(
 
 
 def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
-    """Return ``play(work, rule, capacities).total_in_time`` (B,), in less time and memory.
+    """Return the share of all work done on time at each capacity (B,); cheaper than `simulate_queues`.
 
-    If the rule ignores teams, the agents of each class are simulated as one.
+    If the rule ignores teams, agents with equal deadline and value are simulated as one.
     """
     if rule.ignores_teams:
         work = work._by_class

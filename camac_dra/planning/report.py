@@ -13,7 +13,7 @@ from typing import Any
 from camac_dra.planning.answer import Question, ResourcePlan, count_stages, plan_resource
 from camac_dra.planning.assumptions import assumptions
 from camac_dra.planning.budget import is_money
-from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, resolve_example, load_demand
+from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, load_demand, resolve_example
 from camac_dra.planning.page import build_finding
 from camac_dra.planning.phrases import unit_name
 from camac_dra.planning.progress import Screen

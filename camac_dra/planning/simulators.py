@@ -9,7 +9,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.planning.capacity import Need, ServiceLevel, required_capacity
-from camac_dra.planning.queues import QueueOutcome, Rule, Work, simulate_queues, share_in_time
+from camac_dra.planning.queues import QueueOutcome, Rule, Work, share_in_time, simulate_queues
 from camac_dra.planning.rules import FIXED_QUOTAS, POOL, SHARING_RULES
 from camac_dra.planning.whole_jobs import Jobs, replay, required_job_capacity, round_up_until_sufficient
 from camac_dra.tables.cells.timestamps import HOUR

@@ -184,7 +184,8 @@ def _trend_warning(case: Case, result: ResourcePlan, subject: str) -> list[str]:
 def _service_order_note(case: Case, result: ResourcePlan) -> list[str]:
     """Return a note that compares the service orders, if they differ noticeably when capacity is scarce."""
     value_shares = {
-        SHARING_RULES[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name] for name in _POOLED_RULES
+        SHARING_RULES[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name]
+        for name in _POOLED_RULES
     }
     if (
         result.scarce_capacity <= 0.0

@@ -46,7 +46,9 @@ def vector_environment(config: Config, num_envs: int, seed: int) -> VectorEnviro
     return env
 
 
-def check_training_setup(config: Config, team: PolicyMapping | None = None, *, gpu_elsewhere: bool = False) -> PolicyMapping:
+def check_training_setup(
+    config: Config, team: PolicyMapping | None = None, *, gpu_elsewhere: bool = False
+) -> PolicyMapping:
     """Validate a configuration by building its training and evaluation environments and its learner.
 
     Nothing is written. Returns the mapping from agents to policies. When resuming, pass the checkpoint's

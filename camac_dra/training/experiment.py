@@ -16,8 +16,8 @@ from camac_dra.models.checkpoints import (
     Checkpoint,
     checkpoints_in,
     find_checkpoint,
-    reporting_corruption,
     read_checkpoint,
+    reporting_corruption,
 )
 from camac_dra.models.policy_loading import Trust, changed_overrides, load_policy, saved_config
 from camac_dra.models.team import PolicyMapping

@@ -17,7 +17,7 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import BaseModel, class_path
-from camac_dra.models.checkpoints import Checkpoint, reporting_corruption, read_checkpoint, write_checkpoint
+from camac_dra.models.checkpoints import Checkpoint, read_checkpoint, reporting_corruption, write_checkpoint
 from camac_dra.models.devices import device_of, move_to
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
@@ -434,7 +434,10 @@ class Trainer:
                 f"Trainer's model is {description}"
             )
         self._close()
-        with reporting_corruption(path), self._on_learner_device():  # the optimiser's state belongs on that device
+        with (
+            reporting_corruption(path),
+            self._on_learner_device(),
+        ):  # the optimiser's state belongs on that device
             checkpoint = upgrade_checkpoint(checkpoint, self.model, self._learner)
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
             self._learner.set_state({**state["learner"], **parts}, state["trainer"]["env_steps"])

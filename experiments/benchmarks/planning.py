@@ -34,7 +34,7 @@ import pandas as pd
 from _optimum import optimal_value
 
 from camac_dra.planning.capacity import required_capacity
-from camac_dra.planning.inputs import EXAMPLES, Source, resolve_example, read_case
+from camac_dra.planning.inputs import EXAMPLES, Source, read_case, resolve_example
 from camac_dra.planning.learning import TRAINING_FRACTION
 from camac_dra.planning.queues import Work, simulate_queues
 from camac_dra.planning.rules import POOL, SHARING_RULES
@@ -77,7 +77,9 @@ def compute_scores(work: Work, held_out: int, capacities: np.ndarray) -> dict[st
     test_work = replace(work, amounts=rotated[-third:])
     units = capacities * work.mean_demand
     best = np.array([optimal_value(test_work, capacity) for capacity in units])
-    return {name: 100.0 * simulate_queues(test_work, rule, units).worth / best for name, rule in rules.items()}
+    return {
+        name: 100.0 * simulate_queues(test_work, rule, units).worth / best for name, rule in rules.items()
+    }
 
 
 def backtest_capacity(name: str) -> list[dict[str, Any]]:
@@ -93,8 +95,12 @@ def backtest_capacity(name: str) -> list[dict[str, Any]]:
         past = replace(work, amounts=work.amounts[:cut])
         last = replace(work, amounts=work.amounts[cut:])
         standard = PausableWork(past, case.step_seconds).standard(99.0)
-        enough = round_up_capacity(required_capacity(past, SHARING_RULES[POOL].rule(past), standard).enough, whole=False)
-        on_time = float(simulate_queues(last, SHARING_RULES[POOL].rule(last), np.array([enough])).total_in_time[0])
+        enough = round_up_capacity(
+            required_capacity(past, SHARING_RULES[POOL].rule(past), standard).enough, whole=False
+        )
+        on_time = float(
+            simulate_queues(last, SHARING_RULES[POOL].rule(last), np.array([enough])).total_in_time[0]
+        )
         growth = last.busiest_week / past.busiest_week - 1.0
         print(f"{Path(file or name).stem}, {resource}: {enough:g} units sufficed for the first two thirds.")
         print(f"  In the last third, {100 * on_time:.1f} % of the work was on time,", end=" ")

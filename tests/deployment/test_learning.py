@@ -237,7 +237,9 @@ def test_evaluate_warns_about_data_leakage_after_online_learning(
         assert run.main(["evaluate", "--checkpoint", str(checkpoint), "--heuristics", "none"]) == 0
         screen = " ".join(capsys.readouterr().out.split())
         page = Path(screen.rpartition("Report: ")[2]).read_text()
-        assert [ONLINE_LEARNING_CAVEAT in screen, ONLINE_LEARNING_CAVEAT in page] == [checkpoint == tmp_path] * 2
+        assert [ONLINE_LEARNING_CAVEAT in screen, ONLINE_LEARNING_CAVEAT in page] == [
+            checkpoint == tmp_path
+        ] * 2
 
 
 @pytest.mark.slow

@@ -49,9 +49,13 @@ def test_prices_and_costs_are_scaled_by_the_mean_agent_weight(tmp_path: Path) ->
     day = [6.0] * 24
     day[4] = 1.0
     seen = observation_after(tmp_path, 26, day)
-    assert seen[[SlackFeature.TARIFF, SlackFeature.USUAL_TARIFF, SlackFeature.LATE_COST]] == pytest.approx([3.0, 3.0, 10.0])
+    assert seen[[SlackFeature.TARIFF, SlackFeature.USUAL_TARIFF, SlackFeature.LATE_COST]] == pytest.approx(
+        [3.0, 3.0, 10.0]
+    )
     # Yesterday's cheap hour is two steps ahead; the rows look 1, 1, 1, 2 and 3 steps ahead.
-    assert seen[SlackFeature.LOWEST_AHEAD : SlackFeature.LATE_COST] == pytest.approx([3.0, 3.0, 3.0, 0.5, 0.5])
+    assert seen[SlackFeature.LOWEST_AHEAD : SlackFeature.LATE_COST] == pytest.approx(
+        [3.0, 3.0, 3.0, 0.5, 0.5]
+    )
 
 
 def test_price_outlier_barely_moves_the_averages(tmp_path: Path) -> None:

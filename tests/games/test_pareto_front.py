@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
-from experiments.pareto import hypervolume, simplex_lattice, non_dominated
+from experiments.pareto import hypervolume, non_dominated, simplex_lattice
 
 
 def clouds(most: int = 7) -> st.SearchStrategy[np.ndarray]:

@@ -87,7 +87,9 @@ def test_trace_timestamps_are_in_the_configured_time_zone(option: list[str], zon
 def test_episode_length_and_count_are_derived_from_the_demand(
     seconds: int, steps: int, patience: int, length: int, episodes: int
 ) -> None:
-    schedule = derive_schedule(Demand(["0"] * steps, np.ones((steps, 1, 1)), ["a"], ["gpus"], seconds), patience)
+    schedule = derive_schedule(
+        Demand(["0"] * steps, np.ones((steps, 1, 1)), ["a"], ["gpus"], seconds), patience
+    )
     assert (schedule.episode_length, schedule.num_episodes) == (length, episodes)
 
 

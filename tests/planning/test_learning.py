@@ -24,7 +24,9 @@ def test_no_sharing_rule_exceeds_the_optimum() -> None:
             best_for_equal_values = optimal_value(equal_values, units)
             for factory in SHARING_RULES.values():
                 assert simulate_queues(work, factory.rule(work), np.array([units])).worth[0] <= best + 1e-6
-            reached = simulate_queues(equal_values, SHARING_RULES["least_slack"].rule(equal_values), np.array([units])).worth[0]
+            reached = simulate_queues(
+                equal_values, SHARING_RULES["least_slack"].rule(equal_values), np.array([units])
+            ).worth[0]
             np.testing.assert_allclose(reached, best_for_equal_values)
 
 
@@ -42,6 +44,9 @@ def test_learned_bids_are_near_optimal_on_held_out_data() -> None:
     held_out = replace(work, amounts=amounts[336:])
     units = work.mean_demand * np.array([0.9, 1.2])
     best = np.array([optimal_value(held_out, capacity) for capacity in units])
-    share = {name: simulate_queues(held_out, factory.rule(work), units).worth / best for name, factory in SHARING_RULES.items()}
+    share = {
+        name: simulate_queues(held_out, factory.rule(work), units).worth / best
+        for name, factory in SHARING_RULES.items()
+    }
     assert share["learned"].min() >= 0.97
     assert share["learned"].mean() > max(share["least_slack"].mean(), share["worth_first"].mean())

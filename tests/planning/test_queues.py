@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from camac_dra.planning import capacity, learning, queues
 from camac_dra.planning.capacity import ServiceLevel, required_capacity
 from camac_dra.planning.inputs import EXAMPLES, read_case
-from camac_dra.planning.queues import QueueOutcome, Work, simulate_queues, share_in_time
+from camac_dra.planning.queues import QueueOutcome, Work, share_in_time, simulate_queues
 from camac_dra.planning.rules import FIXED_QUOTAS, SHARING_RULES
 from tests.planning.by_age import in_time
 
@@ -136,7 +136,9 @@ def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent(monkeypatch: py
     monkeypatch.setattr(learning, "_MAX_GAINS", 0)
     coarse = SHARING_RULES["learned"].rule(work)
     assert (exact.hold, coarse.hold) == (1, 5)
-    assert (simulate_queues(work, coarse, units).worth >= 0.99 * simulate_queues(work, exact, units).worth).all()
+    assert (
+        simulate_queues(work, coarse, units).worth >= 0.99 * simulate_queues(work, exact, units).worth
+    ).all()
 
 
 @pytest.mark.parametrize("rule", SIMPLE)
@@ -153,7 +155,9 @@ def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
 @pytest.mark.parametrize("rule", SIMPLE)
 def test_gpu_teams_capacity_is_accurate_to_one_per_cent(rule: str) -> None:
     work = read_case(EXAMPLES["gpu_teams"]).work["gpus"]
-    needed = required_capacity(work, SHARING_RULES[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))).needed
+    needed = required_capacity(
+        work, SHARING_RULES[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))
+    ).needed
     assert needed is not None
     assert in_time(work, rule, 0.99 * needed) < 0.99 <= in_time(work, rule, 1.01 * needed)
 

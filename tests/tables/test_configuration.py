@@ -9,7 +9,7 @@ import pytest
 from camac_dra.planning import make_plan
 from camac_dra.run import main
 from camac_dra.tables import Columns, read_demand
-from camac_dra.tables.configuration import describe_ambiguities, configuration, read_interactively
+from camac_dra.tables.configuration import configuration, describe_ambiguities, read_interactively
 
 
 @pytest.fixture

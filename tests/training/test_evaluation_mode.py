@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from camac_dra.models.factory import wrap_in_actor, make_actor
+from camac_dra.models.factory import make_actor, wrap_in_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.environments import vector_factory

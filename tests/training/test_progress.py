@@ -21,9 +21,9 @@ from camac_dra.utils.reporting.progress import (
     Display,
     EventWriter,
     StopRequest,
-    make_display,
-    format_rate,
     format_clock_time,
+    format_rate,
+    make_display,
 )
 
 

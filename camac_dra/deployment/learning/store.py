@@ -27,7 +27,7 @@ from camac_dra.models.checkpoints import (
     read_manifest,
     read_part,
 )
-from camac_dra.models.files import tensors_to_arrays, reporting_corruption
+from camac_dra.models.files import reporting_corruption, tensors_to_arrays
 from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
 from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml

@@ -173,7 +173,9 @@ class DecisionLog:
 
     def __init__(self, folder: Path, agents: Sequence[str], resources: Sequence[str]) -> None:
         self.path = folder / FILE
-        self._cells = [(escape_csv_cell(agent), escape_csv_cell(resource)) for agent in agents for resource in resources]
+        self._cells = [
+            (escape_csv_cell(agent), escape_csv_cell(resource)) for agent in agents for resource in resources
+        ]
 
     def add(self, record: DecisionRecord) -> None:
         """Append a decision's rows. On failure, remove any partial rows and raise `OutputError`."""

@@ -154,7 +154,9 @@ class SlackObserver:
         )  # (B, N, R) granted units per served one
         self._table[:, :, SlackFeature.PREMIUM] = state.last_paid * needed
         self._table[:, :, SlackFeature.TARIFF] = tariff * needed
-        self._table[:, :, SlackFeature.RECENT_TARIFF : SlackFeature.LATE_COST] = history[:, None] * needed[:, :, None]
+        self._table[:, :, SlackFeature.RECENT_TARIFF : SlackFeature.LATE_COST] = (
+            history[:, None] * needed[:, :, None]
+        )
 
     def _write_clock(self, time: int) -> None:
         sine, cosine = (np.reshape(part, (-1, 1, 1)) for part in self._dynamics.clock(time))

@@ -36,7 +36,9 @@ class Auction(PPO):
     whole_episodes = True
     default_num_epochs = 8
 
-    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, ActorCritic] | None = None) -> None:
+    def __init__(
+        self, config: Config, team: PolicyMapping, policies: Mapping[str, ActorCritic] | None = None
+    ) -> None:
         """Use the networks in ``policies``, or create new ones.
 
         Raises:

@@ -80,7 +80,9 @@ class Evolution(Learner[Population]):
     whole_episodes = True
     on_gpu = False
 
-    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, Population] | None = None) -> None:
+    def __init__(
+        self, config: Config, team: PolicyMapping, policies: Mapping[str, Population] | None = None
+    ) -> None:
         """Use the networks in ``policies``, or create new ones.
 
         Raises:

@@ -101,7 +101,9 @@ class Learner(ABC, Generic[PolicyT]):
     reused_iterations: ClassVar[int] = 0  # number of earlier iterations whose fragments are reused
     default_num_epochs: ClassVar[int] = 1  # used if ``training.num_epochs`` is not set
 
-    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, PolicyT] | None = None) -> None:
+    def __init__(
+        self, config: Config, team: PolicyMapping, policies: Mapping[str, PolicyT] | None = None
+    ) -> None:
         """Use the networks in ``policies``, or create new ones seeded from ``training.seed``.
 
         Raises:
@@ -321,7 +323,9 @@ class Learner(ABC, Generic[PolicyT]):
             self.optimizers[name].load_state_dict(state["optimizers"][name])
         self._observation_moments = {name: _stored_moments(state, name) for name in self._observation_moments}
         moments = state["return_moments"]
-        self._return_moments = {name: RunningMoments(**tensors_to_arrays(moments[name])) for name in self.policies}
+        self._return_moments = {
+            name: RunningMoments(**tensors_to_arrays(moments[name])) for name in self.policies
+        }
         self.generator.set_state(state["generator"])
         self.set_schedules(env_steps)
 
@@ -345,7 +349,9 @@ def _return_scaler(policy: Actor) -> ReturnScaler | None:
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
     """Return a policy's observation moments from a saved learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
-        return RobustMoments.from_running_moments(RunningMoments(**tensors_to_arrays(state["observation_moments"])))
+        return RobustMoments.from_running_moments(
+            RunningMoments(**tensors_to_arrays(state["observation_moments"]))
+        )
     return RobustMoments(**tensors_to_arrays(state["observation_sums"][name]))
 
 

@@ -70,7 +70,9 @@ class Market(Learner[Bidder]):
     on_gpu = False
     reused_iterations = _BUFFER_ITERATIONS - 1
 
-    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, Bidder] | None = None) -> None:
+    def __init__(
+        self, config: Config, team: PolicyMapping, policies: Mapping[str, Bidder] | None = None
+    ) -> None:
         """Use the networks in ``policies``, or create new ones.
 
         Raises:

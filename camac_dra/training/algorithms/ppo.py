@@ -347,7 +347,7 @@ def _hidden_states(
     starts = as_tensor(_episode_starts(fragment, agents), policy.device)
     hidden = policy.torso.sequence(x.flatten(1, 2), memory, starts.flatten(1, 2)).unflatten(1, x.shape[1:3])
     before = hidden[:-1][as_tensor(fragment.done, policy.device)]  # (D, n, M)
-    _, final_hidden = policy.torso.remember(finals.flatten(0, 2), before.flatten(0, 1))
+    _, final_hidden = policy.torso.recurrent_step(finals.flatten(0, 2), before.flatten(0, 1))
     return hidden, final_hidden.unflatten(0, finals.shape[:3])
 
 

@@ -68,7 +68,9 @@ class ReplayLearner(Learner[NetworksT]):
     networks move towards the online networks every ``target_update_freq`` updates.
     """
 
-    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, NetworksT] | None = None) -> None:
+    def __init__(
+        self, config: Config, team: PolicyMapping, policies: Mapping[str, NetworksT] | None = None
+    ) -> None:
         """Use the networks in ``policies``, or create new ones. The buffers start empty."""
         super().__init__(config, team, policies)
         self.updates = 0

@@ -64,7 +64,9 @@ class SAC(ReplayLearner[SACNetworks]):
     Each of the three losses has gradients only for its own parameters, so they can be summed.
     """
 
-    def __init__(self, config: Config, team: PolicyMapping, policies: Mapping[str, SACNetworks] | None = None) -> None:
+    def __init__(
+        self, config: Config, team: PolicyMapping, policies: Mapping[str, SACNetworks] | None = None
+    ) -> None:
         """Use the networks in ``policies``, or create new ones."""
         super().__init__(config, team, policies)
         self.target_entropy = -float(next(iter(self.policies.values())).head.action_shape[0])  # nats

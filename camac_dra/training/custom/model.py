@@ -16,7 +16,7 @@ from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.dqn_agent import DQNAgent
-from camac_dra.models.factory import ModelTorso, wrap_in_actor, assemble_critic, check_input_size
+from camac_dra.models.factory import ModelTorso, assemble_critic, check_input_size, wrap_in_actor
 from camac_dra.models.layers import linear
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, PolicyMapping

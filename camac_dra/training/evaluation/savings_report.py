@@ -22,7 +22,14 @@ from camac_dra.training.evaluation.savings_text import (
     percent,
     standing,
 )
-from camac_dra.utils.reporting.page import Curves, Line, PageSection, PageTable, format_compact, make_dot_entry
+from camac_dra.utils.reporting.page import (
+    Curves,
+    Line,
+    PageSection,
+    PageTable,
+    format_compact,
+    make_dot_entry,
+)
 from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -182,7 +189,9 @@ def _ranking_section(savings: Savings, remarks: Sequence[str]) -> PageSection:
         rows,
         full_name(subject),
         {full_name(row): row.description or "keep the checkpoint's weights" for row in policies},
-        [] if savings.nothing_to_save else [make_dot_entry(row.gain, (0.0,), is_main_series=row is subject) for row in policies],
+        []
+        if savings.nothing_to_save
+        else [make_dot_entry(row.gain, (0.0,), is_main_series=row is subject) for row in policies],
     )
     return PageSection(heading, [*footnotes(savings), *remarks], table=table)
 

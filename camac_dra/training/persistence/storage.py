@@ -13,8 +13,8 @@ from typing import Any
 from camac_dra.models.checkpoints import (
     FOLDER,
     checkpoints_in,
-    read_checkpoint,
     parse_saved_settings,
+    read_checkpoint,
     write_checkpoint,
 )
 from camac_dra.training.persistence.mirror import mirrored
@@ -115,7 +115,9 @@ def _relocate(run_dir: Path, moved: Mapping[str, str]) -> None:
 def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -> dict[str, Any]:
     """Return the settings that differ from the existing run; reject any that cannot be changed."""
     path = run_dir / CONFIG
-    saved = build_config(replaced(parse_saved_settings(path.read_text("utf-8"), str(path)), moved) if moved else path)
+    saved = build_config(
+        replaced(parse_saved_settings(path.read_text("utf-8"), str(path)), moved) if moved else path
+    )
     before = comparable_settings(saved, LOCATION_SETTINGS)
     now = comparable_settings(config, LOCATION_SETTINGS)
     changes = {}

@@ -82,7 +82,7 @@ class EpisodeManager:
         """
         head = policy.actors[0].head
         recurrent = policy.actors[0].memory_size > 0
-        memory = policy.remembered(self.env.num_envs).cpu().numpy().copy() if recurrent else None
+        memory = policy.hidden_state(self.env.num_envs).cpu().numpy().copy() if recurrent else None
         observations = [self._copy_observations()]
         masks = [self._action_masks()]
         samples = []

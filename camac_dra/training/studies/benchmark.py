@@ -233,7 +233,9 @@ def execute_runs(
         shared = None
         if address is not None:
             largest = max(pending.values(), key=lambda run: run.config.training.num_workers).config
-            wait_for_resources(resources_of(largest).bundles, largest.training.wait_limit, "fewer --num_workers")
+            wait_for_resources(
+                resources_of(largest).bundles, largest.training.wait_limit, "fewer --num_workers"
+            )
             shared = stack.enter_context(closing(SharedFolder()))
         stack.enter_context(lock_directory(writable_directory(folder)))
         configs = {name: as_yaml(run.config) for name, run in pending.items()}

@@ -25,13 +25,22 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
-from rich.table import PageTable as ScreenTable
+from rich.table import Table as ScreenTable
 
 from camac_dra.training.persistence.run_directory import METRICS, REPORT
 from camac_dra.training.studies.benchmark import RULES, Run, earned
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import FileHandler
-from camac_dra.utils.reporting.page import KINDS, Curves, Finding, Line, Page, PageSection, PageTable, make_dot_entry
+from camac_dra.utils.reporting.page import (
+    KINDS,
+    Curves,
+    Finding,
+    Line,
+    Page,
+    PageSection,
+    PageTable,
+    make_dot_entry,
+)
 from camac_dra.utils.reporting.progress import make_result_table
 from camac_dra.utils.reporting.statistics import (
     Interval,
@@ -181,7 +190,10 @@ class BenchmarkResults:
                 [f"{row['better']}, {row['than']}", f"{100 * row['probability']:.0f} %"]
                 for row in self.improvement
             ]
-            dots = [make_dot_entry(row["probability"], (row["low"], row["high"]), is_main_series=True) for row in self.improvement]
+            dots = [
+                make_dot_entry(row["probability"], (row["low"], row["high"]), is_main_series=True)
+                for row in self.improvement
+            ]
             caption = "Probability that a run of the first beats a run of the second; 50 % is a tie"
             table = PageTable(caption, ("pair", "probability"), pairs, dots=dots)
             sections.append(PageSection("How certain the ranking is", table=table))
@@ -211,7 +223,10 @@ class BenchmarkResults:
                 f"learning_{scenario}", "Validation result by number of training episodes.", lines
             )
         cells = [[row["algorithm"], _format_score(row), str(row["runs"])] for row in rows]
-        dots = [make_dot_entry(row["score"], (row["low"], row["high"]), is_main_series=row is rows[0]) for row in rows]
+        dots = [
+            make_dot_entry(row["score"], (row["low"], row["high"]), is_main_series=row is rows[0])
+            for row in rows
+        ]
         if rule is not None:
             cells.append([f"{rule['algorithm']}, the best rule", f"{100 * rule['score']:.1f}", "none"])
             dots.append(make_dot_entry(rule["score"], is_main_series=False))

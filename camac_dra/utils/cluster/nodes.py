@@ -42,7 +42,10 @@ def check_nodes() -> None:
     probe = ray.remote(versions)
     unresponsive = unresponsive_nodes()
     nodes = {node["NodeID"]: node_name(node) for node in ray.nodes() if node["Alive"]}
-    probes = {node_id: probe.options(**pinned_actor_options(node_id)).remote() for node_id in nodes.keys() - unresponsive}
+    probes = {
+        node_id: probe.options(**pinned_actor_options(node_id)).remote()
+        for node_id in nodes.keys() - unresponsive
+    }
     ray.wait(list(probes.values()), num_returns=len(probes), timeout=PROBE_SECONDS)
     nodes_by_warning = defaultdict(list)
     for node_id, node in nodes.items():

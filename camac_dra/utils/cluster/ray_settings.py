@@ -147,7 +147,9 @@ def unresponsive_nodes() -> set[str]:
 
     alive = [node for node in ray.nodes() if node["Alive"]]
     with ThreadPoolExecutor(32) as pool:
-        return {node["NodeID"] for node, up in zip(alive, pool.map(node_responds, alive), strict=True) if not up}
+        return {
+            node["NodeID"] for node, up in zip(alive, pool.map(node_responds, alive), strict=True) if not up
+        }
 
 
 def has_token() -> bool:

@@ -78,7 +78,9 @@ class MetricsExporter:
         columns = ("last", "mean", "min", "max")
         series = collect_series(metrics)
         scalars = _collect_scalars(metrics)
-        rows = [[name, *(format_compact(summary[f"{name}/{column}"]) for column in columns)] for name in series]
+        rows = [
+            [name, *(format_compact(summary[f"{name}/{column}"]) for column in columns)] for name in series
+        ]
         rows += [[name, format_compact(value), "", "", ""] for name, value in scalars.items()]
         sparklines = [
             Line(name, curves[name].lines[name], curves[name].x_values) if name in curves else Line(name, [])

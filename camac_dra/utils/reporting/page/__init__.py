@@ -204,7 +204,9 @@ class Page:
             yield from (section.curves for section in finding.sections if section.curves is not None)
 
 
-def make_agent_table(caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]) -> PageTable:
+def make_agent_table(
+    caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]
+) -> PageTable:
     """Build a table with one row per name, keeping only the largest rows if there are too many.
 
     Args:
@@ -223,7 +225,10 @@ def make_agent_table(caption: str, names: Sequence[str], columns: Mapping[str, A
 
 def make_dot_entry(value: float, ends: Sequence[float] = (), *, is_main_series: bool) -> dict[str, float]:
     """Return a `PageTable.dots` entry for a value and the optional bounds of its confidence interval."""
-    return {MAIN_SERIES if is_main_series else OTHER_SERIES: value, **dict(zip(("low", "high"), ends, strict=False))}
+    return {
+        MAIN_SERIES if is_main_series else OTHER_SERIES: value,
+        **dict(zip(("low", "high"), ends, strict=False)),
+    }
 
 
 def format_compact(value: float, digits: int = 4) -> str:
