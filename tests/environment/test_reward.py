@@ -85,7 +85,7 @@ def test_custom_reward_errors_name_the_setting(reward_fn: Any, message: str) -> 
 @pytest.mark.parametrize("path", ["nowhere", "nowhere.at_all", f"{__name__}.missing", "", "math."])
 def test_reward_path_must_be_importable(path: str) -> None:
     with pytest.raises(
-        ConfigurationError, match=r"environment.reward_fn: must be the dotted path of a function"
+        ConfigurationError, match=r"environment\.reward_fn: cannot import .* Pass the dotted path"
     ):
         load_reward_fn(path)
 
@@ -95,7 +95,7 @@ def test_import_error_names_the_setting(tmp_path: Path, monkeypatch: pytest.Monk
     (tmp_path / "broken_rewards.py").write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
     message = (
-        r"environment\.reward_fn: must be .* got 'broken_rewards\.reward' \((SyntaxError|RuntimeError: no)"
+        r"environment\.reward_fn: cannot import 'broken_rewards\.reward' \((SyntaxError|RuntimeError: no)"
     )
     with pytest.raises(ConfigurationError, match=message):
         load_reward_fn("broken_rewards.reward")

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import tzinfo
 from functools import cached_property
+from typing import ClassVar
 
 import numpy as np
 
@@ -17,6 +18,7 @@ from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
+from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.state import Draw
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import in_steps
@@ -49,7 +51,7 @@ class Queues(Dynamics):
     """
 
     has_patience = True
-    heuristics = PATIENCE_HEURISTICS
+    heuristics: ClassVar[tuple[type[Heuristic], ...]] = PATIENCE_HEURISTICS
     step_seconds: float | None = None
     steps_per_day: float | None = None
     timezone: tzinfo | None = None

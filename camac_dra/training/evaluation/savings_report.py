@@ -125,9 +125,9 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Page
     if abs(paid - baseline_paid) > _SAME_PRICE * abs(baseline_paid):
         heading = f"Work moves to times of {'low' if paid < baseline_paid else 'high'} {signal}"
     text = (
-        f"With {noun(row)}, work runs at a mean {signal} of {format_compact(paid, 3)}{measured_in}, compared with "
-        f"{format_compact(baseline_paid, 3)} if all work runs at once. The chart shows the middle of the held-out "
-        "period."
+        f"With {noun(row)}, work runs at a mean {signal} of {format_compact(paid, 3)}{measured_in}, "
+        f"compared with {format_compact(baseline_paid, 3)} if all work runs at once. "
+        "The chart shows the middle of the held-out period."
     )
     curves = Curves(
         "price_and_use",
