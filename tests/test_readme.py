@@ -172,5 +172,6 @@ def test_custom_code_examples_train_successfully(
     (tmp_path / f"{module}.py").write_text(code)
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    assert main([*shlex.split(arguments.replace("\\\n", "")), *SHORT_RUN]) == 0
+    shortest_run = "--training.num_envs 2 --training.num_episodes 2 --training.evaluation_episodes 1 --quiet"
+    assert main([*shlex.split(arguments.replace("\\\n", "")), *shortest_run.split()]) == 0
     assert "trained" in capsys.readouterr().out

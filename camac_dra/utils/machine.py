@@ -86,7 +86,7 @@ def provenance() -> dict[str, Any]:
         "command": shlex.join([sys.executable, *sys.argv]),
         "commit": package_commit(),
         "python": platform.python_version(),
-        "packages": {package.name: package.version for package in importlib.metadata.distributions()},
+        "packages": dict(_package_versions()),
         "machine": {
             "system": platform.platform(),
             "processor": _processor(),
@@ -95,6 +95,12 @@ def provenance() -> dict[str, Any]:
             "gpus": gpu_names(),
         },
     }
+
+
+@cache
+def _package_versions() -> dict[str, str]:
+    """Return the version of each installed package. Reading them takes a noticeable part of a short run."""
+    return {package.name: package.version for package in importlib.metadata.distributions()}
 
 
 @cache
