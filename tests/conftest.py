@@ -16,11 +16,13 @@ for _name in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "NUM
 os.environ.setdefault("MPLBACKEND", "Agg")
 
 import gc  # noqa: E402
+import socket  # noqa: E402
 import sys  # noqa: E402
 import time  # noqa: E402
 from collections.abc import Iterator  # noqa: E402
 from pathlib import Path  # noqa: E402
 from typing import Any  # noqa: E402
+from unittest.mock import Mock  # noqa: E402
 
 import pytest  # noqa: E402
 from hypothesis import settings  # noqa: E402
@@ -164,6 +166,13 @@ def _ctrl_c_is_handled_as_before() -> Iterator[None]:
     left = signal.signal(signal.SIGINT, before)
     if left is not before:
         pytest.fail(f"The test left {left!r} as the handler of SIGINT", pytrace=False)
+
+
+@pytest.fixture
+def no_dns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every host name unknown, without sending a query."""
+    unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=unknown))
 
 
 @pytest.fixture

@@ -388,6 +388,7 @@ def test_bad_json_is_rejected(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("arguments", "phrase"), COMMANDS, ids=lambda value: str(value)[:60])
+@pytest.mark.usefixtures("no_dns")
 def test_bad_command_lines_are_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], arguments: list[str], phrase: str
 ) -> None:

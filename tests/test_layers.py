@@ -50,6 +50,7 @@ def test_package_imports_follow_the_layer_order(root: Path) -> None:
     result = lint_imports(root / "pyproject.toml", root)
     assert result.returncode == 0, result.stdout
     assert "2 kept, 0 broken" in result.stdout
+    assert "No matches for ignored import" not in result.stdout
 
 
 @pytest.mark.slow

@@ -112,6 +112,7 @@ def test_invalid_grid_is_rejected_before_any_run_starts(
         (["--address", "nowhere:1"], "--address: cannot connect to a Ray cluster at"),
     ],
 )
+@pytest.mark.usefixtures("no_dns")
 def test_invalid_options_are_reported_and_create_no_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys, arguments: list[str], message: str
 ) -> None:
