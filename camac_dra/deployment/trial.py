@@ -1,4 +1,7 @@
-"""Trials: learning agents run a held-out episode as Ray actors and are compared with the baselines."""
+"""Trials of online learning: agents learn during one held-out episode and are compared with baselines.
+
+The agents run as Ray actors.
+"""
 
 from __future__ import annotations
 

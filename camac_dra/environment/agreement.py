@@ -46,7 +46,8 @@ class Agreement(Protocol):
     """Turns the agents' intended requests into the requests that they submit.
 
     An agreement must be deterministic and stateless: the same requests in the same context give the same
-    result. Marginal credit relies on this to recompute the agreement without one of the agents.
+    result. Marginal credit assignment depends on this property, because it recomputes the agreement with one
+    agent left out.
     """
 
     rounds: int  # exchanges per decision
@@ -76,15 +77,18 @@ class PerfectAgreement:
 class PriceAgreement:
     """An agreement in which agents bid a quantity at each of a few prices, and the market clears.
 
-    Each agent takes the quantity that it bid at the clearing price. Up to the value that a unit has for it,
-    an agent bids its whole request; above that, it keeps its spending constant. At the exact clearing price,
-    this allocation maximises ``sum of value * request * log(grant)`` (Kelly, Maulloo and Tan 1998). With a
-    single price of 0, all requests are scaled down in proportion.
+    Each agent assigns a value to one unit of a resource. At prices up to that value, the agent bids its whole
+    request. At higher prices, it bids a smaller quantity, so that price times quantity stays constant.
+
+    Each agent receives the quantity that it bid at the clearing price. At the exact clearing price, this
+    allocation maximises ``sum of value * request * log(grant)`` (Kelly, Maulloo and Tan 1998). If the only
+    price is 0, all requests are scaled down in proportion.
 
     Attributes:
         prices: L prices, ascending from 0. Demand is zero above the last one.
-        by_queue: value a unit at the agent's weight times its queue length, so that long queues come first,
-            as in max-weight scheduling (Tassiulas and Ephremides 1992). Otherwise the value is the weight.
+        by_queue: if false, the value of a unit is the agent's weight. If true, the value is the weight times
+            the agent's queue length, so that long queues come first, as in max-weight scheduling (Tassiulas
+            and Ephremides 1992).
     """
 
     prices: tuple[float, ...] = (0.0,)
@@ -129,7 +133,7 @@ AGREEMENTS = {
 def apply_agreement(
     agreement: Agreement, context: AgreementContext, requests: np.ndarray, repeats: int
 ) -> np.ndarray:
-    """Apply an agreement to stacked batches of requests (repeats * B, N, R); it can only lower them."""
+    """Apply an agreement to stacked batches of requests (repeats * B, N, R), never raising a request."""
     arrays = (context.capacity, context.weights, context.queues)
     capacity, weights, queues = (repeated(array, repeats, len(context.weights)) for array in arrays)
     stacked = AgreementContext(capacity, context.groups, weights, queues)

@@ -1,4 +1,4 @@
-"""Online learning inside an actor: updates run in a background thread and yield to decisions."""
+"""Online learning inside an actor: updates run in a background thread and pause during decisions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from camac_dra.training.online_learning import LearnerState, OnlineLearner, Upda
 
 @dataclass(frozen=True)
 class LearningProgress:
-    """An actor's learning progress. The driver keeps the state, since the actor may die."""
+    """An actor's report on its learning. The driver stores the reported state, since the actor may die."""
 
     state: LearnerState | None = None  # None if the update failed
     update: Update | None = None
@@ -23,10 +23,10 @@ class LearningProgress:
 
 
 class BackgroundLearner:
-    """An `OnlineLearner` whose updates never hold up a decision.
+    """An `OnlineLearner` whose updates never delay a decision.
 
-    An update starts after a decision, and pauses during later ones. If it is still running when the next one
-    is due, that one is skipped. All methods are called from the actor's thread.
+    An update starts after a decision, and pauses whenever the actor is making another decision. No new
+    update starts while the previous update is still running. All methods are called from the actor's thread.
     """
 
     def __init__(self, learner: OnlineLearner) -> None:
@@ -62,7 +62,7 @@ class BackgroundLearner:
         return self._learner.act(observations)
 
     def collect(self, seconds: float = 0.0) -> LearningProgress | None:
-        """Return the result of the running update, or None if there is none within ``seconds``."""
+        """Return the running update's result, or None if no update finishes within ``seconds``."""
         if self._running is None or not wait([self._running], seconds).done:
             return None
         finished = self._running

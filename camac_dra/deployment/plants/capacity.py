@@ -1,7 +1,6 @@
 """Raises the agents' resource limits without exceeding a shared capacity.
 
-This holds even while some agents still use more than their grants.
-
+The raised limits leave room for agents that still use more than their grants.
 Axes: N agents, R resources, K capacity groups.
 """
 
@@ -32,9 +31,10 @@ class Capacity:
     def raise_limits(
         self, limits: np.ndarray, targets: np.ndarray, taken: np.ndarray, order: Iterable[int]
     ) -> np.ndarray:
-        """Return ``limits`` raised towards ``targets`` as far as capacity allows, in the agent ``order``.
+        """Return ``limits`` raised towards ``targets`` as far as the capacity allows.
 
-        ``taken`` is the amount that each agent holds or is already allowed to take. All arrays are (N, R).
+        Agents are served in the given ``order``. ``taken`` is the amount that each agent uses now or is
+        already allowed to use. All arrays are (N, R).
         """
         limits = limits.copy()
         taken = taken.copy()

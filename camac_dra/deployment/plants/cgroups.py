@@ -52,7 +52,10 @@ class _Counters(NamedTuple):
 
 
 class CgroupPlant(MeasuredPlant):
-    """A plant whose agents are control groups. Existing limits act as upper bounds, and are restored."""
+    """A plant whose agents are control groups.
+
+    No group is given more than its original limits. `close` restores the original limits.
+    """
 
     demand_includes_usage = True
 
@@ -108,7 +111,7 @@ class CgroupPlant(MeasuredPlant):
                 raise PlantError(f"{path}: is not writable. Run as root, or delegate the groups to this user")
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Lower limits first, then raise the others as far as the free capacity allows."""
+        """Apply the grants: lower the limits that must shrink, then raise the rest as capacity allows."""
         with self._lock:
             if self._closed:
                 raise PlantError("the plant is closed")
@@ -130,7 +133,10 @@ class CgroupPlant(MeasuredPlant):
             guard.finish()
 
     def _read_original_limits(self) -> None:
-        """Read the limits that applied before any `deploy` run, including those saved by a killed run."""
+        """Read each group's original limits, which applied before any `deploy` run changed the group.
+
+        If an earlier run was killed, the original limits come from the copy that the killed run saved.
+        """
         self._original = {
             str(group): {file: _read(group / file) or "max" for file in self._files}
             | _read_saved_limits(group)[1]
@@ -166,7 +172,8 @@ class CgroupPlant(MeasuredPlant):
     def _raise_limits(self, limits: np.ndarray, targets: np.ndarray, new: np.ndarray) -> np.ndarray:
         """Return limits (N, R) raised towards the targets, leaving room for memory that is still in use.
 
-        Without swap, a group can stay above its limit. A ``new`` limit starts from the group's current usage.
+        Without swap, a group's memory usage can stay above its limit. The mask ``new`` marks the limits
+        that are being set for the first time. Such a limit is raised starting from the group's usage.
         """
         held = np.zeros_like(limits)
         if "memory" in self._resources:
@@ -196,7 +203,9 @@ class CgroupPlant(MeasuredPlant):
 
 
 def restore(before: Mapping[str, Mapping[str, str]], run: str = "") -> None:
-    """Restore the saved limits of each group, unless another run has taken that group over from ``run``.
+    """Restore each group's original limits, which are given in ``before``.
+
+    If the run id ``run`` is given, groups that a different run now owns are skipped.
 
     Raises:
         PlantError: a limit could not be written. The other groups have still been restored.
@@ -255,7 +264,10 @@ def _check_arguments(groups: list[Path], resources: list[str], interval: float) 
 
 
 def _read_saved_limits(group: Path) -> tuple[str, dict[str, str]]:
-    """Return the owning run's id and the saved limits by file. Both are empty if nothing is saved."""
+    """Return the id of the run that owns a group, and the group's saved limits by file name.
+
+    Both values are empty if no limits have been saved.
+    """
     try:
         saved = json.loads(os.getxattr(group, XATTR))  # type: ignore[attr-defined]  # Linux only
         return saved["run"], {

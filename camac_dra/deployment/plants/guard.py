@@ -51,7 +51,11 @@ class Guard:
             ) from None
 
     def finish(self) -> None:
-        """Call ``undo`` in this process and stop the guard. On `PlantError`, the guard keeps retrying."""
+        """Call ``undo`` in this process, and then stop the guard process.
+
+        If ``undo`` raises `PlantError`, the error is raised to the caller, and the guard process stays
+        alive to retry ``undo``.
+        """
         try:
             self._undo(*self._arguments)
         except PlantError as error:

@@ -110,15 +110,18 @@ class HttpClient:
     ) -> HttpResponse:
         """Send an idempotent request and return the response, even if it has an error status.
 
-        The statuses in `RETRY` are retried. Nothing is sent while a Retry-After is in force: the call waits,
-        or returns the response that set it if the wait would outlast the deadline. A connection error is
-        retried once if the connection came from the pool, and never if it was new.
+        The request is retried if the response has one of the statuses in `RETRY`. After a connection error,
+        the request is retried once, but only if it was sent on a reused connection.
+
+        If the server has asked for a delay with a Retry-After header, the call waits before sending. If the
+        delay would end after the deadline, the call instead returns the response that asked for the delay.
 
         Args:
-            each_line: called with each line of a 200 response as it arrives; the returned body is then empty.
+            on_line: called with each line of a 200 response as it arrives; the returned body is then empty.
 
         Raises:
-            PlantError: no complete response arrived within `TIMEOUT` seconds and `MAX_RESPONSE_BYTES`.
+            PlantError: no complete response arrived within `TIMEOUT` seconds, or the response is larger
+                than `MAX_RESPONSE_BYTES`.
         """
         headers = {"Content-Type": content_type, "Accept": "application/json", "User-Agent": "camac-dra"}
         if not (token.isascii() and token.isprintable()):  # http.client would quote it in its error
@@ -294,7 +297,7 @@ class _Connection(HTTPConnection):
 
 
 class _TlsConnection(_Connection, HTTPSConnection):
-    """A `_Connection` over TLS. The caller's context alone decides how the server is verified."""
+    """A `_Connection` over TLS. The server is verified only as the caller's SSL context specifies."""
 
     def connect(self) -> None:
         super().connect()

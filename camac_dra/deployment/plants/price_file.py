@@ -27,8 +27,9 @@ _RENAME_HINT = "To avoid half-written files, write to a temporary file and then 
 class PriceFile:
     """A `PriceSource` that reads a file.
 
-    A table yields the mean price over the next step, as in training. Times without a UTC offset are in the
-    time zone used in training. A tariff without dates repeats. Dated prices never repeat: they go stale.
+    If the file holds a table, the price is the table's mean over the next step, as in training. Times
+    without a UTC offset are read in the time zone used in training. A table without dates repeats in a
+    cycle. A table with dates does not repeat, so it gives no price once its last row has expired.
     """
 
     def __init__(self, path: str, problem: EnvironmentConfig, training: TrainingClock) -> None:
@@ -128,7 +129,10 @@ class PriceFile:
 
 
 def _mean_price(series: PriceSeries, time: float, seconds: float, cycle: float | None) -> float | None:
-    """Return the mean known price over ``seconds`` starting at ``time``, or None if ``time`` has no price."""
+    """Return the mean price over the ``seconds`` after ``time``, ignoring periods that have no price.
+
+    The result is None if there is no price at ``time`` itself.
+    """
     begins = np.array([[time]])
     if cycle is not None:  # a price or the step may reach into the next cycle
         begins = (begins - _MONDAY) % cycle + cycle * np.array([[-1.0], [0.0], [1.0]])

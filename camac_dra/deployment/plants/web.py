@@ -70,7 +70,10 @@ class WebPlant(MeasuredPlant):
         self._request("POST", "/grants", {"grants": by_agent})
 
     def _request(self, method: str, path: str, body: Any = None) -> Any:
-        """Send a request and return the parsed body of a GET. Raise `PlantError` unless the status is 2xx."""
+        """Send a request, and return the parsed response body if the method is GET.
+
+        Raise `PlantError` if the response's status is not 2xx.
+        """
         with closing(self._client):  # an open connection would block a single-threaded service
             response = self._client.request(method, path, body, plant_token())
         if not 200 <= response.status < 300:
@@ -82,7 +85,10 @@ class WebPlant(MeasuredPlant):
         return response.json() if method == "GET" or response.body.lstrip().startswith(b"<") else None
 
     def _parse_price(self, value: Any) -> np.ndarray | None:
-        """Return the price (R,). A malformed price raises `PlantError` at startup, and becomes NaN later."""
+        """Return the price (R,) that the service reported, or None if it reported no price.
+
+        A malformed price raises `PlantError` at startup. After startup, a malformed price is returned as NaN.
+        """
         if value is None:
             return None
         by_resource = value if isinstance(value, Mapping) else dict.fromkeys(self._resources, value)

@@ -74,10 +74,10 @@ class HostSpec:
 
 
 class AgentHost:
-    """Hosts n agents, which share one forward pass and act as one participant in the protocol.
+    """Hosts n agents, which share one forward pass and act as one participant in the agreement protocol.
 
-    The host publishes each agent's maximum request at the first decision, and then every
-    ``coordination.sync_interval`` decisions.
+    The host publishes on the message bus the maximum amount that each agent can request. It publishes
+    these amounts at the first decision, and then every ``coordination.sync_interval`` decisions.
     """
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:

@@ -44,7 +44,7 @@ Event: TypeAlias = tuple[str, Any]
 
 
 class Chaos:
-    """A fault schedule. The caller supplies the time and injects the faults."""
+    """A schedule of faults to inject. The caller asks which faults are due, and injects them itself."""
 
     def __init__(self, spec: ChaosSpec, agents: Sequence[str], processes: int, shards: int) -> None:
         """Schedule faults for these agents, given the number of processes and bus shards."""

@@ -33,10 +33,11 @@ def open_plant(
     """Return the simulated plant, a built-in real plant, or a user-defined one.
 
     Args:
-        interval: seconds per step; with slack observations, 0 selects the step length used in training.
+        interval: seconds per step. If ``observation_type`` is `slack`, an interval of 0 selects the step
+            length used in training.
         price_file: the path of a `PriceFile`, which replaces the plant's own price.
-        baseline: whether the policy is a baseline, for which a missing price is only a warning.
-        evict: see `KubernetesPlant`.
+        baseline: whether the policy is a baseline. If so, a missing price causes a warning, not an error.
+        evict: whether to evict new pods that Kubernetes admits above their quota.
 
     Raises:
         ConfigurationError: the plant cannot be opened, or its price is wrong or missing.
@@ -98,7 +99,10 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
 
 
 def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: bool) -> None:
-    """Attach the price file, or check that the plant reports a price if the agents need one."""
+    """Make the price file the plant's price source, if there is a price file.
+
+    Without a price file, check that the plant itself reports a price if the agents need a price.
+    """
     environment = plant.env.config
     if prices is not None:
         plant.set_price_source(prices.read)
@@ -112,7 +116,10 @@ def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: boo
 
 
 def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
-    """Default the plant's interval to the training step length; warn if the two differ."""
+    """Set the plant's interval to the step length used in training, if no interval was given.
+
+    Warn if a given interval differs from that step length.
+    """
     training = plant.training_clock
     seconds = max(plant.interval, interval)
     if training.step_seconds is None:

@@ -81,11 +81,16 @@ def merge_answers(
 ) -> Decision:
     """Merge the processes' answers into requests for all agents, with fallbacks for unusable answers.
 
-    An agent whose process is dead requests its fair share, since the team or machine it represents is still
-    running. The same applies if its answer is missing, more than one step old, misshapen or not finite, or
-    if its observation is not finite. If fewer than ``quorum`` of the present agents answer, all agents
-    request their fair share. After any fallback or incomplete agreement, all requests are scaled to fit the
-    capacity, because the silent agents took no part in the agreement.
+    The fallback is to request the agent's fair share, since the team or machine that the agent represents
+    is still running. An agent falls back in these cases:
+
+    - Its process is dead.
+    - Its answer is missing, is more than one step old, has the wrong shape or is not finite.
+    - Its observation is not finite.
+    - The fraction of present agents that answered is below ``quorum``. In this case all agents fall back.
+
+    Agents that fall back took no part in the agreement protocol, so the requests may exceed the capacity.
+    All requests are therefore scaled to fit if any agent fell back or the protocol did not converge.
 
     Args:
         state: the plant's state.

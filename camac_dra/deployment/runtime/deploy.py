@@ -152,7 +152,10 @@ def _connect(
     failures: list[CamacError],
     say: Callable[[str], None],
 ) -> Plant:
-    """Open the plant and the Ray session on ``stack``; errors from closing the plant go to ``failures``."""
+    """Open the plant and the Ray session, and register their cleanup on ``stack``.
+
+    Any error from closing the plant is appended to ``failures``.
+    """
     options = request.options
     if request.address is not None:  # lock first, so that a second deploy never touches the plant
         stack.enter_context(ray_session(1, request.address, data_files(config)))
@@ -178,7 +181,10 @@ def _get_seed(config: Config, request: Request) -> int:
 
 
 def _is_trial(config: Config, request: Request) -> bool:
-    """Return whether learning agents run exactly one held-out episode of a price trace."""
+    """Return whether this deployment is a trial of online learning.
+
+    In a trial, the agents learn during exactly one simulated held-out episode that has a price trace.
+    """
     length = config.environment.held_out().max_episode_length
     simulated = request.plant is None and not request.options.shadow
     priced = config.environment.dynamics.has_price_trace
@@ -303,6 +309,9 @@ def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:
 
 
 def persistent_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
-    """Return a log folder that is the same for the same agents and plant, so that learning resumes."""
+    """Return a log folder whose name depends on the checkpoint and the plant, and not on the time.
+
+    A later deployment of the same agents on the same plant gets the same folder, and so resumes learning.
+    """
     key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
     return (find_run_directory(checkpoint) or Path("runs")) / f"deployed_{key}"

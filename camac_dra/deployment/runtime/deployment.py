@@ -97,9 +97,13 @@ class Options:
 class Deployment:
     """Runs agents against a plant. Call `run` or `step`, then `close`.
 
-    Guarantees: applied grants never exceed a capacity; a decision takes at most the message timeout plus the
-    plant's own time; an agent that dies, hangs or returns invalid output affects only its own allocation and
-    delays the others by at most one late decision; shadow mode never writes to the plant.
+    Guarantees:
+
+    - Applied grants never exceed a capacity.
+    - A decision takes at most the message timeout plus the time spent in calls to the plant.
+    - An agent that dies, hangs or returns invalid output affects only its own allocation. It delays at most
+      one decision of the other agents.
+    - Shadow mode never writes to the plant.
 
     Runs on Ray. Not thread-safe.
 
@@ -123,8 +127,9 @@ class Deployment:
     ) -> None:
         """Start the bus and the agents. A heuristic needs neither and runs in this process.
 
-        ``say`` receives process start, loss and recovery messages. A `DecisionLog` is written to ``folder``.
-        If ``learning`` is given, agents keep learning and report their progress to that store.
+        ``say`` is called with a message when agent processes start, are lost or recover. A `DecisionLog` is
+        written to ``folder``. If a ``learning`` store is given, the agents keep learning and report their
+        progress to the store.
 
         Raises:
             FleetError: processes do not start.
@@ -273,9 +278,10 @@ class Deployment:
         return outcome
 
     def _between_decisions(self, learning: LearningStore) -> None:
-        """Save the agents' progress. In simulation, first let updates and restarts finish.
+        """Save the agents' learning progress. In a simulation, first wait for updates and process restarts.
 
-        On a real plant, updates and restarts take a small part of a step, so the simulated clock waits.
+        On a real plant, a step is long enough for updates and restarts to finish before the next decision.
+        Simulated steps are much shorter, so the simulation waits in order to behave like a real plant.
         """
         if isinstance(self.plant, SimulatedPlant):
             self.fleet.finish_updates(self._timeout)
@@ -306,13 +312,17 @@ class Deployment:
         return dict(self.fleet.problems + self._plant_thread.problems) | self.plant.incidents() | learning
 
     def get_status(self, agent_id: str) -> dict[str, Any] | None:
-        """Return an agent's status, or None for a heuristic or a dead or unresponsive process.
+        """Return an agent's status, or None if the agent's process is dead or unresponsive.
+
+        The result is also None if the policy is a heuristic, which has no agent processes.
 
         Returns:
-            `agent_id`; `neighbors`: the number of neighbours; `known_states`: the number of neighbours with a
-            known state; `neighbor_states`: their last published maximum request per resource, by name (agents
-            publish every ``coordination.sync_interval`` decisions); `decisions`: the decision count since
-            the agent's process started.
+            agent_id: the agent's name.
+            neighbors: the number of its neighbours.
+            known_states: the number of neighbours whose published state is known.
+            neighbor_states: by neighbour name, the last published state, which is the neighbour's maximum
+                request per resource. Agents publish every ``coordination.sync_interval`` decisions.
+            decisions: the number of decisions since the agent's process started.
 
         Raises:
             AgentError: there is no such agent.
@@ -388,7 +398,10 @@ class Deployment:
         return replace(decision, prices=self._clearing_prices[0])
 
     def _baseline_requests(self, baseline: Heuristic, state: PlantState) -> np.ndarray:
-        """Return a baseline's requests (1, N, R). No work is deferred if the price is unknown."""
+        """Return a baseline's requests (1, N, R).
+
+        While the price is unknown, a baseline that normally waits for low prices requests its work at once.
+        """
         env = self.plant.env
         if env.state.time == 0:
             baseline.begin(env)

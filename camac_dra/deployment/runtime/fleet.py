@@ -41,11 +41,13 @@ class _Process:
 
 
 class Fleet:
-    """A pool of Ray actors that host agents. Every wait has a timeout, and an actor's death never raises.
+    """A pool of Ray actors that host agents. Each actor is one process.
 
-    Each process has at most one pending call, so busy processes are skipped. A dead, unreachable or hung
-    process is replaced, on another node if possible. Not thread-safe. `close` stops all actors, as does
-    leaving the ``with`` block.
+    Every wait has a timeout, and an actor's death never raises an exception in the caller. A process has at
+    most one pending call, so a busy process is sent no new call. A dead, unreachable or hung process is
+    replaced, on another node if possible.
+
+    Calling `close` or leaving the ``with`` block stops all actors. Not thread-safe.
 
     Attributes:
         deaths: number of processes that had to be replaced.
@@ -163,10 +165,11 @@ class Fleet:
     def request_decisions(
         self, inputs: Mapping[int, DecisionInputs], seconds: float
     ) -> dict[int, AgentAnswer]:
-        """Request a decision from these idle processes; return the answers received within ``seconds``.
+        """Request a decision from the idle processes in ``inputs``; return the answers within ``seconds``.
 
-        Processes still busy with the previous decision are awaited only if no process is idle, and then for
-        at most 1.5 times ``seconds`` from their original request.
+        The call normally does not wait for processes that are still busy with the previous decision. If no
+        process is idle, however, it waits for the busy processes. That wait ends at most 1.5 times
+        ``seconds`` after the previous decision was requested.
         """
         busy = [index for index in range(len(self)) if index not in inputs]
         end = max(
@@ -187,7 +190,7 @@ class Fleet:
         return {**self._collect(busy, grace), **answers}
 
     def finish_updates(self, seconds: float, *, all_processes: bool = False) -> None:
-        """Collect running updates, waiting at most ``seconds``.
+        """Wait at most ``seconds`` for the running learning updates, and store their results.
 
         With ``all_processes``, also collect the learner state of processes that are not updating.
         """
@@ -200,7 +203,11 @@ class Fleet:
         self._collect(indices, seconds + _PROBE_AFTER_SECONDS)
 
     def await_replacements(self, seconds: float, stop: Callable[[], bool]) -> None:
-        """Wait until every lost process is back or has been lost for ``seconds``, or until ``stop()``."""
+        """Wait until every lost process has been replaced.
+
+        The wait for a process ends ``seconds`` after the process was lost. The call returns early if
+        ``stop()`` is true.
+        """
         while not stop() and any(
             process.lost_at is not None and time.monotonic() - process.lost_at < seconds
             for process in self._processes
@@ -305,7 +312,10 @@ class Fleet:
 
 
 def _fetch_results(refs: list[Any]) -> list[Any]:
-    """Return the value or error of each ready reference, fetching in one batch unless one fails."""
+    """Return the value or the error of each ready Ray object reference.
+
+    The references are fetched in one batch. If the batch raises an error, they are fetched one by one.
+    """
     try:
         return list(ray.get(refs))
     except RayError:

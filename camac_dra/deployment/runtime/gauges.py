@@ -18,7 +18,10 @@ from ray.util import metrics
 
 
 def refresh_seconds() -> float:
-    """Return half of Ray's export period, which is 10 s by default and never under 1 s."""
+    """Return the seconds between gauge refreshes, which is half of Ray's metrics export period.
+
+    The export period is 10 s by default and is never shorter than 1 s.
+    """
     milliseconds = ray._config.metrics_report_interval_ms()  # Ray has no public API for this
     return max(milliseconds / 1000.0, 1.0) / 2.0
 
@@ -40,7 +43,10 @@ class Gauges:
         self._thread = threading.Thread(target=self._refresh, name="camac-dra-gauges", daemon=True)
 
     def show(self, values: np.ndarray) -> None:
-        """Set values (G, N, R) for the next refresh; the first call exports at once. NaNs are skipped."""
+        """Store the values (G, N, R) that the gauges will show from the next refresh on.
+
+        The first call sets the gauges immediately. A NaN value leaves its gauge unset.
+        """
         self._values = values
         if self._thread.ident is None:
             self._set_all()

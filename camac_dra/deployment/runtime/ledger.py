@@ -83,7 +83,10 @@ class Shortfall:
 
 
 class Shortfalls:
-    """Accumulates each agent's unmet demand by cause. With deadlines, only late work counts."""
+    """Accumulates each agent's unmet demand by cause.
+
+    If work has deadlines, only work that misses its deadline is treated as unmet demand.
+    """
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str], groups: Groups) -> None:
         self._agents = agents
@@ -123,7 +126,11 @@ class Shortfalls:
             self._attribute(record, late, late * (available >= _FULL * record.grants))
 
     def _attribute(self, record: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
-        """Attribute unmet demand ``missed`` (N, R) to the decision (``denied``) or the plant (the rest)."""
+        """Add the unmet demand ``missed`` (N, R) to the totals for its causes.
+
+        ``denied`` (N, R) is the part of ``missed`` that the decision did not grant. The remainder was granted
+        but not delivered, and is attributed to the plant.
+        """
         sources = record.decision.sources
         full = self._groups.load(record.grants[None]) >= _FULL * record.state.capacity  # (1, K, R)
         scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (

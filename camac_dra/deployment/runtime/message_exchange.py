@@ -30,9 +30,10 @@ class ReceivedMessages:
 class MessageExchange:
     """Sends the messages of one process's agents and stores those received from other processes.
 
-    As in the environment, a message is used ``message_delay`` steps per unit of edge weight after it was
-    sent. Each process resends its last D messages, so a lost message arrives with the next one.
-    ``message_loss`` is not simulated here. Not thread-safe.
+    As in the environment, each message is delayed by ``message_delay`` steps times the weight of its edge in
+    the communication graph. Every transmission repeats the messages of the last D steps, where D covers the
+    longest delay. A lost message therefore arrives with the next transmission. The ``message_loss`` setting
+    is not simulated here. Not thread-safe.
 
     Attributes:
         episode_start: the first step of the episode; earlier messages are masked out.
@@ -47,7 +48,7 @@ class MessageExchange:
             channel: the channel for the topic ``MESSAGES``.
             environment: sets the message delay and the maximum number of neighbours.
             topology: the communication graph.
-            message_size: C.
+            message_size: the length C of one message vector.
         """
         self.episode_start = 0
         self._channel = channel
@@ -76,8 +77,9 @@ class MessageExchange:
     ) -> ReceivedMessages:
         """Send the messages (n, C) for decision ``step`` and return the neighbours' messages.
 
-        Waits for at most a fifth of the time until ``deadline``, and never for the dead agents in ``gone``.
-        Processes in ``cut`` are partitioned from the others.
+        The call waits for incoming messages for at most a fifth of the time left until ``deadline``. It does
+        not wait for the dead agents in ``gone``. ``cut`` names the processes that an injected network
+        partition separates from the other processes.
         """
         channel = self._channel
         hosted = self._members[self._channel.party]

@@ -16,10 +16,11 @@ _HEAD = "node:__internal_head__"
 
 
 class Placement:
-    """Spreads processes evenly over the nodes that have cores.
+    """Spreads agent processes evenly over the nodes that have cores.
 
-    Replacements avoid the node where a process was lost, since Ray may not know yet that it is dead.
-    Ray's head gets no process unless the caller runs there too, so that agents outlive its restart.
+    A replacement process avoids the node on which its predecessor was lost, since Ray may not know yet that
+    the node is dead. Ray's head node is avoided too, so that the agents survive a restart of the head node.
+    The head node is used, however, if the caller itself runs on it.
     """
 
     def __init__(self) -> None:
@@ -67,7 +68,7 @@ class Placement:
 
 
 def is_head_reachable() -> bool:
-    """Return whether Ray's head can be reached; calls that need it block while it is down."""
+    """Return whether Ray's head node is reachable. While it is down, Ray calls that depend on it block."""
     host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
     return node_responds({"NodeManagerAddress": host.strip("[]"), "NodeManagerPort": int(port)})
 

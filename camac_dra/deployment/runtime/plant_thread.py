@@ -72,8 +72,8 @@ class PlantThread:
         """Run ``call()`` on the plant thread and return its result, or re-raise its exception.
 
         Raises:
-            TimeoutError: the call exceeds ``seconds``, or the grace period after a stop request. It is then
-                abandoned and keeps the thread busy.
+            TimeoutError: the call took longer than ``seconds``, or was still running a short grace period
+                after a stop request. The abandoned call keeps running and blocks the plant thread.
         """
         future: Future[Result] = Future()
         self._calls.put((call, future))

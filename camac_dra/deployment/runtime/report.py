@@ -120,7 +120,10 @@ class Deployed:
         return Page([finding], (), {"Command used for this run:": [again]}, configuration)
 
     def _resource_section(self, name: str, index: int) -> PageSection:
-        """Return a resource's grants and backlog by agent; in shadow mode, proposed and actual grants."""
+        """Return the report section for one resource, which shows each agent's grants and backlog.
+
+        In shadow mode, the section shows the proposed grants and the actual grants instead.
+        """
         summary = self.summary
         labels = ("Allocation of", "granted ●", "waiting ○")
         compared = summary.waiting

@@ -63,7 +63,7 @@ class Telemetry:
     Attributes:
         decisions: the number of decisions so far.
         latencies: latencies of the most recent decisions, in seconds.
-        fallbacks: agent-decisions that fell back, by reason.
+        fallbacks: how many times an agent's request was replaced by a fallback, by reason.
     """
 
     def __init__(self, resources: Sequence[str], agents: Sequence[str], *, shadow: bool = False) -> None:
@@ -141,7 +141,7 @@ class Telemetry:
         return round(self._on_time_work / due, 9) if due > 0.0 else 1.0  # sums leave rounding errors
 
     def jain(self) -> float:
-        """Return Jain's index of the agents' service ratios so far."""
+        """Return Jain's fairness index over the fraction of each agent's demand served so far."""
         wanted = np.atleast_1d(self._wanted)  # (N,)
         served = np.atleast_1d(self._served)  # (N,)
         ratios = np.divide(served, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)

@@ -116,21 +116,22 @@ class Environment:
     By default, rewards are the agents' individual earnings and add up to the total that `evaluate` reports.
     Set ``environment.credit`` to `marginal` to get the rewards used in training.
 
-    If the configuration names a protocol, agents agree on their requests in every step, as in training; a
-    model that learned to request its full demand relies on this. It applies both to a full configuration and
-    to the `environment` section of a loaded one. Running a `Protocol` as well changes nothing, because the
-    agreed requests are already feasible.
+    If the configuration names a coordination protocol, every step first reduces the agents' requests to fit
+    the capacity, as in training. A model that learned to request its full demand relies on this reduction.
+    The reduction also happens if only the `environment` section of a loaded configuration is passed. Running
+    a `Protocol` in your own loop as well changes nothing, because the reduced requests already fit.
 
     Attributes:
         config: the `environment` section as a dict, including defaults.
-        coordination: the `coordination` section used by the agents; a `Trainer` supplies its own.
+        coordination: the `coordination` section used by the agents. A `Trainer` supplies its own section.
         agents: registered agents by id; initially empty.
         resources: nominal capacities and the grants of the last step (capped at the capacity).
         topology: the communication graph.
         core: the underlying `VectorEnvironment`, with one environment.
         agent_ids, resource_ids: names, in the order used by all arrays.
-        observation_space, action_space: shared by all agents. An observation is a vector; with
-            ``observation_type`` `graph` it has one row per neighbour, with `field` one row per action.
+        observation_space, action_space: shared by all agents. An observation is normally a vector. If
+            ``observation_type`` is `graph`, it is a matrix with one row per neighbour. If the type is
+            `field`, it is a matrix with one row per action.
         running: whether an episode is in progress.
         episodes_begun: the number of resets, which agents use to detect a new episode.
         episode_measures: metrics of the last finished episode (`compute_episode_metrics`); initially empty.
@@ -169,8 +170,8 @@ class Environment:
     def reset(self, seed: int | None = None) -> Observations:
         """Start an episode and return the observations of the present agents.
 
-        A `seed` makes this episode and all later ones reproducible. Without one, the first episode uses
-        `config["seed"]` and each reset continues that sequence.
+        A `seed` makes this episode and all later ones reproducible. If no seed is given, the first episode
+        uses `config["seed"]`, and later episodes continue the same random number stream.
 
         Raises:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
@@ -187,8 +188,8 @@ class Environment:
 
         Args:
             actions: an action for every present agent: a level, an array of levels or an array of floats,
-                depending on `action_space`. Actions of absent agents are ignored. None changes nothing
-                during an episode; if no episode is running, it starts the next one, like `reset`.
+                depending on `action_space`. Actions of absent agents are ignored. Passing None during an
+                episode changes nothing. Passing None between episodes starts a new episode, like `reset`.
 
         Returns:
             observations: (*observation_shape) float32 for each agent present in the next step; at the end
@@ -196,7 +197,8 @@ class Environment:
             rewards: for every agent; 0 for inactive agents.
             dones: for every agent, plus `__all__`. All agents are truncated together after
                 `max_episode_length` steps, so bootstrap from the final observations. An agent is done
-                earlier if it leaves, such as when a charging session ends; if it returns, it starts afresh.
+                earlier if it leaves, for example when a vehicle finishes charging. An agent that returns
+                later starts afresh.
             info: a dict for every agent. `demand` (pending amount), `requested`, `granted`, `served`,
                 `lost` and `backlog` (amount still queued) are arrays (R,) in resource units, ordered like
                 `resource_ids`. The flags are `active` (took part in this step), `present` (takes part in
@@ -228,7 +230,10 @@ class Environment:
         return self._by_agent(self._keep(self.core.step_requests(stacked[None])))
 
     def advance(self, actions: Mapping[str, Any]) -> StepResult:
-        """Like `step`, but return the core's arrays (B = 1). Used by the other adapters."""
+        """Advance by one step like `step`, but return the `VectorEnvironment` result, with batch size 1.
+
+        The other adapters use this method.
+        """
         space = self.action_space
         discrete = not isinstance(self.action_space, spaces.Box)
         upper = self.core.config.action_size - 1.0 if discrete else 1.0

@@ -23,10 +23,13 @@ class RLlibEnvironment(MultiAgentEnv):
     """A thin RLlib ``MultiAgentEnv`` wrapper around `VectorEnvironment`.
 
     Only the agents that act next get an observation, so absent agents are omitted until they return. At the
-    end of an episode, all agents get a final observation. Only ``__all__`` is ever truncated: if agents were
-    truncated individually, RLlib would treat the episode as terminated and not bootstrap. RLlib also does not
-    let a terminated agent return. Agents with an observation get the infos of `Environment.step`. Callbacks
-    can read the metrics of the last episode from `env.episode_measures`.
+    end of an episode, all agents get a final observation. Each agent that gets an observation also gets its
+    info dict from `Environment.step`. Callbacks can read the metrics of the last episode from
+    `env.episode_measures`.
+
+    The end of an episode is signalled only by the truncation flag ``__all__``. If agents were truncated
+    individually, RLlib would treat the episode as terminated and would not bootstrap. Agents are never marked
+    as terminated either, because RLlib does not let a terminated agent return.
 
     `graph` and `field` observations are matrices. RLlib has no default network for those, so they need a
     custom RLModule.
@@ -72,7 +75,8 @@ class RLlibEnvironment(MultiAgentEnv):
     ) -> tuple[MultiAgentDict, MultiAgentDict]:
         """Start an episode. A `seed` makes it and all later ones reproducible; `options` is ignored.
 
-        Without a seed, an environment created by RLlib draws its own, unless an episode has just finished.
+        If no seed is given and an episode has just finished, the new episode continues the same random number
+        stream. In any other reset without a seed, an environment that RLlib created generates a new seed.
 
         Raises:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.

@@ -22,9 +22,11 @@ from camac_dra.utils.errors import ConfigurationError
 class SequentialEnvironment:
     """Runs episodes sequentially on a single instance of an `Environment` subclass or wrapper.
 
-    Implements `VectorMultiAgentEnvironment`. The object is never copied, since closures, files and counters
-    would not survive that. Each `reset` starts a round of ``num_episodes``. After the round no agent is
-    present and steps do nothing, so that between rounds the object is free for other uses.
+    Implements `VectorMultiAgentEnvironment`. The wrapped environment is never copied, since its closures,
+    open files and counters would not survive copying.
+
+    Each `reset` starts a "round" of ``num_episodes`` consecutive episodes. After the round, no agent is
+    present and `step` does nothing. Other code can therefore use the wrapped environment between rounds.
 
     Attributes:
         observations: (1, N, *observation_shape) float32; an absent agent keeps its last row.
@@ -113,7 +115,7 @@ class SequentialEnvironment:
         return {}
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Do nothing; see `get_state`."""
+        """Do nothing, because the user's environment object has no saved state to restore."""
 
     def close(self) -> None:
         """Leave the environment open, since it belongs to the user."""

@@ -40,9 +40,10 @@ class Constraints:
         access: np.ndarray | None = None,
         group_names: Sequence[str] = (),
     ) -> Constraints:
-        """Build constraints from arrays; members of a group with zero capacity lose access to that resource.
+        """Build constraints from arrays.
 
-        An agent that is in no binding group needs an ``agent_limit``.
+        If a group has zero capacity for a resource, its members lose access to that resource. An agent needs
+        a finite ``agent_limit`` for any resource that none of its groups limits.
         """
         cells = (membership.shape[1], capacity.shape[1])  # (N, R)
         if agent_limit is None:
@@ -125,9 +126,9 @@ def _explicit_groups(
 
 
 def lending_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
-    """Return the K' groups that lend unused quota, and each group's share of the pool (K', R).
+    """Return the K' groups that lend their unused quota to other groups, and their pool shares (K', R).
 
-    Agents outside these groups form one extra group with a share of zero.
+    Agents that belong to no lending group form one extra group, whose share is zero.
     """
     membership, limits, _ = _explicit_groups(config, config.lent_groups)
     membership = np.vstack([membership, 1.0 - membership.sum(axis=0)])

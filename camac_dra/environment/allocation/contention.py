@@ -1,4 +1,7 @@
-"""Conflict resolution: contention wastes part of an overloaded capacity, and a mechanism shares the rest.
+"""Resolves conflicts between requests that exceed a capacity.
+
+Contention wastes part of an overloaded capacity. An allocation mechanism divides the remaining capacity
+among the agents.
 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
@@ -64,7 +67,10 @@ class ContentionModel:
     def order(
         self, offered: np.ndarray | None, weights: np.ndarray, rng: np.random.Generator
     ) -> np.ndarray | None:
-        """Return the service order (B, N): random for a lottery mechanism, otherwise ``offered``."""
+        """Return the order (B, N) in which agents are served.
+
+        A lottery mechanism draws a random order. Every other mechanism uses the given order ``offered``.
+        """
         return lottery(rng, weights.shape, weights) if self._is_random else offered
 
     def resolve(

@@ -2,8 +2,8 @@
 
 A "managed" quota is one that `deploy` writes. All other quotas are "external".
 
-Imports run one way: plant, excess, eviction, checks, limits, whole_pods, snapshot, nodes, blind_spots,
-workloads, quotas, api, credentials.
+Each module in this list may import only the modules listed after it: plant, excess, eviction, checks,
+limits, whole_pods, snapshot, nodes, blind_spots, workloads, quotas, api, credentials.
 """
 
 from camac_dra.deployment.plants.kubernetes.plant import KubernetesPlant

@@ -69,9 +69,10 @@ class Api:
     def request(
         self, method: str, path: str, body: Any = None, tolerate: tuple[int, ...] = ()
     ) -> Object | None:
-        """Return the response object, or None for a status in ``tolerate``. PATCH is a merge patch.
+        """Send a request and return the Kubernetes object in the response.
 
-        Writes to a namespace that is being deleted return None too.
+        The result is None if the response's status is in ``tolerate``, or if the request writes to a
+        namespace that is being deleted. A PATCH request is sent as a JSON merge patch.
 
         Raises:
             PlantError: the request failed, even after retries.
@@ -85,7 +86,10 @@ class Api:
         return result
 
     def objects(self, kind: str, fields: str = "", tolerate: tuple[int, ...] = ()) -> Iterator[Object]:
-        """Yield the objects of a kind in all namespaces that match the selector ``fields``, page by page."""
+        """Yield the objects of one kind from all namespaces, filtered by the field selector ``fields``.
+
+        The objects are fetched page by page.
+        """
         query = {"limit": str(PAGE), "fieldSelector": fields}
         deadline = time.monotonic() + LIST_SECONDS
         while time.monotonic() < deadline:
@@ -103,7 +107,9 @@ class Api:
         return (self.request("GET", f"{path_of(kind)}?limit=1") or {})["metadata"]["resourceVersion"]
 
     def watch(self, kind: str, fields: str, since: str, on_event: Callable[[str, Object], None]) -> None:
-        """Call ``on_event(type, object)`` for each change after the version ``since``, for `WATCH_SECONDS`.
+        """Watch objects of one kind for `WATCH_SECONDS`, starting after the resource version ``since``.
+
+        ``on_event(type, object)`` is called for each change.
 
         The type is ADDED, MODIFIED, DELETED or BOOKMARK. DELETED also covers an object that no longer matches
         ``fields``. The object of a BOOKMARK has only a version.

@@ -19,7 +19,10 @@ ADD_REQUESTS = "Add the requests, or a LimitRange with a defaultRequest (docs/ku
 
 
 class BlindSpot(Enum):
-    """A kind of pod that quotas handle poorly. The value completes a warning that begins with "Pods"."""
+    """A kind of pod that quotas handle poorly.
+
+    Each member's value is the end of a warning message that begins with "Pods in <namespaces>".
+    """
 
     UNLIMITED = f"do not request {{compute}}, so quotas do not limit their usage. {ADD_REQUESTS}"
     INCOMPLETE = (
@@ -49,7 +52,10 @@ class BlindSpot(Enum):
 
 
 def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
-    """Yield the quota blind spots of a pod or pod template, except those from `missing_request_spots`."""
+    """Yield the ways in which quotas handle a pod or pod template poorly (its "blind spots").
+
+    Missing resource requests are not checked here; `missing_request_spots` checks them.
+    """
     spec = pod["spec"]
     if resources.compute and is_out_of_scope(pod) and declares_compute(spec, {}):
         yield BlindSpot.MISCLASSIFIED

@@ -20,10 +20,13 @@ _log = logging.getLogger(__name__)
 
 
 class ClusterWarnings:
-    """Warns about blind spots, missing nodes and exceeded capacities when they appear in a snapshot.
+    """Logs a warning when a new problem appears in a cluster snapshot.
+
+    The problems are pods that quotas handle poorly (`BlindSpot`), nodes that offer less than the
+    configured capacity, and pods that together request more than the capacity.
 
     Attributes:
-        incidents: the number of snapshots in which pods held more than a capacity.
+        incidents: the number of snapshots in which the pods' total requests exceeded a capacity.
     """
 
     def __init__(self, url: str, resources: Resources, capacities: Mapping[str, float]) -> None:
@@ -117,7 +120,11 @@ def check_start(url: str, snapshot: Snapshot) -> None:
 
 
 def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
-    """Warn about pods that managed quotas will reject. Raise `PlantError` if a namespace has such pods."""
+    """Check that the managed quotas will not reject pods for lacking resource requests.
+
+    Raise `PlantError` if the new quotas would reject pods like those that a namespace already has. Log a
+    warning if the quotas could only reject other pods that a namespace might create later.
+    """
     required = " and ".join(resources.compute)
     # If an earlier run's quota already rejects such pods, stopping would only leave that quota frozen.
     changing = [
@@ -153,7 +160,10 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
 
 
 def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stuck: bool) -> None:
-    """Warn if a namespace cannot use its grant. ``stuck`` means that its quota is not taking effect."""
+    """Warn if a namespace cannot use its grant.
+
+    ``stuck`` is true if Kubernetes is overdue in applying the namespace's quota.
+    """
     subject = f"The namespace {namespace.name!r} of {url}"
     if not namespace.active:
         warn_once(f"{subject} is being deleted or no longer exists, so its agent is treated as absent")

@@ -49,8 +49,8 @@ class Login:
 def login(target: str) -> Login:
     """Return the client and credentials for ``target``, which is a URL or a kubeconfig context.
 
-    An empty ``target`` selects the current context. Without a kubeconfig it selects this pod's service
-    account, and outside a pod, ``kubectl proxy`` at its default address.
+    If ``target`` is empty, the first available of these is used: the kubeconfig's current context, this
+    pod's service account, or ``kubectl proxy`` at its default address.
 
     Raises:
         PlantError: the context does not exist, or its settings cannot be used.
@@ -159,9 +159,10 @@ def _create_tls_context(cluster: Entry, user: Entry) -> ssl.SSLContext:
 
 
 def _load_identity(tls: ssl.SSLContext, pem: bytes) -> None:
-    """Load a client certificate and its key, which the ssl module can read only from a file.
+    """Load a client certificate and its key into the TLS context, through a temporary file.
 
-    On Linux that file is in memory, so that quotas can be removed even when the disk is full.
+    The ssl module can read a key only from a file. On Linux the file is kept in memory, so that logging in
+    to remove quotas works even when the disk is full.
     """
     if hasattr(os, "memfd_create"):
         with open(os.memfd_create("key"), "wb") as file:

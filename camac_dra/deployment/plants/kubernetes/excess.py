@@ -1,8 +1,9 @@
 """Detects pods that a quota should have refused.
 
-Kubernetes recounts a quota whenever it changes or a pod ends. A recount misses pods that are being created,
-so their share of the quota is handed out twice (kubernetes/kubernetes#123434). No order of writes prevents
-this race, so new pods are checked again as soon as they appear, normally before their containers start.
+Kubernetes recounts a quota's usage whenever the quota changes or a pod ends. A recount misses pods that
+are being created at that moment, so their share of the quota can be given to other pods as well
+(kubernetes/kubernetes#123434). Reordering the quota writes cannot prevent this race. This module therefore
+checks each new pod against its quota as soon as the pod appears, normally before its containers start.
 
 Amounts are in the units of `Resources.to_base_units`. Axes: N namespaces, R resources.
 """
@@ -32,16 +33,18 @@ _log = logging.getLogger(__name__)
 
 
 class ExcessMonitor:
-    """Watches for excess pods in a background thread, from `start` until `close`.
+    """Watches for pods admitted above their quota, in a background thread, from `start` until `close`.
 
-    A new pod is an excess pod if it takes its namespace above the managed quota and into capacity that other
-    namespaces hold or may take. It is logged, counted, and passed to the `Evictor`. Pods created before their
-    namespace's first quota took effect are not checked.
+    A new pod is an "excess pod" if two conditions hold. First, the pod pushes its namespace's usage above
+    the managed quota. Second, the pod needs capacity that other namespaces use or are allowed to use.
+    Each excess pod is logged, counted, and passed to the `Evictor`. A pod is not checked if it was created
+    before its namespace's first quota took effect.
 
     Attributes:
-        incidents: the numbers of excess pods that were evicted and kept, by namespace.
-        raise_lock: must be held from counting pods until quotas have been raised. Otherwise a pod may be
-            spared because of free capacity that is about to be given to another namespace.
+        incidents: by namespace, how many excess pods were evicted and how many were left running.
+        raise_lock: a lock that the caller must hold while it counts pods and then raises quotas. Without
+            the lock, the monitor could accept a pod because some capacity looks free, just before that
+            capacity is given to another namespace.
     """
 
     def __init__(
@@ -57,7 +60,7 @@ class ExcessMonitor:
         """Create the monitor without sending a request.
 
         Args:
-            target: the cluster, see `login`.
+            target: the cluster's URL or kubeconfig context.
             run: the run id. Only quotas owned by this run are enforced.
             namespaces: returns the namespaces, with their quotas as last read or written.
             evict: whether excess pods may be evicted.
@@ -140,7 +143,10 @@ class ExcessMonitor:
                 self._version = ""
 
     def _handle_event(self, change: str, pod: Object) -> None:
-        """Check a new pod and update the usage totals. After an error, the next watch replays the event."""
+        """Handle one watch event: check the pod if it is new, and update the usage totals.
+
+        If this method raises an error, the next watch delivers the same event again.
+        """
         meta = pod["metadata"]
         if (row := self._rows.get(meta.get("namespace"))) is not None:  # skip bookmarks and non-agents
             if change == "ADDED" and row in self._limited and meta["uid"] not in self._sizes:
@@ -200,8 +206,9 @@ class ExcessMonitor:
     def _is_excess(self, row: int, uid: str, with_pod: np.ndarray) -> bool:
         """Return whether a namespace exceeds its quota and takes capacity from other namespaces.
 
-        That includes capacity that the others' quotas still allow them to take. The watch may lag, so the
-        condition must hold both for the usage ``with_pod`` (R,) and for the current usage.
+        Capacity belongs to another namespace if that namespace uses it or has unused quota for it.
+        ``with_pod`` (R,) is the usage including the new pod, according to the watch. The watch may lag, so
+        the result is true only if a fresh list of pods confirms the excess.
         """
         by_namespace = read_managed_quotas(self._api)
         hard = self._resources.hard

@@ -1,8 +1,8 @@
 """Writes quotas and annotations to a cluster, and removes them again.
 
-Each namespace gets a managed `Quota`. Kubernetes enforces all quotas of a namespace, and nothing here changes
-a pod, so a pod that the cluster refused before is still refused. Deleting the managed quotas restores the
-cluster.
+Each namespace gets a managed `Quota`. A managed quota can only add restrictions, because Kubernetes still
+enforces the namespace's other quotas and this module never changes a pod. Any pod that the cluster refused
+before is therefore still refused. Deleting the managed quotas returns the cluster to its original state.
 """
 
 from __future__ import annotations
@@ -88,7 +88,10 @@ class QuotaWriter:
             namespace.has_old_limit_range = False
 
     def _write(self, namespace: Namespace, name: str, hard: dict[str, str], recount: bool) -> Object | None:
-        """Create or update one ResourceQuota and return it, or None if it or its namespace was deleted."""
+        """Create or update one ResourceQuota and return it.
+
+        The result is None if the ResourceQuota or its namespace has been deleted.
+        """
         existing = namespace.quota.objects.get(name)
         body = self._quota_body(name, hard, existing)
         if existing is None:
@@ -113,10 +116,11 @@ class QuotaWriter:
 
 
 def wake(api: Api, controller: str, mark: bool) -> None:
-    """Make the controller at this API path retry now, by setting or removing the annotation `WOKEN`.
+    """Make the controller at this API path retry creating its pods now.
 
-    Controllers do not watch quotas, and their retry backoff grows to minutes. Patching
-    ``/status`` avoids the need for permission to change the workload itself.
+    Controllers do not watch quotas, and their retry backoff grows to minutes. They do react to a change
+    of their own object, so this function sets the annotation `WOKEN` (or removes it, if ``mark`` is false).
+    The patch goes to ``/status``, which needs no permission to change the workload itself.
     """
     body = {"metadata": {"annotations": {WOKEN: "true" if mark else None}}}
     try:
@@ -130,7 +134,7 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
     """Remove managed quotas and annotations, wake blocked controllers, and return the cleaned namespaces.
 
     Args:
-        target: the cluster, see `login`.
+        target: the cluster's URL or kubeconfig context.
         names: the namespaces to clean. Defaults to all.
         run: if given, skip namespaces that a different run has taken over.
 
@@ -180,7 +184,10 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
 
 
 def _remove_quota(api: Api, quota: Object) -> None:
-    """Delete a ResourceQuota, or only its managed entries if it also has other limits."""
+    """Delete a ResourceQuota, unless it also has limits that `deploy` did not write.
+
+    In that case, remove only the entries that `deploy` wrote.
+    """
     path = path_of("resourcequotas", quota["metadata"]["namespace"], quota["metadata"]["name"])
     if has_other_limits(quota):
         metadata = {"annotations": dict.fromkeys((RUN, ABOUT))}
@@ -191,7 +198,7 @@ def _remove_quota(api: Api, quota: Object) -> None:
 
 
 def _remove_limit_range(api: Api, namespace: str, query: str = "") -> None:
-    """Delete the LimitRange with default requests of 0 that earlier releases wrote."""
+    """Delete the LimitRange left by earlier releases of this package, which sets default requests of 0."""
     api.request("DELETE", path_of("limitranges", namespace, NAME) + query, None, (404,))
 
 

@@ -37,14 +37,16 @@ STUCK_SECONDS = 60.0  # warn if a quota has not taken effect after this long
 
 
 class KubernetesPlant(MeasuredPlant):
-    """A plant whose agents are namespaces of the same name. A ResourceQuota enforces each grant.
+    """A plant in which each agent is a namespace with the agent's name. ResourceQuotas enforce the grants.
 
-    Resources are ``cpu`` (cores), ``memory`` (GiB), ``gpu`` (NVIDIA's), or any other that pods request, in
-    its own unit. From the second decision on, the quotas leave no room for a pod that would exceed a
-    capacity. If Kubernetes admits one anyway, that is logged and counted (see `ExcessMonitor`), and the
-    capacity stays exceeded until some pod ends.
+    The resources can be ``cpu`` (cores), ``memory`` (GiB) and ``gpu`` (NVIDIA GPUs). Any other resource that
+    pods can request is also supported, and is measured in its Kubernetes unit.
 
-    The quotas are removed by `close`, or by a guard process if this one is killed.
+    From the second decision on, the quotas leave no room for a pod that would exceed a capacity. If
+    Kubernetes admits such a pod anyway, `ExcessMonitor` logs and counts the incident. The capacity then
+    stays exceeded until some pod ends.
+
+    `close` removes the quotas. If the main process is killed, a separate guard process removes them.
     """
 
     demand_includes_usage = True
@@ -94,7 +96,10 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def measure(self) -> Measurement:
-        """Return usage and demand. Demand also includes pods that are wanted or expected but not created."""
+        """Return each namespace's usage and demand.
+
+        Demand includes the pods that controllers have yet to create, and expected pods without a controller.
+        """
         self._take_snapshot()
         namespaces = self._snapshot.namespaces
         scale = self._resources.scale
@@ -115,7 +120,10 @@ class KubernetesPlant(MeasuredPlant):
         self._checked = True
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Lower quotas, raise the others into the freed capacity, and wake the waiting controllers."""
+        """Apply the grants as quotas, and wake the controllers that are waiting to create pods.
+
+        Quotas that must shrink are lowered first. The freed capacity is then used to raise the other quotas.
+        """
         if not self._checked:
             self.check_writable()
         if time.monotonic() - self._snapshot_time > MAX_SNAPSHOT_AGE:
@@ -134,13 +142,16 @@ class KubernetesPlant(MeasuredPlant):
             self._wake_controllers(namespaces)
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Run one step and report the resulting quotas too. Running pods may keep a quota below its grant."""
+        """Apply the grants for one step, and return the effect with the resulting quotas as its ``limits``.
+
+        A quota may be lower than its grant while the pods of other namespaces still occupy the capacity.
+        """
         effect = super().apply(grants)
         quotas = np.array([self._hard(namespace, "spec") for namespace in self._snapshot.namespaces])
         return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
 
     def incidents(self) -> dict[str, int]:
-        """Return the counts of pods above a quota, of exceeded capacities, and of price faults."""
+        """Return incident counts: pods admitted above a quota, exceeded capacities, and unusable prices."""
         return super().incidents() | dict(self._monitor.incidents) | dict(self._warnings.incidents)
 
     def close(self) -> None:
@@ -178,10 +189,11 @@ class KubernetesPlant(MeasuredPlant):
         self._expect_bare_pods(namespaces)
 
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
-        """Add one expected pod to the demand of each namespace that recently had a pod without a controller.
+        """Add one expected pod to the demand of namespaces that have had a "bare" (controller-less) pod.
 
-        Such "bare" pods leave no trace when they are refused, so their demand cannot be measured. Namespaces
-        whose last bare pod is older take turns, so together they reserve room for only one pod.
+        A bare pod leaves no trace when a quota refuses it, so the demand for bare pods cannot be measured.
+        Every namespace that created a bare pod within `BARE_POD_WINDOW` gets an expected pod. The namespaces
+        whose last bare pod is older than that share a single expected pod, which they get in rotation.
         """
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
@@ -209,7 +221,11 @@ class KubernetesPlant(MeasuredPlant):
                 )
 
     def _lower_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Apply the quota changes that cannot admit more pods: creating, lowering, adopting, recounting."""
+        """Make the quota changes that cannot let more pods in.
+
+        These changes are creating a quota, lowering a quota, taking over a quota from another run, and asking
+        Kubernetes to recount a quota's usage.
+        """
 
         def write(row: int) -> None:
             namespace = namespaces[row]
@@ -223,7 +239,10 @@ class KubernetesPlant(MeasuredPlant):
         self._write(write, [row for row, namespace in enumerate(namespaces) if namespace.active])
 
     def _set_or_skip(self, namespace: Namespace, amounts: np.ndarray, recount: bool) -> None:
-        """Set a namespace's quota, unless the namespace was recreated and the plant lost its permissions."""
+        """Set a namespace's quota. If creating the quota is forbidden, warn and skip the namespace.
+
+        The plant loses its permissions in a namespace when the namespace is deleted and recreated.
+        """
         try:
             self._writer.set_quota(namespace, amounts, recount)
         except ForbiddenError as error:
@@ -235,7 +254,7 @@ class KubernetesPlant(MeasuredPlant):
             )
 
     def _raise_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Raise quotas towards their targets, using only capacity that no other namespace can still take."""
+        """Raise quotas towards their targets, using only capacity that no other namespace uses or may use."""
         if not (targets > [self._hard(namespace, "spec") for namespace in namespaces]).any():
             return
         self._await_quotas(namespaces)
@@ -251,9 +270,10 @@ class KubernetesPlant(MeasuredPlant):
             self._write(lambda row: self._writer.set_quota(namespaces[row], raised[row]), changed)
 
     def _wake_controllers(self, namespaces: list[Namespace]) -> None:
-        """Wake the waiting controllers whose pods fit, least recently woken first.
+        """Make waiting controllers retry creating their pods, if the pods now fit in the quota.
 
-        A controller is woken only after its quota has taken effect, since a recount misses concurrent pods.
+        The least recently woken controller goes first. A controller is woken only after its namespace's quota
+        has taken effect. Until then Kubernetes is recounting the quota's usage, and could miss the new pods.
         """
         self._woken = {
             pods.controller: self._woken.get(pods.controller, -math.inf)
@@ -275,7 +295,10 @@ class KubernetesPlant(MeasuredPlant):
         self._write(lambda pods: wake(self._api, pods.controller, mark=not pods.marked), ready)
 
     def _correct_counts(self, namespaces: list[Namespace]) -> None:
-        """Trigger a recount of every quota that missed a new pod while the quota was being changed."""
+        """Make Kubernetes recount each quota whose recorded usage is too low.
+
+        The recorded usage can miss a pod that was created while the quota was being changed.
+        """
         self._count_pods(namespaces)
         self._read_quotas(namespaces)
         undercounted = [
@@ -365,9 +388,11 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def _needs_recount(self, namespace: Namespace) -> bool:
-        """Return whether the managed quota has miscounted. Kubernetes takes minutes to correct that itself.
+        """Return whether the usage recorded in the managed quota is wrong and must be recounted.
 
-        An overcount is normal while pods are being created, so it must be seen twice.
+        Without a forced recount, Kubernetes takes minutes to correct the recorded usage. The recorded usage
+        is often too high for a moment while pods are being created. A value that is too high therefore needs
+        a recount only if two consecutive checks find it.
         """
         seen_before = self._miscounted.pop(namespace.name, None)
         if not namespace.quota:

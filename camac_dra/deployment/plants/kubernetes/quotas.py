@@ -1,8 +1,11 @@
 """The managed ResourceQuotas, which enforce a namespace's grant.
 
-A quota on cpu or memory refuses every container that does not request them, so the managed quota excludes
-best-effort pods, which request neither. Such a pod may still take a GPU, so all other resources need a quota
-without that scope. A second object is needed only if the problem has resources of both kinds.
+A ResourceQuota on cpu or memory refuses every container that does not request those resources. Best-effort
+pods request neither resource, so the managed quota on cpu and memory is scoped to exclude best-effort pods.
+
+A best-effort pod may still request a GPU, so the quota on all other resources must cover every pod. A
+namespace therefore gets two ResourceQuotas if cpu or memory is configured together with another resource.
+In all other cases it gets one.
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ class Quota:
 
     @property
     def is_recounting(self) -> bool:
-        """Whether a recount is still outstanding."""
+        """Whether Kubernetes has yet to finish a requested recount of the quota's usage."""
         return any(
             (RECOUNT in quota["spec"].get("hard", {})) != (RECOUNT in quota.get("status", {}).get("hard", {}))
             for quota in self.objects.values()
@@ -81,7 +84,10 @@ def read_managed_quotas(api: Api) -> defaultdict[str, Quota]:
 
 
 def split(hard: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    """Group the limits by the name of their ResourceQuota, in the order in which they must be written."""
+    """Return the limits grouped by the name of the ResourceQuota that stores them.
+
+    The ResourceQuotas must be written in the order of the returned dict.
+    """
     compute = {key: amount for key, amount in hard.items() if key in _COMPUTE}
     others = {key: amount for key, amount in hard.items() if key not in _COMPUTE}
     return {SECOND_NAME: others, NAME: compute} if compute and others else {NAME: dict(hard)}

@@ -1,4 +1,6 @@
-"""A snapshot of the namespaces' usage and demand. It takes ten list calls for any number of namespaces.
+"""A snapshot of the namespaces' usage and demand.
+
+Reading a snapshot needs ten list calls to the API, regardless of the number of namespaces.
 
 Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 """
@@ -230,6 +232,6 @@ class Snapshot:
 
 
 def _default_requests(limit_range: Object) -> dict[str, str]:
-    """Return the requests that a LimitRange gives to containers without any."""
+    """Return the default requests that a LimitRange gives to containers that declare no requests."""
     limits = [item for item in limit_range["spec"].get("limits") or () if item["type"] == "Container"]
     return {name: amount for item in limits for name, amount in item.get("defaultRequest", {}).items()}

@@ -1,4 +1,6 @@
-"""Converts grants to quotas. The two differ because pods are indivisible and running pods are not stopped.
+"""Converts grants to quotas.
+
+A quota can differ from its grant, because pods are indivisible and running pods are never stopped.
 
 This module does no I/O. Amounts are whole numbers. Axes: N namespaces, R resources.
 """
@@ -18,15 +20,17 @@ def compute_quotas(
 ) -> np.ndarray:
     """Return quotas (N, R) that keep every group within its capacity, no matter which pods start or end.
 
-    Free capacity goes, in this order, to:
+    Free capacity is distributed in four stages:
 
-    1. one pod for each namespace that holds none of a resource it is waiting for, regardless of its grant;
-    2. waiting pods within the grants;
-    3. one more pod if a grant covers part of it;
-    4. unexpected pods: headroom for one per namespace, and more for one namespace at a time, in rotation.
+    1. A namespace gets room for one waiting pod if the pod needs a resource of which the namespace has
+       nothing yet. This stage ignores the grants.
+    2. Each namespace gets room for the waiting pods that fit within its grant.
+    3. A namespace gets room for one more waiting pod if the rest of its grant covers part of that pod.
+    4. Each namespace gets headroom for one unexpected pod. One namespace, chosen in rotation, then gets
+       extra headroom.
 
     Args:
-        grants: (N, R).
+        grants: (N, R) the amounts granted to each namespace.
         allowed: (N, R) each agent's configured maximum.
         turn: a counter that rotates the order of the namespaces.
     """
@@ -89,7 +93,10 @@ class _Ledger:
             self._remaining[row][index] -= self._admit(row, pod, granted)
 
     def reserve(self, row: int) -> None:
-        """Reserve room for a granted pod that does not fit yet, so that smaller pods cannot starve it."""
+        """Reserve capacity for a waiting pod that is within its grant but does not fit in the free capacity.
+
+        Without the reservation, smaller pods could keep taking the capacity as it becomes free.
+        """
         room = np.minimum(self._grants[row], self._upper_bounds[row]) - self._taken[row]
         self._reserved[row] = next(
             (pod for _, pod in self._unplaced_pods(row) if _count_fitting(pod, room, 1)), 0.0
@@ -119,10 +126,12 @@ class _Ledger:
             self.quotas[row] += self._extra_headroom(row, largest)
 
     def _extra_headroom(self, row: int, largest: np.ndarray) -> np.ndarray:
-        """Return the extra headroom (R,) for the namespace whose turn it is, for an unusually large pod.
+        """Return extra headroom (R,) for one namespace, so that it can start an unusually large pod.
 
-        Controllers would fill any headroom at once and keep it, bypassing the agents. So a namespace with
-        controllers gets only an equal share, or room for the ``largest`` pod (R,) of all namespaces.
+        A namespace without controllers gets all available capacity. Controllers, however, would fill any
+        headroom at once and keep it, regardless of the agents' decisions. The quota of a namespace with
+        controllers is therefore raised to at most the larger of two amounts: an equal share of the capacity,
+        or its current usage plus ``largest`` (R,), the size of the largest pod in any namespace.
         """
         room = self._available_capacity(row)
         if self._namespaces[row].has_controllers:
@@ -136,14 +145,17 @@ class _Ledger:
         return [(index, pods.pod) for index, pods in enumerate(waiting) if self._remaining[row][index]]
 
     def _available_capacity(self, row: int) -> np.ndarray:
-        """Return the capacity (R,) still available to a namespace. Empty namespaces ignore reservations."""
+        """Return the capacity (R,) that is still available to a namespace.
+
+        Capacity reserved for other namespaces is available only to a namespace that currently uses nothing.
+        """
         taken = self._taken + self._reserved if self._held[row].any() else self._taken
         return (
             np.minimum(self._capacity.ceiling(row, taken), self._upper_bounds[row]) - self._taken[row]
         ).clip(0.0)
 
     def _admit(self, row: int, pod: np.ndarray, count: int) -> int:
-        """Raise a quota by up to ``count`` pods (R,), and return the number of pods that fit."""
+        """Raise a quota to fit up to ``count`` more pods of size ``pod`` (R,); return how many pods fit."""
         if count := count and _count_fitting(pod, self._available_capacity(row), count):
             self._taken[row] += count * pod
             self.quotas[row] = np.where(pod > 0.0, self._taken[row], self.quotas[row])
@@ -151,6 +163,6 @@ class _Ledger:
 
 
 def _count_fitting(pod: np.ndarray, room: np.ndarray, count: int) -> int:
-    """Return how many of ``count`` pods (R,) fit into ``room`` (R,)."""
+    """Return how many pods of size ``pod`` (R,) fit into ``room`` (R,), up to a maximum of ``count``."""
     needed = pod > 0.0
     return max(0, int((room[needed] // pod[needed]).min(initial=count)))

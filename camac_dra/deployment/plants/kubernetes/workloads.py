@@ -68,7 +68,10 @@ class Resources:
         return np.array([_parse_quantity(quantities.get(name, "0"), name) for name in self.names])
 
     def in_quota(self, quantities: Mapping[str, str], missing: float = UNLIMITED) -> np.ndarray:
-        """Return the requests (R,) in a quota's ``hard`` or ``used``; ``cpu`` means ``requests.cpu``."""
+        """Return the resource requests (R,) listed in a quota's ``hard`` or ``used`` field.
+
+        A plain key such as ``cpu`` is treated the same as ``requests.cpu``.
+        """
         specified = [
             [quantities[key] for key in (f"requests.{name}", name) if key in quantities]
             for name in self.names
@@ -90,8 +93,8 @@ class Resources:
     def pod_charge(self, pod: Object) -> np.ndarray:
         """Return the amount (R,) that the managed quota charges for an existing pod.
 
-        A container that is being resized is charged the larger of its old and its new size, and only the old
-        one if its node cannot offer the new one (KEP-1287).
+        A container that is being resized is charged the larger of its old size and its new size. If its node
+        cannot provide the new size, the container is charged its old size (KEP-1287).
         """
         status = pod.get("status", {})
         states = [*status.get("containerStatuses", ()), *status.get("initContainerStatuses", ())]
@@ -168,7 +171,10 @@ def _is_sidecar(init_container: Object) -> bool:
 
 
 def is_charged(pod: Object) -> bool:
-    """Return whether quotas count a pod: it has not finished, and is not stuck in deletion on a lost node."""
+    """Return whether a pod counts towards quota usage.
+
+    A pod counts unless it has finished or its deletion is overdue, as happens when its node is lost.
+    """
     meta = pod["metadata"]
     if pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
         return False
@@ -230,7 +236,10 @@ def count_indexes(intervals: str) -> int:
 
 
 def free_quota_slots(quota: Object) -> float:
-    """Return how many more ResourceQuotas a quota allows in its namespace; infinite if it sets no limit."""
+    """Return how many more ResourceQuota objects this quota allows in its namespace.
+
+    The result is infinite if the quota does not limit the number of ResourceQuotas.
+    """
     hard = quota.get("status", {}).get("hard", {})
     used = quota.get("status", {}).get("used", {})
     keys = hard.keys() & {"resourcequotas", "count/resourcequotas"}
