@@ -69,8 +69,9 @@ NAME = "iteration_"  # prefix of a checkpoint folder's name, followed by the ite
 class Checkpoint:
     """The contents of a checkpoint.
 
-    ``score`` is the mean objective over the held-out episodes for exactly these weights, or None if they were
-    not evaluated. ``action_mode`` is the mode that performed better in the latest evaluation.
+    ``score`` is the mean objective that these exact weights achieved on the held-out episodes, or None if the
+    weights were not evaluated. ``action_mode`` is the way of selecting actions (sampling, or taking the most
+    likely action) that performed better in the latest evaluation.
     """
 
     weights: dict[str, dict[str, torch.Tensor]]  # by policy and name
@@ -316,9 +317,10 @@ class TrainedPolicy:
     def check_compatible(
         self, model: str, types: Sequence[str], sizes: Mapping[str, tuple[Any, Any]]
     ) -> None:
-        """Raise `CheckpointError` unless the policy's ``model.type`` is in ``types`` and its sizes match.
+        """Raise `CheckpointError` if this policy cannot be loaded into the model named ``model``.
 
-        ``sizes`` maps each name to a pair: the model's value and the policy's value.
+        The policy's ``model.type`` must be one of ``types``. ``sizes`` maps the name of each size to a pair
+        (the model's value, the policy's value), and the two values must be equal.
         """
         if (kind := self.settings["model"]["type"]) not in types:
             raise CheckpointError(
@@ -341,10 +343,13 @@ def checkpoint_folder_of(path: StrPath) -> Path | None:
 
 
 def read_policy(folder: Path, name: str | None = None) -> TrainedPolicy:
-    """Read the named policy, or the only policy, from a checkpoint folder.
+    """Read the policy called ``name`` from a checkpoint folder.
+
+    ``name`` may be omitted if the checkpoint has only one policy.
 
     Raises:
-        CheckpointError: `read_checkpoint` fails, the name is unknown, or it is omitted with several policies.
+        CheckpointError: `read_checkpoint` fails, no policy has this name, or ``name`` is omitted although
+            the checkpoint has several policies.
     """
     checkpoint = read_checkpoint(folder, to_act=True)
     policies = list(checkpoint.weights)
@@ -390,7 +395,8 @@ def best_checkpoint_in(folder: Path) -> Manifest | None:
 def find_checkpoint(path: StrPath, *, prefer_best: bool) -> Path:
     """Resolve a checkpoint folder, a run folder or a run's ``checkpoints`` folder to one checkpoint.
 
-    For a run, returns the best evaluated checkpoint if ``prefer_best`` is set, falling back to the latest.
+    For a run, the result is the highest-scoring checkpoint if ``prefer_best`` is set and a checkpoint has
+    been evaluated. Otherwise the result is the run's latest checkpoint.
 
     Raises:
         CheckpointError: no checkpoint was found.

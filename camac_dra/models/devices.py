@@ -26,7 +26,10 @@ def device_of(network: nn.Module) -> torch.device:
 
 
 def move_to(network: Network, device: torch.device | str) -> Network:
-    """Move a network in place, with the tensors in its attributes and their containers; return it."""
+    """Move a network to ``device`` in place, and return the network.
+
+    Tensors in ordinary attributes are moved too, including tensors inside containers.
+    """
     network.to(device)
     for module in network.modules():
         attributes = vars(module)

@@ -1,8 +1,8 @@
 """Action distributions on plain tensors: how network outputs become actions, log-probabilities and entropies.
 
 Sampling (one pass over all environments and agents) and training (minibatches) share these definitions.
-Inputs are component-major, ``(O, rows)``. ``D`` is the number of action components, and ``W`` the number of
-categories of the largest component.
+Their inputs have shape ``(O, rows)``, where ``O`` is the number of network outputs. ``D`` is the number of
+action components, and ``W`` is the number of categories of the largest component.
 """
 
 from __future__ import annotations
@@ -67,9 +67,10 @@ class ActionHead(ABC):
         return self.distribution(inputs.masked_fill(~masks, MASKED_LOGIT))
 
     def mask_of(self, env_mask: Any) -> np.ndarray:
-        """Return an environment's action mask as (A,) bool.
+        """Convert an environment's action mask to a flat boolean array (A,).
 
-        The input has one entry per action, or one mask per component. Actions past its end are invalid.
+        ``env_mask`` has either one entry per action or one mask per action component. If a mask is too
+        short, the actions that it does not cover are invalid.
 
         Raises:
             ActionError: the mask does not match the action space, or actions are continuous.
@@ -82,7 +83,10 @@ class ActionHead(ABC):
 
 
 class CategoricalDistribution(ActionDistribution):
-    """Independent categorical components. Categories that only pad smaller components are never sampled."""
+    """Independent categorical distributions, one per action component.
+
+    All components are padded to the same number of categories. The padding categories are never sampled.
+    """
 
     def __init__(self, head: CategoricalHead, inputs: torch.Tensor) -> None:
         self.head = head
@@ -131,7 +135,11 @@ class CategoricalDistribution(ActionDistribution):
 
 
 class CategoricalHead(ActionHead):
-    """Head for ``Discrete`` (one component) and ``MultiDiscrete`` (components padded to the largest)."""
+    """Head for ``Discrete`` and ``MultiDiscrete`` action spaces.
+
+    A ``Discrete`` action has one component. The components of a ``MultiDiscrete`` action are padded to the
+    size of the largest component.
+    """
 
     def __init__(self, sizes: list[int], *, scalar: bool) -> None:
         self.sizes = sizes
@@ -148,7 +156,7 @@ class CategoricalHead(ActionHead):
         return CategoricalDistribution(self, inputs)
 
     def mask_of(self, env_mask: Any) -> np.ndarray:
-        """Return a mask (D * W,) bool."""
+        """Convert an environment's action mask to a flat boolean array (D * W,)."""
         mask = np.zeros((len(self.sizes), self.width), bool)
         parts = component_masks(env_mask)
         if [part.size for part in parts] == [mask.size]:  # already a flat (D * W,) mask
@@ -214,8 +222,8 @@ class SquashedGaussianDistribution(ActionDistribution):
 class GaussianHead(ActionHead):
     """Head for bounded ``Box`` spaces, with a state-independent standard deviation per component.
 
-    Actions outside the bounds are clipped on the way to the environment only, so that stored actions keep
-    their log-probabilities.
+    Actions are clipped to the bounds only when they are passed to the environment. The stored actions stay
+    unclipped, so that they still match their log-probabilities.
     """
 
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
@@ -242,7 +250,7 @@ class GaussianHead(ActionHead):
 
 
 class BidHead(GaussianHead):
-    """Head for unbounded bids, which are squashed into the action bounds with their order preserved."""
+    """Gaussian head for bids, which maps unbounded samples into the action bounds and keeps their order."""
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
         """Squash bids into the action bounds with a sigmoid."""

@@ -25,14 +25,19 @@ from camac_dra.utils.errors import ActionError, CheckpointError, ModelError, Tra
 class DQNAgent(BaseModel):
     """Deep Q-Network agent (Mnih et al. 2015): epsilon-greedy, with replay and a target network.
 
-    With ``double``, the online network selects the next action and the target network evaluates it (van
-    Hasselt et al. 2016). ``dueling`` separates the state value from the advantages (Wang et al. 2016).
+    With ``double``, the online network selects the next action and the target network evaluates that action
+    (van Hasselt et al. 2016). ``dueling`` separates the state value from the advantages (Wang et al. 2016).
+    The model's outputs are the online network's Q-values.
 
-    The model's outputs are the online network's Q-values. `save` stores the networks, the optimiser and the
-    random generator, but not the replay buffer. `update` uses all the training hyperparameters given here; a
-    `Trainer` uses only ``learning_rate`` and takes the rest from its configuration. With
-    ``normalize_observations`` the model includes a frozen observation scaler, which is set by a `Trainer` or
-    by `load` from a checkpoint. Methods that take arrays work on any device.
+    The agent can be trained by calling `update` or by a `Trainer`. `update` uses all the hyperparameters
+    passed to the constructor. A `Trainer` uses only the constructor's ``learning_rate``, and reads the other
+    hyperparameters from its own configuration.
+
+    With ``normalize_observations``, the model includes an observation scaler with frozen statistics. A
+    `Trainer` sets these statistics, or `load` reads them from a checkpoint.
+
+    `save` stores the networks, the optimiser and the random generator, but not the replay buffer. Methods
+    that take arrays work whether the model is on the CPU or on a GPU.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """Keeps a custom network in torch's evaluation mode during both sampling and training.
 
-PPO compares the probability of an action with the one with which it was sampled, and a critic's targets come
-from its own predictions. Both need the same output for the same observation and weights, which dropout and
-batch statistics do not give.
+PPO compares an action's current probability with its probability at sampling time, and a critic's targets are
+computed from the critic's own predictions. Both computations require the network to give the same output for
+the same observation and weights. Dropout and batch statistics would violate this requirement.
 """
 
 from __future__ import annotations
@@ -35,7 +35,11 @@ class EvaluationMode:
         self._has_checked = False
 
     def __call__(self, model: nn.Module, inputs: tuple[Any, ...], forward: Forward | None = None) -> None:
-        """Put ``model`` into evaluation mode. Checks call ``forward``, by default ``model.forward``."""
+        """Put ``model`` into evaluation mode.
+
+        On the first training pass, the model is also run to test whether a warning is needed. These test
+        runs call ``forward``, which defaults to ``model.forward``.
+        """
         if model.training:
             model.eval()
         if not self._has_checked and torch.is_grad_enabled() and len(inputs[0]) > 1:
@@ -44,7 +48,11 @@ class EvaluationMode:
 
 
 def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextManager[Any]:
-    """Return a context that disables cuDNN if needed: its RNNs have no gradients in evaluation mode."""
+    """Return a context in which gradients can be computed for ``model`` in evaluation mode.
+
+    The context disables cuDNN for a recurrent model on a GPU, because cuDNN's RNNs compute gradients only in
+    training mode.
+    """
     if inputs.is_cuda and any(isinstance(layer, nn.RNNBase) for layer in model.modules()):
         return torch.backends.cudnn.flags(enabled=False)
     return nullcontext()

@@ -99,7 +99,10 @@ def assemble_critic(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
 
 
 def _has_output_layer(model: ModelConfig) -> bool:
-    """Return whether the network class includes an output layer, as custom and non-entity networks do."""
+    """Return whether the network class has its own output layer.
+
+    Custom classes have one, and so do the built-in network classes that are not in ``ENTITY_MODELS``.
+    """
     return "." in model.type or (model.type in NETWORKS and model.type not in ENTITY_MODELS)
 
 
@@ -128,7 +131,10 @@ def num_features(shape: tuple[int, ...]) -> int:
 
 
 def _build_scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
-    """Return the observation scaler for this shape, if any. It is the identity until moments are set."""
+    """Return an observation scaler for inputs of ``shape``, or None if the policy needs no scaler.
+
+    The scaler leaves observations unchanged until its moments are set.
+    """
     if not config.training.normalize_observations or config.model.type == "market":
         return None  # the market model does its own scaling
     return (EntityScaler if len(shape) == 2 else ObservationScaler)(num_features(shape))
@@ -207,9 +213,10 @@ def _build_from_class(
 ) -> ModelTorso:
     """Instantiate the network class at a dotted path and test it on a batch of two observations.
 
-    ``image_shape`` is set for image or grid observations. The network receives them in that shape or, if the
-    test fails, as flat vectors. Initial weights come from torch's global generator, which is temporarily
-    seeded from ``generator``.
+    ``image_shape`` is set if the observations are images or grids. The network is then tested on
+    observations of that shape first. If that test fails, the network is rebuilt to take flat vectors.
+
+    Initial weights come from torch's global generator, which is temporarily seeded from ``generator``.
 
     Raises:
         ConfigurationError: the class does not exist or does not accept the options.
@@ -253,7 +260,10 @@ def _build_from_class(
 
 
 def _check_storable(model: nn.Module) -> None:
-    """Reject a network with a non-finite constant, such as a -inf mask, which would look like divergence."""
+    """Raise ``ModelError`` if the model's state holds a non-finite constant, such as a mask of -inf.
+
+    When a checkpoint is written, such a constant would be mistaken for a sign that training has diverged.
+    """
     for name, value in model.state_dict().items():
         if isinstance(value, torch.Tensor) and not value.isfinite().all():
             raise ModelError(
@@ -292,14 +302,16 @@ def _network_class(model: ModelConfig, setting: str = "model.type") -> type[Base
 
 
 class ModelTorso(nn.Module):
-    """Wraps a model as a torso that maps observations (rows, *shape) to outputs (rows, output_size).
+    """Wraps a model as a torso, which maps a batch of observations to outputs (rows, output_size).
 
-    The model is a `BaseModel` or, if ``output_size`` is given, any torch module. Each observation is reshaped
-    to ``shape`` if one is given. The model always runs in `EvaluationMode`.
+    The model is normally a `BaseModel`. Any torch module is accepted if ``output_size`` is given. If
+    ``shape`` is given, each observation is reshaped to ``shape`` first. The model always runs in
+    `EvaluationMode`.
 
     Attributes:
-        places: (F,) index of each model input in the observation, or None for no reordering. It is loaded
-            with the weights of a model that was trained on an older observation layout.
+        places: (F,) for each model input, the index of the observation feature that supplies it. None if
+            the features need no reordering. A model that was trained on an older observation layout has
+            these indices saved with its weights.
     """
 
     places: torch.Tensor | None
@@ -366,7 +378,10 @@ def wrap_in_actor(model: nn.Module, space: spaces.Space[Any], seed: Seed = None)
 
 
 def _actor_via_forward(model: PolicyNetwork) -> Actor:
-    """Return an actor that calls the user's ``forward``, which scales raw observations itself."""
+    """Return an actor that calls the model's user-defined ``forward`` method.
+
+    The actor has no observation scaler, because ``forward`` scales the raw observations itself.
+    """
     actor = Actor(model.actor.head, model.actor.input_shape, ModelTorso(model), None)
     actor.log_std = model.actor.log_std
     return actor
@@ -375,7 +390,8 @@ def _actor_via_forward(model: PolicyNetwork) -> Actor:
 def check_input_size(model: BaseModel, shape: tuple[int, ...]) -> None:
     """Check that a model's input size matches observations of ``shape``.
 
-    `DQNAgent` and `PolicyNetwork` take flattened observations. Other models take each row without its mask.
+    `DQNAgent` and `PolicyNetwork` take flattened observations. If an observation has one row per entity, the
+    input size of any other model is the length of a row, excluding the row's mask column.
 
     Raises:
         ModelError: the model takes a different number of features.

@@ -102,9 +102,10 @@ def load_tensors(data: bytes, name: str) -> Any:
 
 
 def _check_pickle(pickled: bytes) -> None:
-    """Reject a pickle that builds objects other than tensors, or that reuses a tuple.
+    """Reject a pickle that builds objects other than tensors, or that refers to the same tuple twice.
 
-    Hashing a deeply nested, reused tuple as a dict key could take years, and no signal can interrupt it.
+    Repeated references let a small file describe a huge nested tuple. Hashing that tuple as a dict key could
+    take years, and no signal can interrupt the hashing.
     """
     tuples: set[Any] = set()  # their indices in the pickle's memo
     last_is_tuple = False
@@ -130,7 +131,10 @@ def _check_size(size: int, max_bytes: int) -> None:
 
 
 def _check_expanded_size(value: Any, max_bytes: int) -> None:
-    """Reject a value larger than ``max_bytes`` when expanded; repeated references can reach terabytes."""
+    """Reject a value that exceeds ``max_bytes`` when every reference to an object is counted as a copy.
+
+    A small file that refers to the same objects many times can expand to terabytes.
+    """
     size = 0
     stack = [value]
     while stack:
@@ -166,7 +170,7 @@ def load_weights(network: nn.Module, weights: Any, name: str) -> None:
     """Load all the weights into a network, or leave it unchanged on failure.
 
     Raises:
-        CheckpointError: the weights do not match the network. ``name`` gives their source in the message.
+        CheckpointError: the weights do not match the network. The error message starts with ``name``.
     """
     before = to_plain(network.state_dict())
     try:

@@ -64,9 +64,10 @@ class MLP(nn.Sequential):
 class ResourceTorso(nn.Module):
     """An MLP applied to each resource separately, with weights shared across resources.
 
-    Observations (..., input_size) start with ``columns`` blocks that each hold one value per resource. The
-    MLP takes a resource's own values plus the rest of the observation after these blocks. The per-resource
-    features are concatenated to (..., output_size), the layout that `linear` expects.
+    An observation (..., input_size) starts with ``columns`` blocks, and each block holds one value per
+    resource. For each resource, the MLP's input is that resource's value from every block, followed by the
+    remainder of the observation. The MLP's outputs for all resources are concatenated to (..., output_size),
+    which is the layout that the layer returned by `linear` expects.
     """
 
     def __init__(
@@ -142,7 +143,10 @@ class RecurrentTorso(nn.Module):
         self.output_size = self.memory_size = recurrent_size  # M
 
     def recurrent_step(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Advance one step on (rows, input_size); return the new state (rows, M) as features and as state."""
+        """Advance one step on inputs (rows, input_size), and return the features and the new hidden state.
+
+        Both results are the same tensor (rows, M).
+        """
         memory = self.cell(self.mlp(x), memory)
         return memory, memory
 

@@ -57,13 +57,15 @@ CODE_SETTINGS = {
 def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     """Load a policy from a file or folder. Its ``act(observation)`` returns the action for one observation.
 
-    ``path`` is a file written by ``BaseModel.save``, a checkpoint folder or its weights file, or a run
-    folder. For a run, the best checkpoint is used, falling back to the latest. The policy uses the
-    checkpoint's ``action_mode`` (see `JointPolicy`). No code in the files is executed, and a model class that
-    a checkpoint names is imported only if ``trust`` allows it.
+    ``path`` may be a file written by ``BaseModel.save``, a checkpoint folder, a checkpoint's weights file,
+    or a run folder. For a run folder, the best checkpoint is loaded, or the latest if none was evaluated. The
+    checkpoint's ``action_mode`` determines whether the policy samples actions or takes the most likely one.
+
+    No code in the files is executed. If a checkpoint names a model class, that class is imported only if
+    ``trust`` allows the import.
 
     Raises:
-        CheckpointError: the path is missing, corrupt or unrecognised, or its model does not output actions.
+        CheckpointError: the path is missing, corrupt or unrecognised, or the model does not output actions.
     """
     if (folder := path if Path(path).is_dir() else checkpoint_folder_of(path)) is not None:
         return _load_checkpoint_policy(folder, trust)
@@ -115,10 +117,15 @@ _ROW_MODELS = (*ENTITY_MODELS, "choice")
 def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False) -> JointPolicy:
     """Load the policy of a checkpoint, or of a run's best checkpoint, for the agents of ``problem``.
 
-    The agents and their number may differ from training if they share one policy and ``observation_type`` is
-    not ``full``. The number of neighbours may differ if the network takes them as rows. The resources may
-    differ with ``observation_type: field``, and the number of actions with ``model.type: choice``. Code that
-    the checkpoint names is imported only if ``trust`` covers it.
+    ``problem`` may differ from the training environment in these ways:
+
+    - It may have different agents, or a different number of agents, if all agents share one policy and
+      ``observation_type`` is not ``full``.
+    - It may have a different number of neighbours if the network takes one input row per neighbour.
+    - It may have different resources if ``observation_type`` is ``field``.
+    - It may have a different number of actions if ``model.type`` is ``choice``.
+
+    If the checkpoint names code to import, that code is imported only if ``trust`` allows the import.
 
     Raises:
         CheckpointError: the checkpoint is missing or corrupt, does not match the problem, or names untrusted
@@ -261,9 +268,12 @@ def saved_config(
 ) -> Config:
     """Return the configuration stored in a checkpoint, with overrides applied.
 
-    Code that the configuration names is rejected unless the user named it too (in ``overrides`` or in the
-    configuration passed as ``trust``), it is a model class that is already imported, or it belongs to one of
-    the ``unused`` settings and sections, which the caller does not import.
+    A stored setting may name code to import. Such a setting is accepted only in these cases:
+
+    - ``trust`` is True.
+    - The user named the code too, in ``overrides`` or in a configuration passed as ``trust``.
+    - The code is a model class that is already imported.
+    - The setting or its section is listed in ``unused``, meaning that the caller will not import the code.
 
     Raises:
         CheckpointError: the configuration is not a mapping, or names untrusted code.
@@ -317,12 +327,13 @@ def _iter_strings(value: Any) -> Iterator[str]:
 
 
 def check_code_is_trusted(config: Config, source: str, trust: Trust, exempt: Iterable[str]) -> None:
-    """Reject a checkpoint configuration that names code that the user has not trusted.
+    """Raise an error if a checkpoint's configuration refers to untrusted code.
 
-    ``exempt`` lists the settings to skip, because the user supplied their code or it is never imported.
+    The settings in ``exempt`` are not checked. A setting should be exempt if the user supplied its value, or
+    if the code that it names will never be imported.
 
     Raises:
-        CheckpointError: untrusted code was found. The message lists it and explains how to allow it.
+        CheckpointError: untrusted code was found. The message lists the code and explains how to allow it.
     """
     if trust is True:
         return

@@ -29,15 +29,17 @@ from camac_dra.utils.errors import CheckpointError, ConfigurationError
 class PolicyNetwork(BaseModel):
     """An actor-critic network that outputs action logits (or means, for continuous actions) and values.
 
-    The network takes raw states: with ``normalize_observations`` it includes a frozen observation scaler.
-    With ``normalize_returns`` the critic works in normalised units, which `values` converts to returns.
+    The network takes unnormalised states. With ``normalize_observations``, it normalises them itself, using
+    frozen statistics. With ``normalize_returns``, the critic predicts normalised returns, and `values`
+    converts these predictions back to the scale of the actual returns.
 
-    Without ``action_space`` there are ``output_size`` discrete actions. MultiDiscrete spaces have a row of
-    logits per component, padded to the longest. Box spaces have a mean per component.
+    If ``action_space`` is omitted, there are ``output_size`` discrete actions. For a MultiDiscrete space, the
+    network outputs one row of logits per action component, and all rows are padded to the same length. For a
+    Box space, the network outputs one mean per action component.
 
     Attributes:
         actor: the network that selects actions.
-        value: the critic, in the units of ``return_scaler`` if there is one.
+        value: the critic. If there is a ``return_scaler``, the critic's outputs are normalised returns.
     """
 
     def __init__(

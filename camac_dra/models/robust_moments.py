@@ -1,11 +1,11 @@
-"""Running moments of observations that exclude outliers.
+"""Running moments of observations, computed without outliers.
 
-Values are binned by the order of magnitude of their distance from a typical value, the pivot. Nothing is
-discarded, so outliers are re-identified from all the data so far: after a lasting level shift, the new values
-count as outliers only until there are enough of them. Without outliers the result is the ordinary mean and
-variance.
+Each feature has a typical value, called the pivot. Values are binned by the order of magnitude of their
+distance from the pivot. No bin is ever discarded, so the outliers are identified afresh from all the data
+seen so far. If a feature shifts permanently to a new level, the new values are treated as outliers only while
+they are still rare. If there are no outliers, the result is the ordinary mean and variance.
 
-Axes: F features, K magnitudes.
+Axes: F features, K orders of magnitude.
 """
 
 from __future__ import annotations
@@ -28,10 +28,16 @@ _MIN_ROWS = 256  # minimum size of a chunk, and of the sample used to choose the
 
 @dataclass(frozen=True)
 class RobustMoments:
-    """Binned sums from which `without_outliers` computes moments. Immutable, like `RunningMoments`.
+    """Immutable sums of observations, from which `without_outliers` computes the mean and variance.
 
-    A value is an outlier if it lies `GAP` magnitudes beyond all other values of its feature and is rare among
-    the values that differ from the pivot. The 1s of a sparse 0/1 feature are therefore never outliers.
+    Values are binned by the order of magnitude of their distance from the feature's typical value, the pivot.
+    A value is an outlier if both of these conditions hold:
+
+    - A gap of at least `GAP` orders of magnitude separates it from the values closer to the pivot.
+    - Values this far from the pivot are rare.
+
+    Values equal to the pivot are ignored in both conditions. The 1s of a sparse 0/1 feature are therefore
+    never outliers.
     """
 
     count: float  # rows
@@ -103,7 +109,10 @@ class RobustMoments:
 
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
-        """The counts (K, F) of values at each magnitude, and at or above it, ignoring rounding errors."""
+        """Two counts (K, F): the values at each magnitude, and the values at that magnitude or a higher one.
+
+        Values that differ from the pivot only by a rounding error are not counted.
+        """
         varied = self.sums[0] * (
             4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING_TOLERANCE * np.abs(self.pivot)
         )
@@ -153,7 +162,11 @@ class RobustMoments:
 
 
 def _summarize(deviations: torch.Tensor) -> np.ndarray:
-    """Return max absolute value, non-zero count, sum and sum of squares (4, F), overwriting the input."""
+    """Return four statistics per feature (4, F), overwriting ``deviations`` in the process.
+
+    The statistics are the largest absolute value, the number of non-zero values, the sum, and the sum of
+    squares.
+    """
     first = deviations.sum(0)
     squares = deviations.square_()
     farthest = squares.amax(0).sqrt()
@@ -184,7 +197,10 @@ def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
 
 
 def _robust_median(values: np.ndarray) -> np.ndarray:
-    """Return each feature's value (F,) of median absolute size. An extra zero row offsets a lone outlier."""
+    """Return, for each feature, the value (F,) whose absolute value is the median.
+
+    A row of zeros is added to ``values`` first, so that a single outlier cannot be chosen as the median.
+    """
     _check_finite(np.abs(values).max(0))
     sample = np.concatenate([np.zeros_like(values[:1]), values])
     middle = (len(sample) - 1) // 2

@@ -1,9 +1,11 @@
 """Normalisation of observations and returns by running moments.
 
 Each network holds a frozen mean and scale for its observations and returns. These statistics are sent and
-saved with the weights, and stay fixed while a fragment is sampled and trained on. Between fragments the
-moments of all batches are merged (Chan, Golub and LeVeque 1983), so the order in which runners report does
-not matter. ``robust_moments.py`` keeps outliers out of the observation moments.
+saved together with the weights. They stay fixed while a rollout fragment is sampled and used for training.
+
+Between fragments, the moments of all sampled batches are merged (Chan, Golub and LeVeque 1983). The merged
+moments do not depend on the order in which the environment runners deliver their batches.
+``robust_moments.py`` keeps outliers out of the observation moments.
 """
 
 from __future__ import annotations
@@ -28,7 +30,10 @@ PRETRAINED_COUNT = 10_000  # pseudo-count, in rows, given to the scaling of a pr
 
 @dataclass(frozen=True, slots=True)
 class RunningMoments:
-    """Per-feature count, mean and sum of squared deviations. Immutable, so a reference is a snapshot."""
+    """The number of samples, and each feature's mean and sum of squared deviations.
+
+    Instances are immutable, so they can be kept as snapshots without copying.
+    """
 
     count: float
     mean: np.ndarray  # (F,) float64
@@ -51,7 +56,10 @@ class RunningMoments:
 
     @classmethod
     def from_pretrained(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
-        """Return the moments (F,) of a pretrained scaler, weighted as 10,000 rows; empty for the identity."""
+        """Return moments with a pretrained scaler's ``mean`` and ``std`` (F,), and a count of 10,000 rows.
+
+        If the scaler is the identity (mean 0 and standard deviation 1), the returned moments are empty.
+        """
         if (mean == 0.0).all() and (std == 1.0).all():
             return cls.empty(len(mean))
         variance = std.double().cpu().numpy() ** 2
@@ -60,7 +68,8 @@ class RunningMoments:
     def merge(self, other: RunningMoments, max_count: float = np.inf) -> RunningMoments:
         """Return the combined moments of both data sets (Chan et al. 1983).
 
-        ``self`` is weighted as at most ``max_count`` rows, so older data decays exponentially beyond that.
+        If ``self`` covers more than ``max_count`` rows, its weight is reduced to that of ``max_count`` rows.
+        Over repeated merges, the influence of old data therefore decays exponentially.
         """
         if other.count == 0.0:
             return self
@@ -76,10 +85,11 @@ class RunningMoments:
 
     @property
     def std(self) -> np.ndarray:
-        """The standard deviation (F,) of each feature.
+        """The standard deviation (F,) of each feature, for use as a divisor in normalisation.
 
-        Features that are constant up to rounding (padding, fixed weights) must be centred but not amplified.
-        They get 1, or their absolute mean if their rounding errors exceed 1.
+        Some features, such as padding, are constant apart from rounding errors. To avoid amplifying those
+        errors, the result for a constant feature is 1. If the feature is so large that its rounding errors
+        exceed 1, the result is the absolute value of its mean instead.
         """
         deviation = np.sqrt(self.squares / max(self.count, 1.0))
         size = np.abs(self.mean)
@@ -192,7 +202,7 @@ class ReturnScaler(nn.Module):
     def set_moments(self, moments: RunningMoments, values: Iterable[Sequence[nn.Linear]]) -> None:
         """Set new moments (of one feature) and rescale the output layers to match.
 
-        ``values`` holds the output layers of each network that predicts values in these units. If a value is
+        ``values`` holds the output layers of each value network that uses this scaler. If a value is
         the sum of several layers' outputs, all of those layers must be listed.
 
         Raises:

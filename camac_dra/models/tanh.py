@@ -1,7 +1,7 @@
 """A tanh that is fast on every processor.
 
-Torch delegates tanh to Intel's MKL, which is seven times slower than NumPy on AMD processors and then takes a
-fifth of a whole PPO iteration. The results differ only by rounding.
+Torch delegates tanh to Intel's MKL. On AMD processors, MKL's tanh is seven times slower than NumPy's and
+takes a fifth of the time of a PPO iteration. The results of the two implementations differ only by rounding.
 """
 
 from __future__ import annotations

@@ -33,12 +33,15 @@ class PolicyMapping:
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> PolicyMapping:
-        """Map an environment's agents to policies according to ``training.policies``.
+        """Map an environment's agents to policies according to ``sharing`` (``training.policies``).
 
-        ``shared`` gives one policy for all agents. ``per_agent`` gives one per agent, named after the agent.
-        ``by_group`` gives one per group, named after the group. An agent in several capacity groups joins the
-        smallest (the first, on a tie), and agents without a group share the policy ``ungrouped``. A
-        third-party environment defines its groups in ``agent_groups``, with one group name per agent.
+        - ``shared``: all agents share one policy.
+        - ``per_agent``: each agent has its own policy, named after the agent.
+        - ``by_group``: each capacity group has its own policy, named after the group.
+
+        With ``by_group``, an agent that belongs to several groups uses the policy of the smallest group. Ties
+        go to the first group. Agents that belong to no group share the policy ``ungrouped``. A third-party
+        environment defines its groups in ``agent_groups``, which holds one group name per agent.
 
         Raises:
             ConfigurationError: ``by_group`` was requested, but there are fewer than two groups.
@@ -66,10 +69,11 @@ class PolicyMapping:
 
     @property
     def resets_absent_agents(self) -> bool:
-        """Whether absent agents get no observations, so that their hidden state is reset when they join.
+        """Whether an agent's hidden state is reset when the agent joins the episode after being absent.
 
-        This holds in third-party environments. Policies from checkpoints before version 4 were trained on the
-        stale observations of absent agents, and still receive them.
+        This is true in third-party environments, where absent agents receive no observations. Policies from
+        checkpoints older than format version 4 are an exception. They were trained with stale observations
+        for absent agents, so they are still given those observations.
         """
         return self.own_spaces is not None
 
@@ -80,7 +84,10 @@ class PolicyMapping:
         return np.flatnonzero(np.asarray(self.assignment) == self.policies.index(policy))
 
     def differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Return a message for each aspect in which ``other`` differs. Policies are not compared."""
+        """Return a message for each difference from ``other`` in agents, resources, observations or actions.
+
+        The assignment of agents to policies is not compared.
+        """
         pairs = {
             "agents": (self.agent_ids, other.agent_ids),
             "resources": (self.resources, other.resources),
@@ -95,7 +102,10 @@ class PolicyMapping:
         return messages or self._space_differences(other)
 
     def _space_differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Describe the first per-agent space that differs, even if the padded common spaces are equal."""
+        """Describe the first observation or action space of an agent that differs in ``other``.
+
+        The agents' own spaces are compared, because different spaces can look equal after padding.
+        """
         if self.own_spaces is None or other.own_spaces is None:
             return {}
         pairs = zip(self.agent_ids, self.own_spaces.descriptions, other.own_spaces.descriptions, strict=True)

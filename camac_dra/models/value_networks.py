@@ -56,11 +56,11 @@ class QNetwork(_FullyConnected):
     With ``dueling``, a Q-value is the state value plus the mean-centred advantage (Wang et al. 2016).
 
     ``branches`` is the number of action components. All components have the same number of choices, and each
-    has its own block of Q-values on a shared torso (Tavakoli et al. 2018). If the action is rewarded as a
-    whole, its value is the mean of the chosen Q-values (Seyde et al. 2023).
+    has its own block of Q-values on a shared torso (Tavakoli et al. 2018). If there is a single reward for
+    all components, the value of an action is the mean of its components' Q-values (Seyde et al. 2023).
 
-    With ``columns``, each branch corresponds to a resource, and observations start with ``columns`` values
-    per resource. A shared `ResourceTorso` then evaluates each resource separately.
+    If ``columns`` is given, there is one action component per resource, and each observation starts with
+    ``columns`` values for every resource. A shared `ResourceTorso` then evaluates each resource separately.
     """
 
     def __init__(

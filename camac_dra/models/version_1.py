@@ -30,7 +30,10 @@ from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
 
 @contextmanager
 def reporting_inexact_migration(name: str) -> Iterator[None]:
-    """Convert ``InexactError`` to a ``CheckpointError`` that names the commit that can load the file."""
+    """Convert an ``InexactError`` raised in the block to a ``CheckpointError``.
+
+    The error message names a git commit of this project that can still load the checkpoint.
+    """
     try:
         yield
     except InexactError as error:
@@ -43,9 +46,10 @@ def reporting_inexact_migration(name: str) -> Iterator[None]:
 def migrate_parts(
     old_parts: Mapping[str, Any], settings: dict[str, Any], name: str, problem: EnvironmentConfig | None
 ) -> dict[str, Any]:
-    """Migrate the parts of a version 1 `Checkpoint` to the current format (see `read_checkpoint`).
+    """Migrate the parts of a version 1 `Checkpoint` to the current format, for `read_checkpoint`.
 
-    If agents that shared a policy now observe in different units, each kind of agent gets its own copy of it.
+    Agents that shared a policy in version 1 may have observations in different units in the current format.
+    In that case the policy is copied, and each copy is assigned to the agents that use the same units.
 
     Raises:
         CheckpointError: the checkpoint is corrupt or cannot be migrated exactly.

@@ -110,9 +110,10 @@ class ResourcePlan:
 
     @property
     def compared_weeks(self) -> int:
-        """Number of weeks at each end of the table that the trend compares.
+        """The number of weeks in each of the two periods that `trend` compares.
 
-        This is a quarter of the table but at least one week, or 0 if the table is shorter than two weeks.
+        The periods lie at the start and at the end of the demand table. Each covers a quarter of the table,
+        but at least one week. The result is 0 if the table is shorter than two weeks.
         """
         weeks = len(self._totals) // self.work.steps_in_week
         return max(weeks // 4, int(weeks >= 2))
@@ -125,7 +126,10 @@ class ResourcePlan:
 
     @cached_property
     def _totals(self) -> np.ndarray:
-        """Total demand per step, starting at the first nonzero step; jobs count at their submission time."""
+        """The total demand in each step, starting at the first step with any demand.
+
+        All the work of a job is attributed to the step in which the job was submitted.
+        """
         if isinstance(self.simulator, WholeJobs):
             jobs = self.simulator.jobs
             return np.bincount((jobs.submit // jobs.step).astype(int), jobs.work)
@@ -144,7 +148,8 @@ def plan_resource(
 ) -> ResourcePlan:
     """Compute the required capacity, waiting times and savings for one resource.
 
-    ``has_deadlines`` is true if the user passed ``--patience``; otherwise typical deadlines are compared.
+    ``has_deadlines`` is true if the user specified how long work may wait, with the ``--patience`` option.
+    If it is false, the plan also lists the capacity required for each of a few typical deadlines.
 
     Raises:
         ConfigurationError: a cost is given that does not apply to the resource.
@@ -205,9 +210,10 @@ def _billing_periods_per_year(case: Case, resource: str, question: Question) -> 
 def _compare_sharing_rules(
     pausable: PausableWork, question: Question, progress: StageProgress
 ) -> tuple[dict[str, Need], dict[str, float]]:
-    """Return two mappings by sharing rule: the required capacity, and a score under a capacity shortage.
+    """Return each sharing rule's required capacity and its score under a shortage, as two dictionaries.
 
-    The score is the share of the held-out work's value that is done on time if capacity equals mean demand.
+    To compute the score, the held-out part of the workload is simulated with a capacity equal to its mean
+    demand. The score is the value of the work finished on time, divided by the value of all the work.
     """
     recent = _held_out_work(pausable.work)
     worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
@@ -226,7 +232,7 @@ def _compare_sharing_rules(
 
 
 def _held_out_work(work: Work) -> Work:
-    """Return the last third of the workload, which is held out from bid learning."""
+    """Return the last third of the workload, which is not used for training the bidding policy."""
     return replace(work, amounts=work.amounts[round(TRAINING_FRACTION * len(work.amounts)) :])
 
 
@@ -247,7 +253,10 @@ def _capacity_by_deadline(
 
 
 def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
-    """Return the recommended capacity scaled by demand growth, but no smaller than any job that fits now."""
+    """Return the capacity to recommend if demand grows by ``percent`` percent.
+
+    The result is large enough for every job that fits into the currently recommended capacity, ``enough``.
+    """
     units = (need.enough or math.inf) * (1.0 + percent / 100.0)
     if isinstance(simulator, WholeJobs):
         sizes = simulator.jobs.size

@@ -1,17 +1,22 @@
-"""First come, first served with EASY backfilling in one pool (Lifka 1995).
+"""First-come, first-served scheduling with EASY backfilling in one pool of capacity (Lifka 1995).
 
-A job holds all its units from its start to its end. If the oldest waiting job, the head, does not fit, it
-gets a reservation: the first time at which it would fit if all running jobs ran to their limits. Younger jobs
-may start before it, oldest first, if they reach their limits by then or use only units that it leaves spare.
+Each job has a size and a time limit, and occupies that many units of capacity from its start to its end. The
+oldest waiting job is called the head. If the head does not fit into the free capacity, it gets a reservation.
+The reservation is the earliest time at which the head would fit if all running jobs ran until their time
+limits. Younger jobs may start before the head, oldest first, if they cannot delay it. Such a job must either
+reach its time limit by the reservation, or use only capacity that the head will not need.
 
-Neither the waiting nor the running jobs are scanned at each event, since both may number 100,000:
+There may be 100,000 waiting or running jobs, so two data structures avoid scanning the jobs at each event:
 
-- Jobs of one size and limit, a *shape*, start in order of submission. The *queue* is a k-d tree of shapes,
-  in which each node stores the oldest job, smallest size and shortest limit waiting in its subtree.
-- The *profile* lists the units released at each time if running jobs reach their limits. Its two
-  heaps meet at the reservation, so a new reservation moves only the entries between it and the last one.
+- The *queue* is a k-d tree of the waiting jobs' *shapes*, which are pairs of size and time limit. Jobs of the
+  same shape start in order of submission. Each node stores the oldest job, the smallest size and the shortest
+  time limit among the waiting jobs in its subtree.
+- The *profile* lists how much capacity is released at each future time if the running jobs run until their
+  time limits. It is stored in two heaps: one for the times up to the reservation, and one for later times.
+  When the reservation changes, only the entries between its old and new times move to the other heap.
 
-Times are integer microseconds and sizes are integer *grains*, so that rounding errors cannot accumulate.
+Times are whole microseconds, and sizes are whole multiples of a small unit called a *grain*. Rounding errors
+therefore cannot accumulate.
 
 Axes: J jobs, S shapes.
 """
@@ -105,7 +110,10 @@ class EasyScheduler:
 
     @cached_property
     def _records(self) -> np.ndarray:
-        """The job records before scheduling. Sizes are unset, since their unit depends on the capacity."""
+        """The job records before scheduling.
+
+        The size field is left unset, because the unit of the stored sizes depends on the pool's capacity.
+        """
         order = np.lexsort((self._limit, self._size))
         size = self._size[order]
         limit = self._limit[order]
@@ -143,10 +151,12 @@ def _schedule(
     before: np.ndarray,
     after: np.ndarray,
 ) -> None:
-    """Compute the jobs' start times. Each iteration handles one event: an end, an arrival or a start.
+    """Simulate the scheduler to compute the start time of every job.
 
-    If no event is due, the clock advances. ``running`` is a heap of jobs by actual end time; ``before`` and
-    ``after`` are the two heaps of the profile.
+    Each iteration of the loop handles one event: a job ends, arrives or starts. If no event is due, the clock
+    advances. ``running`` is a heap of the running jobs, ordered by actual end time. The heaps ``before`` and
+    ``after`` hold the times at which running jobs reach their time limits. These two heaps are split at the
+    start time reserved for the oldest waiting job.
     """
     pool = state["free"]
     now = 0.0
@@ -204,9 +214,11 @@ def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
 
 @compiled
 def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window: float) -> int:
-    """Return the oldest waiting job that can start now without delaying the head of the queue.
+    """Return the oldest waiting job that can start now without delaying the job at the head of the queue.
 
-    The job must fit into ``free`` grains, and either end within ``window`` or need at most ``spare`` grains.
+    The job's size must be at most ``free``, the capacity available now. The job must also meet one of two
+    conditions. Either its time limit is at most ``window``, the time until the head job's reserved start, or
+    its size is at most ``spare``, the capacity that the head job will leave unused.
     """
     best = _NONE
     node = 1
@@ -252,9 +264,10 @@ def _allocate(state: np.void, before: np.ndarray, after: np.ndarray, until: floa
 def _reserve(
     jobs: np.ndarray, state: np.void, running: np.ndarray, before: np.ndarray, after: np.ndarray, size: int
 ) -> int:
-    """Move the reservation to the earliest time at which ``size`` fits; return the capacity left over then.
+    """Reserve the earliest start time for a job of ``size``, and return the capacity that it leaves unused.
 
-    The keys of ``before`` are negated times, so both heaps have the times nearest the reservation on top.
+    The heaps ``before`` and ``after`` hold the times at which capacity is released, split at the reserved
+    time. The keys of ``before`` are negated, so the top of each heap is the time nearest to the split.
     """
     if not state["changes_left"]:
         state["changes_left"] = _CHANGES_PER_JOB * running[0]["value"] + _MIN_CHANGES
@@ -288,7 +301,10 @@ def _move_top(source: np.ndarray, target: np.ndarray) -> int:
 
 @compiled
 def _push(heap: np.ndarray, key: float, value: int) -> None:
-    """Add an entry to a min-heap. Entry 0 holds the heap's length as its value, and entry 1 is the top."""
+    """Add an entry to a min-heap.
+
+    The heap's length is stored in the ``value`` field of ``heap[0]``, and the top of the heap is ``heap[1]``.
+    """
     index = heap[0]["value"] + 1
     heap[0]["value"] = index
     while index > 1 and heap[index // 2]["key"] > key:

@@ -14,7 +14,10 @@ def is_money(case: Case, resource: str) -> bool:
 
 
 def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
-    """Return the budget headline (one or two lines) and the clause that completes its sentence."""
+    """Return the report's headline about the budget (one or two lines), and a clause to follow the headline.
+
+    The clause finishes the headline's last sentence, for example with "if all teams share it".
+    """
     single_team = len(case.teams) == 1
     clause = "to cover this spending" if single_team else "if all teams share it"
     if not case.quotas_guessed:

@@ -19,9 +19,10 @@ _MAX_PEAK_MULTIPLE = 1e4  # multiple of peak demand at which the search gives up
 
 @dataclass(frozen=True)
 class Need:
-    """The capacities that a sharing rule requires to meet the overall target and the weekly targets.
+    """The capacities that a sharing rule requires to meet the service level.
 
-    A field is None if no capacity meets its target.
+    ``needed`` meets the on-time target over the whole period, and ``enough`` meets the targets in every week.
+    A field is None if no capacity meets the corresponding target.
     """
 
     needed: float | None  # meets the on-time target overall
@@ -50,10 +51,13 @@ class ServiceLevel:
 
 
 def required_capacity(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
-    """Return the minimum capacities at which a rule meets the service level, to within a few tenths of 1 %.
+    """Return the minimum capacities at which a sharing rule meets the service level.
 
-    A capacity below the busiest week's mean demand is never enough, whatever the deadline: the queue would
-    grow without bound if every week were that busy.
+    The capacities are accurate to within a few tenths of a percent.
+
+    However long the deadlines are, the capacity for the weekly targets is at least the busiest week's mean
+    demand times the target on-time share. With less capacity, the backlog of work that must be done on time
+    would grow without bound if every week were that busy.
     """
 
     @cache
@@ -86,9 +90,10 @@ def required_capacity(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
 
 
 def _smallest_passing(grid: np.ndarray, passes: Callable[[float], bool], monotone: bool) -> float | None:
-    """Return the smallest capacity from which all larger ones pass, or None if the largest one fails.
+    """Return the smallest capacity such that ``passes`` is true for it and for all larger capacities.
 
-    The result is refined on a finer grid between two neighbouring points of ``grid``.
+    The search runs on ``grid`` first, and then on a finer grid between two neighbouring points. The result is
+    None if ``passes`` is false for the largest capacity in ``grid``.
     """
     index = _index_after_last_failure(grid, passes, monotone)
     if index == len(grid):

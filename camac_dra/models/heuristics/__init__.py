@@ -48,9 +48,11 @@ PRICE_HEURISTICS: Mapping[str, type[Heuristic]] = MappingProxyType(
 
 
 def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
-    """Return the heuristics that support ``problem``, by name: general ones, then scenario-specific ones.
+    """Return the heuristic classes that support ``problem``, keyed by name.
 
-    The general heuristics request amounts, so they do not apply if agents bid or make discrete choices.
+    General-purpose heuristics are listed before scenario-specific heuristics. The general-purpose heuristics
+    request amounts of resources. Except for random requests, they are therefore omitted if agents bid or make
+    discrete choices.
     """
     dynamics_type = dynamics_class(problem)
     requests_amounts = dynamics_type.num_choices is None and problem.mechanism != "highest_bid"

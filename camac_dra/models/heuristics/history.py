@@ -66,7 +66,10 @@ def steps_per_day(dynamics: Dynamics) -> int | None:
 
 
 def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
-    """Return the time-of-day slot (B or 1,) at ``time``; without a clock, count from the episode start."""
+    """Return the index (B or 1,) of step ``time`` within a day of ``day`` steps.
+
+    If the dynamics have no clock, the first day is assumed to start with the episode.
+    """
     if steps_per_day(dynamics) is None:
         return np.array([time % day])
     angle = np.ravel(np.arctan2(*dynamics.clock(time)))
@@ -74,7 +77,11 @@ def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
 
 
 def price_cycle(price: np.ndarray) -> int:
-    """Return the cycle length of prices (T, R): the autocorrelation peak after its first negative value."""
+    """Return the number of steps after which the prices (T, R) repeat.
+
+    The result is the lag with the highest autocorrelation, searching from the first lag at which the
+    autocorrelation is negative. If there is no clear cycle, the result is ``DEFAULT_STEPS_PER_DAY``.
+    """
     centred = price.mean(axis=1) - price.mean()
     correlation = np.correlate(centred, centred, "full")[len(centred) - 1 :][: len(centred) // 2 + 1]
     negative = np.flatnonzero(correlation < 0.0)

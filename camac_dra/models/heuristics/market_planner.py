@@ -1,7 +1,9 @@
-"""A market baseline without training: each agent plans against forecast capacity prices and bids.
+"""A market baseline that needs no training: each agent forecasts capacity prices, makes a plan, and bids.
 
-Amounts are in fair shares. Axes, always in this order: H steps ahead, T periods, B parallel environments,
-N agents, R resources, L queue lengths (0, 1, ..., and overflow).
+Amounts are measured in multiples of an agent's fair share of the capacity.
+
+Axes, always in this order: H steps ahead, T periods, B parallel environments, N agents, R resources,
+L queue lengths (0, 1, ..., and a last entry for an overflowing queue).
 """
 
 from __future__ import annotations
@@ -24,9 +26,10 @@ _MAX_QUEUE = 8  # longest modelled queue in fair shares, if the backlog is unlim
 class MarketPlanner(Heuristic):
     """Decentralized planner in which agents coordinate through the prices of future capacity.
 
-    Each agent forecasts its own demand and its value by time of day, and computes the savings from waiting
-    at the prices of future periods. It bids accordingly and announces its planned use in each period. If
-    total planned use exceeds capacity, that period's price rises before the next decision.
+    Each agent forecasts its own demand and the value of serving that demand at each time of day. From the
+    prices of future periods, the agent computes how much it would save by waiting, and bids accordingly. The
+    agent also announces how much capacity it plans to use in each period. If the total planned use in a
+    period exceeds the capacity, that period's price rises before the next decision.
     """
 
     name = "market_planner"
@@ -35,7 +38,10 @@ class MarketPlanner(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Return why the problem is unsupported, or None; pricing assumes queues with a daily cycle."""
+        """Return the reason why this planner does not support ``problem``, or None if it is supported.
+
+        The planner's pricing assumes that the dynamics have queues and a daily cycle.
+        """
         if problem.dynamics.kind != "synthetic":
             return "needs the daily cycle of dynamics.kind 'synthetic'"
         if problem.patience is not None:

@@ -59,9 +59,10 @@ def _time_of_day(env: VectorEnvironment, time: int) -> np.ndarray:
 
 
 def tariff_or_persistence(env: VectorEnvironment, steps: int) -> np.ndarray:
-    """Return a price forecast (H, B or 1, R): the published tariff if any, else the current price.
+    """Return a price forecast (H, B or 1, R) for the next ``steps`` steps.
 
-    Synthetic dynamics have a tariff, because their price depends only on the clock.
+    The price in synthetic dynamics depends only on the time of day, so this known tariff is the forecast.
+    For all other dynamics, the forecast repeats the current price.
     """
     if not isinstance(env.dynamics, SyntheticDynamics):
         return np.repeat(env.state.draw.price[None], steps, axis=0)
@@ -85,7 +86,7 @@ class RecedingHorizon(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Return the reason the problem is unsupported if its dynamics have no queues, else None."""
+        """Return None if the problem has queues, or else a message that this baseline needs queues."""
         if issubclass(dynamics_class(problem), Queues):
             return None
         return f"needs queues, but environment.dynamics.kind {problem.dynamics.kind!r} has none"
@@ -204,9 +205,11 @@ class RecedingHorizon(Heuristic):
 
 
 class CentralMyopic(RecedingHorizon):
-    """Maximizes the current step's objective: value served minus price, holding and loss costs.
+    """A central planner that maximizes the objective of the current step only.
 
-    Unlike the agents, it knows which agents leave in this step and therefore lose their queues.
+    The objective is the value of the work served, minus the price paid, the holding cost and the cost of
+    lost work. The planner knows which agents will leave in this step and lose their queues. The agents
+    themselves do not have this information.
     """
 
     name = "myopic"

@@ -37,7 +37,7 @@ class PriceRule(Heuristic):
     Slack is the number of steps left until a deadline. Call `tune` before use.
 
     Attributes:
-        settings: the chosen row of the grid; None before tuning.
+        settings: the rule's parameters, which `tune` selects from the rows of `grid`; None before tuning.
     """
 
     agreement = PerfectAgreement()
@@ -45,12 +45,15 @@ class PriceRule(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Return the reason the problem is unsupported if it has no price trace, else None."""
+        """Return None if the problem has a price trace, or else a message that this baseline needs one."""
         return None if problem.dynamics.has_price_trace else NEEDS_PRICE
 
     @abstractmethod
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the candidate settings (G, ...) for training prices (T, R); ties go to the last one."""
+        """Return the candidate settings (G, ...) for the grid search, given the training prices (T, R).
+
+        If several candidates score equally well, `tune` selects the last of them.
+        """
 
     @abstractmethod
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
@@ -71,7 +74,10 @@ class PriceRule(Heuristic):
         self.settings = grid[np.flatnonzero(scores >= scores.max() - _TIE * np.abs(scores).max())[-1]]
 
     def scores(self, grid: np.ndarray, history: History) -> np.ndarray:
-        """Return the objective (G,) of all settings in one pass; leftover work is charged the mean price."""
+        """Return the objective (G,) of each candidate in ``grid``, simulating all candidates in one pass.
+
+        Work that is still waiting at the end of ``history`` is treated as served at the mean price.
+        """
         dynamics = history.dynamics
         problem = history.dynamics.problem
         classes = AgentClasses.of(problem, dynamics.constraints, dynamics.patience, history.weights)
@@ -132,7 +138,10 @@ class CheapHours(PriceRule):
     description = "waits for a price below a tuned threshold, unless a deadline is near"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return a grid (G, 1 + R) of slacks, taken as fractions of the deadline, and price quantiles."""
+        """Return the candidate settings (G, 1 + R), each a slack followed by a price threshold per resource.
+
+        The slacks are fixed fractions of the deadline. The thresholds are quantiles of the training prices.
+        """
         thresholds = np.quantile(price, _QUANTILES, axis=0)
         slacks = _slacks_at(num_slacks, (0.0, 1 / 12, 1 / 6, 1 / 3, 2 / 3))
         serve_immediately = [num_slacks - 1, *thresholds[-1]]
@@ -144,24 +153,31 @@ class CheapHours(PriceRule):
 
 
 class PriceRank(PriceRule):
-    """Defers work until the price ranks low among recent prices.
+    """Defers work until the current price is low compared with recent prices.
 
-    Its settings are the slack up to which work is always served, and the rank limits for the least and the
-    most urgent work. A price's rank is the fraction of the last two days that was cheaper.
+    The rank of the current price is the fraction of steps in the last two days that had a lower price. Work
+    is served if this rank is within a limit, which is higher for more urgent work.
+
+    The rule has three settings: the slack up to which work is always served, the rank limit for the least
+    urgent work, and the rank limit for the most urgent work.
     """
 
     name = "price_rank"
     description = "waits until the price is low relative to the last two days; urgent work waits less"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return a grid (G, 3) of slacks, taken as fractions of the deadline, and pairs of rank limits."""
+        """Return the candidate settings (G, 3), each a slack followed by two limits on the price's rank.
+
+        The slacks are fixed fractions of the deadline.
+        """
         rows = product(_slacks_at(num_slacks, (0.0, 1 / 6, 1 / 3)), _RELAXED_RANKS, _URGENT_RANKS)
         return np.array([(slack, relaxed, urgent) for slack, relaxed, urgent in rows if relaxed <= urgent])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the largest slack at which the current price's rank is acceptable.
+        """Return the largest slack that work may have and still be served at the current price.
 
-        The acceptable rank falls linearly as the slack grows.
+        Work is served if the price's rank among recent prices is within a limit. This limit falls linearly
+        as the slack of the work grows.
         """
         rank = (window < window[-1]).mean(axis=0)  # (B or 1, R)
         min_slack, relaxed, urgent = settings.T[..., None]  # (G or 1, 1) each

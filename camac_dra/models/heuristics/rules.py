@@ -33,7 +33,10 @@ class Greedy(Heuristic):
 
 
 class FairShare(Heuristic):
-    """Each agent requests at most an equal share of its tightest group, so requests are always feasible."""
+    """Each agent requests at most an equal share of the capacity, so requests are always feasible.
+
+    An agent that belongs to several capacity groups uses the smallest of its shares.
+    """
 
     name = "fair_share"
     description = "requests at most an equal share of the capacity"
@@ -46,7 +49,8 @@ class FairShare(Heuristic):
 class GreedyAgreed(Greedy):
     """Every agent requests its maximum, and requests are scaled down proportionally to fit the capacity.
 
-    Agreement is perfect, so this measures the greedy policy without contention losses.
+    The scaled requests never overload a resource. This baseline therefore shows how the greedy policy would
+    perform if contention caused no losses.
     """
 
     name = "greedy_agreed"
@@ -89,9 +93,10 @@ class AIMD(Heuristic):
 
 
 class TunedAIMD(AIMD):
-    """AIMD with windows measured in fair shares and constants tuned on the default problem.
+    """AIMD with windows measured in fair shares of the capacity, and constants tuned on the default problem.
 
-    Windows measured in capacity units do not grow with the queues, so fewer steps are overloaded.
+    In `AIMD` a window is a fraction of the pending work, so requests grow with the queues. Here a window is
+    an amount of capacity that does not depend on the queue length, so overloads are less frequent.
     """
 
     name = "aimd_tuned"
@@ -106,12 +111,15 @@ class TunedAIMD(AIMD):
 
 
 class CongestionPrice(Heuristic):
-    """Dual ascent: a group's price rises while demand exceeds its capacity and falls while demand is lower.
+    """Congestion pricing by dual ascent, with a price for each capacity group.
 
-    An agent's request grows with its surplus: the value of a served unit minus the tariff and its groups'
-    prices. Agents need not know each other's demand; they observe only their groups' last load. Source:
-    Kelly, Maulloo and Tan, "Rate control for communication networks: shadow prices, proportional fairness
-    and stability", Journal of the Operational Research Society 49, 1998.
+    A group's price rises while demand exceeds the group's capacity, and falls while demand is below that
+    capacity. An agent requests more when its surplus is larger. The surplus is the value of a served unit,
+    minus the tariff and the prices of the agent's groups. Agents need not know each other's demand: each
+    agent observes only the load on its groups in the previous step.
+
+    Source: Kelly, Maulloo and Tan, "Rate control for communication networks: shadow prices, proportional
+    fairness and stability", Journal of the Operational Research Society 49, 1998.
     """
 
     name = "price"

@@ -67,7 +67,7 @@ class TracePlanner(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Return the reason the problem is unsupported if it has no price trace, else None."""
+        """Return None if the problem has a price trace, or else a message that this baseline needs one."""
         return None if problem.dynamics.has_price_trace else NEEDS_PRICE
 
     def tune(self, training: EnvironmentConfig) -> None:
@@ -116,7 +116,11 @@ class TracePlanner(Heuristic):
         return self._service.grants(due, wanted, state.capacity)
 
     def _constraint_matrix(self, env: VectorEnvironment) -> sparse.csc_array:
-        """Return the rows ``served + waiting - waiting before <= arrivals`` and ``load <= capacity``."""
+        """Return the constraint matrix of the linear programme.
+
+        The rows express two constraints for each period: ``served + waiting - previous waiting <= arrivals``
+        and ``load <= capacity``.
+        """
         membership = self._classes.constraints.membership  # (K, C)
         queues = env.num_envs * membership.shape[1] * env.num_resources
         identity = sparse.eye_array(len(self._starts) * queues)
@@ -141,7 +145,9 @@ class TracePlanner(Heuristic):
     def _solve(
         self, price: np.ndarray, arrivals: np.ndarray, max_waiting: np.ndarray, capacity: np.ndarray
     ) -> np.ndarray:
-        """Return the first step (B, C, R) of the optimal plan; leftover work is charged the mean price.
+        """Solve the linear programme and return the amounts (B, C, R) to serve in the first step.
+
+        Work that is still waiting at the end of the horizon is treated as served at the mean price.
 
         Raises:
             OutOfTimeError: the active time limit has expired.

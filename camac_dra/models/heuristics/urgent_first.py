@@ -15,11 +15,14 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class UrgentFirst:
-    """Grants the work with the least slack first, up to the groups' capacities.
+    """Serves the most urgent work first, up to the capacity of each group.
+
+    Urgency is measured by slack, the number of steps that work can still wait.
 
     Attributes:
-        num_slacks: P; 2 without deadlines, in which case work that would overflow its queue has no slack.
-        backlog_limit: (N, R) in the resources' units, infinite if the backlog is unlimited.
+        num_slacks: P, the number of distinct slack values. Without deadlines P is 2: work that would
+            overflow its queue has slack 0, and all other work has slack 1.
+        backlog_limit: (N, R) the maximum backlog in each resource's units, or infinity if there is no limit.
     """
 
     def __init__(
@@ -37,11 +40,12 @@ class UrgentFirst:
             self._newest = np.maximum(patience[:, None] - 1 - np.arange(self.num_slacks), 0)
 
     def due(self, pending: np.ndarray, recent: np.ndarray | None) -> np.ndarray:
-        """Return the work (B, N, R, P) with at most 0, 1, ... steps of slack.
+        """Return the cumulative work (B, N, R, P): entry p is the work with at most p steps of slack.
 
         Args:
-            pending: (B, N, R).
-            recent: (B or 1, N, R, P + 1) as in `Offer`; None without deadlines.
+            pending: (B, N, R) the work that is waiting to be served.
+            recent: (B or 1, N, R, P + 1) the total arrivals in the last 0, 1, ..., P steps. None if the
+                problem has no deadlines.
         """
         overflow = np.maximum(pending - self.backlog_limit, 0.0)
         if recent is None or self._newest is None:

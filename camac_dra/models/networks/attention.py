@@ -17,11 +17,12 @@ class AttentionNetwork(EntityModel):
     """Multi-head attention mechanism for agent interactions (Vaswani et al. 2017).
 
     By default this is scaled dot-product attention with learned projections: queries (..., Q, F) attend to
-    entities (..., E, F), giving (..., Q, F). ``hidden_sizes`` adds an MLP over each query concatenated with
-    its attention output, and ``output_size`` adds a linear layer with that many action scores. The result is
-    invariant to the order of the entities, and depends on their number only through their content.
+    entities (..., E, F), giving (..., Q, F). The result does not depend on the order of the entities. Any
+    number of entities is accepted, and the count itself is not an input.
 
-    ``width`` is the total width of all heads and defaults to ``input_dim``; ``num_heads`` must divide it.
+    ``hidden_sizes`` adds an MLP, whose input is each query concatenated with that query's attention output.
+    ``output_size`` adds a linear layer that outputs that many action scores. ``width`` is the total width of
+    all heads. It defaults to ``input_dim`` and must be divisible by ``num_heads``.
     """
 
     def __init__(

@@ -1,10 +1,11 @@
-"""A network that estimates the value of waiting and derives bids from it.
+"""A network that estimates the value of waiting and derives bids from that value.
 
-For each resource, the network estimates the marginal value of a waiting unit at each queue length. Serving a
-unit now yields the agent's weight minus the tariff; the excess of this over the value of waiting is the most
-the agent will pay for the unit. This determines the agent's demand at each price.
+For each resource and queue length, the network estimates the marginal value of leaving a unit of work in the
+queue. Serving the unit now instead earns the agent's weight (its value per served unit) minus the tariff. The
+agent's highest bid for the unit is the value of serving it now minus the value of leaving it in the queue.
+These highest bids determine how much the agent demands at each price.
 
-All inputs come from the agent's own `partial` observation and from moving averages of earlier ones.
+All inputs come from the agent's own `partial` observation and from moving averages of earlier observations.
 
 Axes: n rows (agents across environments), R resources, P prices, L queue lengths, C columns per resource.
 """
@@ -131,7 +132,10 @@ class BiddingNetwork(nn.Module):
         return torch.cat([first, first - drops], -1)
 
     def gain(self, x: torch.Tensor, waiting: torch.Tensor) -> torch.Tensor:
-        """Return the gain (n, R, L + 1) from serving a unit now instead of waiting, in mean weights."""
+        """Return the gain (n, R, L + 1) from serving a unit now instead of waiting.
+
+        The gain is expressed as a multiple of the agents' mean weight.
+        """
         weight = x[:, PARTIAL_PER_RESOURCE * self.num_resources + WEIGHT, None, None]
         tariff = self._by_resource(x)[:, :, PRICE, None] / self.mean_weight
         return weight * (1.0 - waiting) - tariff

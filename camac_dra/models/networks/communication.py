@@ -34,8 +34,9 @@ class CommunicationNetwork(EntityModel):
     by attention, with its own row as the query. Messages do not depend on the receiver, and the result does
     not depend on their order.
 
-    In training, messages are computed from the neighbours' rows in ``graph`` observations, which hold the
-    values at sending time. Messages therefore have the same delays and losses as those rows.
+    During training, messages are computed from the neighbours' rows in ``graph`` observations. Each such row
+    holds a neighbour's features from the time when the row was sent. A message is therefore delayed or lost
+    whenever its row is delayed or lost.
 
     A message consists of ``message_size`` values between -1 and 1. ``width`` is the total width of all
     ``num_heads`` heads.

@@ -1,10 +1,13 @@
-"""Slack-based bidding: a network estimates the cost of deferring work, and the agent bids that much now.
+"""Slack-based bidding: a network estimates the cost of deferring work, and the agent bids that cost.
 
-This *waiting cost* depends on the slack: the more steps remain, the more likely one of them is cheap. Work
-without slack bids its lateness cost. Observations come from `SlackObserver`, and all prices are in units of
-the mean weight.
+This *waiting cost* depends on the work's slack, the number of steps left until its deadline. With more slack,
+a step with a low price is more likely to occur before the deadline. For work with no slack, the agent bids
+the cost of missing the deadline.
 
-Axes: n stacked networks, R resources, C columns, S slacks, K knots, P prices.
+Observations come from `SlackObserver`. All prices are expressed as multiples of the agents' mean weight.
+
+Axes: n stacked networks, R resources, C columns, S slacks, K knots (the slacks at which the network estimates
+costs), P prices.
 """
 
 from __future__ import annotations
@@ -31,7 +34,10 @@ _NUM_FEATURES = NUM_COLUMNS - SlackFeature.PREMIUM
 
 
 def slack_knots(num_slacks: int) -> np.ndarray:
-    """Return the slacks (K,), starting at 1, at which costs are estimated; the rest are interpolated."""
+    """Return the slack values (K,) at which the network estimates waiting costs, starting at 1.
+
+    The costs at all other slack values are interpolated.
+    """
     longest = max(num_slacks - 1, 1)
     if longest <= _MAX_KNOTS:
         return np.arange(1, longest + 1)
@@ -45,8 +51,9 @@ class SlackNetwork(nn.Module):
     matrix product. The stacked networks are independent. A single policy's network has n = 1.
 
     Attributes:
-        price_scale: (n,) the typical training tariff, the unit of the layers' input and output prices.
-        knots: (K,) see `slack_knots`.
+        price_scale: (n,) the typical tariff during training. The prices that the layers take and return are
+            expressed as multiples of this tariff.
+        knots: (K,) the slack values at which waiting costs are estimated rather than interpolated.
     """
 
     price_scale: torch.Tensor
