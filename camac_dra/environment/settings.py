@@ -25,7 +25,8 @@ def coordination_section(config: EnvironmentConfig | Config | Mapping[str, Any])
 def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> EnvironmentConfig:
     """Return the validated ``environment`` section from a section, a full configuration or a dict.
 
-    The result is self-contained: it includes the agreement that a full configuration specifies.
+    If a full configuration specifies an agreement (a rule that reduces the agents' requests), that setting is
+    copied into the returned section, so that the section can be used on its own.
 
     Raises:
         ConfigurationError: a setting is unknown, of the wrong type, out of range or contradictory, or the

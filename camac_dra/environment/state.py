@@ -20,7 +20,7 @@ World = dict[str, np.ndarray]
 class Offer:
     """The conditions under which agents make requests in one step, in resource units.
 
-    The B and N axes may have size 1 if all entries are equal.
+    An array's environment axis (B) or agent axis (N) may have size 1 if its values are the same along it.
     """
 
     most: np.ndarray  # (B, N, R) each agent's maximum request, such as its queue or a machine-hour
@@ -90,7 +90,7 @@ class EnvironmentState:
 
 @dataclass(slots=True)
 class StepOutcome:
-    """The requests of one step, their resolution and their effect on the scenario."""
+    """The record of one step: the agents' requests, the resulting grants and their effect on the scenario."""
 
     intended: np.ndarray  # (B, N, R)
     requests: np.ndarray  # (B, N, R) after an agreement

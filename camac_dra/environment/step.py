@@ -1,4 +1,4 @@
-"""One step of B environments as pure functions: building the state, and resolving requests (`Step`)."""
+"""Pure functions for one step of B environments: building the state, and turning requests into grants."""
 
 from __future__ import annotations
 
@@ -91,8 +91,8 @@ class Step:
     def simulate(self, requests: np.ndarray, repeats: int = 1) -> StepOutcome:
         """Simulate the step for stacked batches of requests (repeats * B, N, R), without side effects.
 
-        Bids (repeats * B, N, P, R) are cleared by the market. The result fits the capacities, so the
-        agreement is skipped.
+        ``requests`` may instead hold bids (repeats * B, N, P, R), which the market clears. Cleared bids
+        always fit the capacities, so the agreement that normally reduces requests is not applied to them.
         """
         state = self.state
         world = state.world

@@ -26,9 +26,8 @@ _MAX_CELLS = 20_000_000  # entries in the neighbour arrays, 16 bytes each
 class Topology:
     """The agents' communication graph; the weight of an edge is its length.
 
-    Messages from distant neighbours arrive later (see `neighbourhood.edge_delays`), and distant neighbours
-    are dropped first if an agent observes only some of them. Edges are undirected, and there are no
-    self-loops.
+    Messages take longer to cross longer edges (see `neighbourhood.edge_delays`). If an agent can observe only
+    a limited number of neighbours, it observes the nearest. Edges are undirected, with no self-loops.
 
     Attributes:
         agents: names of the N agents; an agent's index is its position in this list.
@@ -36,7 +35,9 @@ class Topology:
     """
 
     def __init__(self, agents: Sequence[str], connections: Iterable[tuple[Any, ...]] = ()) -> None:
-        """Connect `agents` by `connections`, tuples (a, b) or (a, b, weight); the default weight is 1.
+        """Build a graph over `agents` with the edges in `connections`.
+
+        Each connection is a tuple (a, b) or (a, b, weight). The default weight is 1.
 
         Raises:
             TopologyError: there are no agents or a name is duplicated; or a connection is malformed, names an
@@ -113,8 +114,8 @@ class Topology:
         In a running environment, the change takes effect in the next step.
 
         Raises:
-            TopologyError: an unknown agent, the same agent twice, or a weight that is negative or not finite;
-                or the edges of a complete graph would be too many to store.
+            TopologyError: an agent is unknown, both agents are the same, or the weight is negative or not
+                finite. Also raised if the graph is fully connected and too large to store edge by edge.
         """
         self._set_edge(*self._check_edge(agent1, agent2, weight))
 
@@ -185,17 +186,17 @@ class Topology:
         """Return every agent's neighbours as padded arrays.
 
         Args:
-            max_neighbors: M, the number of columns; None for the largest degree. Agents with more neighbours
-                keep the M nearest. Ties go to the next agents in `agents`, wrapping around at the end, so
-                that the agents do not all pick the same neighbours.
+            max_neighbors: M, the number of columns; defaults to the largest degree. An agent with more than M
+                neighbours keeps the M nearest. Among equally near neighbours, it prefers the agents that
+                follow it in `agents` (wrapping around), so that agents do not all pick the same neighbours.
 
         Returns:
-            index: (N, M) int64 indices of the neighbours in ascending order, then -1.
+            index: (N, M) int64 indices of the neighbours in ascending order, padded with -1.
             weight: (N, M) float64 weights of those edges, 0 where index is -1.
 
         Raises:
-            TopologyError: the arrays would have more than 20 million cells (a complete graph of 5,000 agents,
-                a star of 10,000).
+            TopologyError: the arrays would have more than 20 million cells (for example, for a complete
+                graph of 5,000 agents or a star of 10,000 agents).
         """
         size = len(self.agents)
         graph = self._graph
@@ -287,7 +288,7 @@ def _position_in_row(row: np.ndarray) -> np.ndarray:
 
 
 def _generate_graph(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
-    """Return a graph over 0 to ``size`` - 1; see `Topology.generate`."""
+    """Return a graph of the given kind with nodes 0 to ``size - 1``; `Topology.generate` lists the kinds."""
     if kind == "star":
         return nx.star_graph(size - 1)
     if kind == "tree":

@@ -1,7 +1,7 @@
-"""The contract between vectorised multi-agent environments and everything that samples from them.
+"""The interface between vectorised multi-agent environments and the code that samples from them.
 
-``VectorEnvironment`` (the allocation problem) and ``ForeignVectorEnvironment`` (any PettingZoo
-``ParallelEnv``) implement it; the array env runner relies on nothing else.
+It is implemented by ``VectorEnvironment`` (the allocation problem) and ``ForeignVectorEnvironment`` (any
+PettingZoo ``ParallelEnv``). The env runner that collects training samples uses only this interface.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ class StepResult:
     """The result of one step of B environments.
 
     Autoreset happens in the *same step*: an environment whose episode ended has already been reset. Its row
-    of ``observations`` is the first of the new episode, and the last observation of the old episode is in
-    ``final_observations``. Bootstrap from that observation if ``truncated``, but not if ``terminated``.
+    of ``observations`` holds the first observation of the new episode. The last observation of the old
+    episode is in ``final_observations``. Bootstrap from that final observation if ``truncated`` is set, but
+    not if ``terminated`` is set.
     """
 
     observations: np.ndarray  # (B, N, *observation_shape) float32, for the next decision
@@ -42,9 +43,10 @@ class StepResult:
 class VectorMultiAgentEnvironment(Protocol):
     """A batch of B environments with N agents each; all agents share the same spaces.
 
-    An environment with invalid actions also has an attribute ``action_masks``, which is False for the actions
-    that are invalid in the next decision. It is (B, N, A) bool, or (B, N, D * W) for MultiDiscrete spaces of
-    D components padded to W choices. If it is None or missing, all actions are valid.
+    An environment may also have a boolean array ``action_masks``, which is False for the actions that are
+    invalid in the next step. Its shape is (B, N, A) for A discrete actions. For a MultiDiscrete space with D
+    components, each padded to W choices, its shape is (B, N, D * W). If ``action_masks`` is None or missing,
+    all actions are valid.
     """
 
     num_envs: int

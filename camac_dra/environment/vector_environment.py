@@ -1,8 +1,9 @@
 """The allocation problem, vectorised: B environments of N agents that share R resources under K capacities.
 
-In each step, agents observe their pending demand and make requests, which an agreement may reduce. If the
-requests exceed a capacity, contention makes part of it unusable. A mechanism then decides the grants. Served
-demand leaves the queues, the rest waits or is lost, and every agent receives a reward.
+In each step, agents observe their pending demand and request resources. An optional agreement among the
+agents may reduce these requests. If the requests still exceed a capacity, contention makes part of that
+capacity unusable. An allocation mechanism then decides how much each agent is granted. Served demand leaves
+the queues, and unserved demand waits or is lost. Finally, every agent receives a reward.
 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
@@ -84,9 +85,9 @@ class VectorEnvironment:
                 defaults to the scenario that ``config`` names.
             alike: split the environments into this many consecutive batches that see identical episodes, so
                 that policies can be compared side by side.
-            endless: never end the episode, as on a real plant; ``dynamics`` must not run out either. Memory
-                use stays constant, so `get_state` is unavailable. Agents always observe the episode as half
-                over.
+            endless: run one episode that never ends, as when controlling a real system. ``dynamics`` must be
+                able to produce steps indefinitely. To keep memory use constant, steps are not logged, so
+                `get_state` is unavailable. Observations always report that half the episode has elapsed.
 
         Raises:
             ConfigurationError: a setting, ``num_envs`` or ``seed`` is invalid.
@@ -132,7 +133,7 @@ class VectorEnvironment:
         self._size = (num_envs, self.num_agents, self.num_resources, self.num_groups)
 
     def _build_observer(self) -> Observer:
-        """Create the observer. In an endless environment, it always shows the episode as half over."""
+        """Create the observation builder. In an endless environment, it reports episode progress as 50 %."""
         config = self.config
         if self.endless:  # mid-episode is furthest from both the empty start and the final rush
             config = config.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
@@ -150,7 +151,11 @@ class VectorEnvironment:
 
     @property
     def single_action_space(self) -> spaces.Space[Any]:
-        """The action space of one agent: one level for all resources, or a level or share per resource."""
+        """The action space of one agent.
+
+        An action is one discrete request level for all resources, one level per resource, or one continuous
+        share per resource.
+        """
         return self._reader.space
 
     @property
@@ -163,8 +168,9 @@ class VectorEnvironment:
         """Convert ``actions`` to requests (B, N, R) in the current state, ignoring absent agents.
 
         Args:
-            actions: (B, N) or (B, N, R) levels, or (B, N, 1) or (B, N, R) shares of the largest request in
-                [0, 1]; or bids, if agents trade in a market.
+            actions: discrete actions are request levels, of shape (B, N) or (B, N, R). Continuous actions are
+                fractions in [0, 1] of the maximum request, of shape (B, N, 1) or (B, N, R). If agents trade
+                in a market, the actions are bids.
 
         Raises:
             ActionError: an action is out of range, of the wrong type or not finite, or the shape is wrong.
@@ -172,7 +178,9 @@ class VectorEnvironment:
         return self._reader.from_actions(actions, self.state)
 
     def grants_of(self, requests: np.ndarray) -> np.ndarray:
-        """Return the grants that requests (B, N, R) in resource units would receive, without stepping.
+        """Return the grants that ``requests`` would receive, without advancing the environment.
+
+        ``requests`` is (B, N, R), in resource units.
 
         Raises:
             ActionError: a request is negative or NaN, or the shape does not fit.
@@ -190,7 +198,7 @@ class VectorEnvironment:
         return self._current_step(copy.deepcopy(self._rngs["mechanism"])).simulate(clipped).requests
 
     def worth(self, grants: np.ndarray) -> np.ndarray:
-        """Return each agent's value (B, N) of the grants (B, N, R) in this step, without stepping."""
+        """Return the value (B, N) that each agent would earn from ``grants`` (B, N, R), without stepping."""
         state = self.state
         outcome = self.dynamics.settle(state.world, state.draw, grants)[1]
         return self._objective.values(state.price, grants, outcome)
@@ -200,7 +208,8 @@ class VectorEnvironment:
     def reset(self, seed: int | None = None) -> np.ndarray:
         """Start new episodes in all environments and return observations (B, N, *observation_shape) float32.
 
-        A ``seed`` reseeds the generators. Without one they continue, so every reset gives new episodes.
+        If ``seed`` is given, the random generators are reseeded. Otherwise they continue from their current
+        state, so every reset gives new episodes.
 
         Raises:
             ConfigurationError: the seed is negative or not an integer. The environment is left unchanged.
@@ -219,9 +228,12 @@ class VectorEnvironment:
           resource units.
         - `values`: (B, N), each agent's value before credit assignment.
         - `capacity`, `load` and `overload` (B, K, R), and `price` (B, N, R); B and N may be 1.
-        - Unless reward_function is `efficiency`, by objective (`OBJECTIVES`): each agent's value,
-          `objectives`, and credited reward, `objective_rewards` (B, N, O), and the weights, `preferences` (B,
-          O).
+
+        If reward_function is not `efficiency`, ``info`` also has one value for each of the O `OBJECTIVES` in:
+
+        - `objectives`: (B, N, O), each agent's value before credit assignment.
+        - `objective_rewards`: (B, N, O), each agent's reward after credit assignment.
+        - `preferences`: (B, O), the objective weights.
 
         Raises:
             ActionError: the actions are invalid, or the episode is over and ``autoreset`` is off.
@@ -248,8 +260,8 @@ class VectorEnvironment:
     def measures(self) -> list[dict[str, float]]:
         """Return the metrics of each environment's episode so far.
 
-        They comprise `compute_episode_metrics`, `Dynamics.figures` and ``earned``, the total reward before
-        credit assignment and deferral.
+        The metrics are the results of `compute_episode_metrics` and `Dynamics.figures`, plus ``earned``.
+        ``earned`` is the total reward before credit assignment and before any reward shaping.
         """
         rows = compute_episode_metrics(self._totals, self.constraints, self.state.time)
         for env_index, row in enumerate(rows):
@@ -272,9 +284,10 @@ class VectorEnvironment:
         self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
-        """Shape rewards with `Objective.deferring` at this non-negative price, from the next reset on.
+        """From the next reset on, shape rewards using `Objective.deferring` with this non-negative price.
 
-        None switches the shaping off. It is a training aid, and affects no metric except ``reward``.
+        A price of None switches reward shaping off. The shaping is a training aid, and affects no metric
+        except ``reward``.
         """
         self._deferral_price = price
 
@@ -296,8 +309,8 @@ class VectorEnvironment:
     def set_preference(self, weights: Mapping[str, float] | Sequence[float] | None) -> None:
         """Fix the objective weights that agents observe and are rewarded by, from the next reset on.
 
-        The weights are normalised to sum to 1, like sampled ones; objectives missing from a mapping get 0.
-        None resumes sampling.
+        The weights are normalised to sum to 1. If ``weights`` is a mapping, any objective that it omits gets
+        weight 0. Pass None to go back to sampling new weights for each episode.
 
         Raises:
             ConfigurationError: objective_weights is not `sampled`, or the weights are invalid.

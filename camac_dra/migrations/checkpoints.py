@@ -1,7 +1,7 @@
 """Convert version 1 checkpoints, written by commit 05a069e, to version 3.
 
-The versions differ in the names of weights, in the columns and units of observations, and in the
-optimiser state, which is per weight in version 3 and one flat vector in version 1.
+The versions differ in the names of weights, in the columns and units of observations, and in the optimiser
+state. Version 1 stores that state as one flat vector, while version 3 has one entry per weight tensor.
 
 Axes: N agents, R resources, K capacity groups, F observation features.
 """
@@ -70,8 +70,9 @@ def drop_retired_settings(
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the migrated settings, and a mapping from each dropped setting's path to advice about it.
 
-    Retired training settings can always be dropped. With ``to_act``, so can environment and coordination
-    settings that do not affect observations.
+    A retired setting is one that the current version no longer supports. Retired training settings can always
+    be dropped. If ``to_act`` is true (the policy is loaded only for inference), retired environment and
+    coordination settings can also be dropped, provided that they do not affect observations.
 
     Raises:
         InexactError: a retired setting cannot be dropped.
@@ -92,13 +93,16 @@ def drop_retired_settings(
 def split_policies(
     policies: Sequence[str], assignment: Sequence[int], problem: Problem | None
 ) -> dict[str, tuple[str, Sequence[int]]]:
-    """Return a mapping from each converted policy's name to (source policy, agent indices).
+    """Split each old policy into one policy per group of agents whose observations use the same units.
 
-    ``assignment`` (N,) is each training agent's index in ``policies``. An old policy is split if its agents
-    now observe in different units. A single shared policy may also act for a different set of agents.
+    ``assignment`` (N,) gives the index in ``policies`` of the policy that each agent was trained with. If all
+    agents shared one policy, ``problem`` may have a different number of agents than the training run had.
+
+    Returns:
+        A mapping from each converted policy's name to (name of the old policy, agent indices).
 
     Raises:
-        InexactError: that different set of agents would need more than one policy.
+        InexactError: the number of agents has changed, and the new agents would need more than one policy.
     """
     members: list[Sequence[int]] = [
         [agent for agent, assigned in enumerate(assignment) if assigned == index]
@@ -158,7 +162,7 @@ class LegacyPolicy:
 
     @property
     def _has_scaler(self) -> bool:
-        """Whether the policy has an observation scaler. If so, unit changes are applied to the scaler."""
+        """Whether the policy has an observation scaler, which then absorbs any change of units."""
         return "observation_scaler.scale" in self.weights
 
     def migrate(self) -> Tensors:
@@ -239,7 +243,9 @@ def convert_training_state(
     metrics: Mapping[str, Any],
     policies: Mapping[str, LegacyPolicy],
 ) -> dict[str, Any]:
-    """Convert the training state. Running episodes and replay buffers are dropped, with a note in ``lost``.
+    """Convert a version 1 training state to the current format.
+
+    Unfinished episodes and replay buffers are dropped. The result's ``lost`` entry tells the user so.
 
     Raises:
         InexactError: the state cannot be converted exactly, for example if policies need different scalers.

@@ -1,7 +1,8 @@
 """Convert journals of earlier message buses to rows of the current ``marks`` and ``runs`` tables.
 
-Old journals have one stream per sender and recipient, while current ones have one per process and
-recipient. Each old stream continues as a separate sender session; see `session_name`.
+An old journal has one message stream for each pair of sender and recipient. A current journal has one stream
+for each pair of sending process and recipient, and identifies the process by a session name. Each old stream
+is converted as if a separate process had sent it, under the name that `session_name` returns.
 
 Reading a journal runs no code: anything other than plain data raises `pickle.UnpicklingError`.
 """
@@ -86,7 +87,7 @@ def session_name(sender: str, client: str) -> str:
 
 
 def convert_offsets(marks: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a recipient's saved acknowledged offsets to the current format."""
+    """Convert a recipient's saved record of acknowledged message offsets to the current format."""
     handed: dict[str, Any] = {}
     for name, mark in marks["handed"].items():
         if isinstance(mark, Mapping):  # old format: one offset per client of this sender
@@ -98,14 +99,16 @@ def convert_offsets(marks: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
-    """Return the offsets and pending messages in the journal files of dead processes, given by name.
+    """Return the acknowledged offsets and the pending messages from the journal files of dead processes.
 
-    Pass all files together, because a message and its acknowledgement may be in different ones. A message
-    that has expired by ``now`` (from ``time.time``) is emptied, so it cannot be read and returns to its
-    sender.
+    ``files`` maps file names to file contents. Pass all files together, because a message and its
+    acknowledgement may be in different files.
+
+    ``now`` is the current ``time.time()``. If a message has expired, its payload is replaced with empty
+    bytes. The recipient cannot read such a message, so the message is returned to its sender.
 
     Raises:
-        ValueError: a file is damaged, or holds something else; the message begins with its name.
+        ValueError: a file is damaged or is not a journal. The error message begins with the file's name.
     """
     settled: dict[tuple[str, str], int] = defaultdict(int)
     pending: dict[tuple[str, str], dict[int, Envelope]] = defaultdict(dict)
@@ -154,7 +157,7 @@ def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
 
 
 def _read_records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
-    """Yield the records of a file, ignoring a truncated last record, which was never confirmed."""
+    """Yield the records of a journal file. Skip a truncated last record, which is an unfinished write."""
     position = 0
     data = data.rstrip(b"\0")
     while position < len(data):

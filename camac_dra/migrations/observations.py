@@ -174,9 +174,10 @@ class FeatureMap:
 
     @property
     def places(self) -> torch.Tensor:
-        """The current index of each old feature (size,).
+        """The position of each old feature in the current observation, as a tensor (size,).
 
-        A removed feature takes the index of a new feature, which is safe because both are always 0.
+        An old feature that no longer exists is mapped to the position of a newly added feature. This is safe
+        because both features are always 0.
         """
         new = [place for place, source in enumerate(self.source) if source == self.size]
         return torch.tensor(

@@ -1,7 +1,7 @@
-"""Retired settings and their replacements.
+"""Settings that are no longer supported (retired), and their replacements.
 
-To retire a setting, remove it from the schema and list it in `REPLACED`, or in `WITHOUT_EFFECT` if no
-result depended on it.
+To retire a setting, remove it from the schema and add it to `REPLACED`. If the setting never affected any
+result, add it to `WITHOUT_EFFECT` instead.
 """
 
 from __future__ import annotations
@@ -116,7 +116,10 @@ def migrate(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessage
 
 
 def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
-    """Return the dotted overrides without ignorable retired settings, along with errors and warnings."""
+    """Remove the retired settings that are safe to ignore from ``overrides``, which is keyed by dotted path.
+
+    Returns the remaining overrides, and the errors and warnings about retired settings.
+    """
     retired = RetiredMessages()
     for path in RETIRED.keys() & overrides.keys():
         _check_retired(path, overrides[path], retired)
@@ -148,11 +151,13 @@ def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
 
 
 def _keep_old_defaults(settings: dict[str, Any]) -> None:
-    """Adjust a saved configuration whose old default values now have a different meaning.
+    """Adjust a configuration saved by commit 05a069e so that its values keep their original meaning.
 
-    Runs of commit 05a069e saved every setting. With a protocol, a ``max_multiple`` of 3 and a null
-    ``deferral_price`` now select other values, as does a null ``factored_credit`` with dqn. Epsilon used
-    to decay per finished episode, and now decays per vectorised step.
+    That commit saved every setting, including default values. If a coordination protocol is set, three of
+    those defaults are interpreted differently today and are replaced: ``max_multiple: 3``,
+    ``deferral_price: null`` and, for DQN models, ``factored_credit: null``.
+
+    ``epsilon_decay`` is also converted, from a decay per finished episode to a decay per vectorised step.
     """
     environment, model, training, coordination = (
         _section_of(settings, f"{name}.")[0] for name in ("environment", "model", "training", "coordination")
@@ -175,7 +180,7 @@ def _keep_old_defaults(settings: dict[str, Any]) -> None:
 
 
 def _limit_all_resources(settings: dict[str, Any]) -> None:
-    """Expand ``default_resource_limit`` into a limit for each unnamed resource."""
+    """Replace ``default_resource_limit`` with an explicit limit for each resource that has none."""
     environment, name = _section_of(settings, "environment.default_resource_limit")
     limits = environment.get("resource_limits")
     count = environment.get("num_resources")
@@ -195,7 +200,10 @@ def _name_agents_by_station(settings: dict[str, Any]) -> None:
 
 
 def _drop_unused_weights(settings: dict[str, Any]) -> None:
-    """Drop the weight distribution if the weights are fixed, or if a replayed trace uses only weight 1."""
+    """Drop the settings for sampling agent weights if they have no effect.
+
+    They have no effect if the weights are fixed, or if a trace is replayed and the only possible weight is 1.
+    """
     environment, _ = _section_of(settings, "environment.weights")
     dynamics, _ = _section_of(settings, "environment.dynamics.kind")
     uniform = dynamics.get("kind") in ("replay", "sessions") and environment.get("weight_values") == [1.0]
@@ -212,7 +220,10 @@ def _drop_unused_credit(settings: dict[str, Any]) -> None:
 
 
 def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
-    """Keep the old DQN architecture, which read all resources at once even with factored credit."""
+    """Default ``model.by_resource`` to false if ``factored_credit`` is true.
+
+    This preserves the old DQN architecture, in which one network reads the features of all resources at once.
+    """
     model = settings.get("model")
     training = settings.get("training")
     if isinstance(model, dict) and isinstance(training, dict) and training.get("factored_credit") is True:
@@ -220,7 +231,10 @@ def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
 
 
 def _keep_bids_by_queue(settings: dict[str, Any]) -> None:
-    """Keep bidding by queue length for old market runs, which saved their action type explicitly."""
+    """Default ``model.bidding`` to ``queue`` for old market runs, so that they still bid by queue length.
+
+    An old run is recognised by the explicit action type in its saved configuration.
+    """
     environment, _ = _section_of(settings, "environment.patience")
     model, _ = _section_of(settings, "model.bidding")
     spelled_out = (environment.get("action_type"), environment.get("observation_type")) == ("bids", "partial")

@@ -1,7 +1,8 @@
 """Models: torch networks, normalisation, policy inference, checkpoints and heuristics.
 
-Imports are lazy, so heuristics do not need torch and models do not need Ray. A class that is not listed here
-is looked up in the module of the same name in this package (``CustomModel`` in ``custom_model.py``).
+Imports are lazy, so heuristics do not need torch and models do not need Ray. A class that is not in
+``__all__`` is imported from the submodule named after it: for example, ``CustomModel`` is imported from
+``custom_model.py``.
 """
 
 from __future__ import annotations

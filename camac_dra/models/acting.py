@@ -46,9 +46,9 @@ class Policy(Protocol):
 class JointPolicy:
     """The policies of N agents behind a single observations-to-actions interface.
 
-    Actors are shared, not copied, so weight updates take effect immediately. The hidden state of recurrent
-    networks is stored here, per agent and environment, until `reset` or `forget` clears it. A joint policy is
-    picklable and can be evaluated in the same way as a heuristic.
+    This object holds references to the actor networks, not copies, so weight updates take effect immediately.
+    It also stores the hidden state of recurrent networks for each agent and environment, until `reset` or
+    `forget` clears that state. A joint policy is picklable and can be evaluated like a heuristic.
 
     Attributes:
         actors: one network per policy.
@@ -178,8 +178,9 @@ class JointPolicy:
     ) -> torch.Tensor:
         """Return sampled actions (B, n, *action_shape).
 
-        Samples for all agents and keeps only the requested agents' actions. Otherwise agents in different
-        processes, whose generators have the same state, would all draw the same random numbers.
+        Actions are sampled for all agents, and only the requested agents' actions are returned. This is
+        needed because agents in different processes have identically seeded generators. If each process
+        sampled only for its own agents, all processes would use the same random numbers.
         """
         if agents is not None and self.team is not None:
             size = len(self.team.agent_ids)
@@ -201,7 +202,10 @@ class JointPolicy:
     def _head_inputs(
         self, observations: torch.Tensor, agents: np.ndarray | None = None
     ) -> list[tuple[Any, torch.Tensor]]:
-        """Return each policy's agent selector and outputs (rows, O), and advance the hidden state."""
+        """Run each policy's network on its agents' observations, and update any recurrent hidden state.
+
+        Returns one pair per policy: the positions of its agents in the batch, and its outputs (rows, O).
+        """
         parts = []
         for selector, team_indices, actor in self._agents_by_actor(agents):
             rows = observations[:, selector].flatten(0, 1)
@@ -246,7 +250,10 @@ class JointPolicy:
         return self.hidden_state(copies)
 
     def reset(self, agent_id: Hashable | None = None) -> None:
-        """Clear the hidden state of all agents at the start of an episode, or of one rejoining agent."""
+        """Clear the hidden state of all agents, or of only ``agent_id`` if it is given.
+
+        Call this at the start of an episode, or when an agent rejoins.
+        """
         if agent_id is None or self.team is None:
             self.memory = None
         elif self.memory is not None:
@@ -273,8 +280,8 @@ class JointPolicy:
     ) -> Any:
         """Return one agent's action for one observation. A discrete action is returned as an int.
 
-        The observation and the action belong to the agent's own spaces. The network's flat input vector is
-        also accepted as an observation.
+        The observation must be in the agent's own observation space, or already be the network's flat input
+        vector. The returned action is in the agent's own action space.
 
         Args:
             observation: the observation as returned by the environment.
@@ -300,7 +307,10 @@ class JointPolicy:
         return int(action) if action.ndim == 0 else action
 
     def _spaces_for(self, agent_id: Hashable | None) -> AgentSpaces | None:
-        """Return the per-agent spaces, or None if they are not stored or a required ``agent_id`` is None."""
+        """Return the agents' individual observation and action spaces, or None if they are not stored.
+
+        If the agents have different action spaces and ``agent_id`` is None, warn and return None.
+        """
         spaces = None if self.team is None else self.team.own_spaces
         if spaces is None or agent_id is not None or spaces.same_actions:
             return spaces
@@ -327,7 +337,10 @@ class JointPolicy:
     def _combine_masks(
         self, possible: np.ndarray | None, action_mask: Any, index: int, spaces: AgentSpaces | None
     ) -> np.ndarray:
-        """Intersect the mask ``possible`` with ``action_mask``, given in the agent's or the common space."""
+        """Return a mask of the actions that both ``possible`` and ``action_mask`` allow.
+
+        ``action_mask`` may refer to the agent's own action space or to the space common to all agents.
+        """
         head = self.actors[0].head
         allowed = None if spaces is None else spaces.common_mask(index, action_mask)
         if allowed is None:

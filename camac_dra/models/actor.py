@@ -17,8 +17,9 @@ from camac_dra.utils.errors import CheckpointError
 class Actor(nn.Module):
     """Scales observations, encodes them as features, and outputs the action distribution's parameters.
 
-    Algorithms extend it with critics and other networks. ``ACTS`` lists the weight prefixes needed for
-    inference. These weights are sent to sampling processes and make up the policy loaded from a checkpoint.
+    Algorithms extend this class with critics and other networks. ``INFERENCE_PREFIXES`` lists the name
+    prefixes of the weights needed for inference. Only those weights are sent to sampling processes, or loaded
+    when a policy is read from a checkpoint.
 
     Attributes:
         head: turns network outputs into action distributions.

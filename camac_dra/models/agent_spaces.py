@@ -57,11 +57,14 @@ class AgentSpaces:
             raise ModelError(str(error)) from None
 
     def possible_actions(self, index: int) -> np.ndarray | None:
-        """Return a mask of the common actions available to an agent, or None if actions are continuous."""
+        """Return a mask of the actions in the common action space that are valid for this agent.
+
+        Returns None if actions are continuous.
+        """
         return None if self._common.masks is None else self._common.masks[index]
 
     def common_mask(self, index: int, action_mask: Any) -> np.ndarray | None:
-        """Convert a mask from an agent's infos to the common action space; return None on a mismatch."""
+        """Convert an agent's own action mask to the common action space; return None if it does not fit."""
         if self._common.masks is None:
             return None
         try:

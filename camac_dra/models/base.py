@@ -1,8 +1,9 @@
-"""The base class of all models: a torch module with known input and output sizes that can be saved.
+"""The base class of all models: a torch module that can be saved and has known input and output sizes.
 
 ``model.outputs(observations)`` maps raw observations (rows, *shape) to (rows, output_size). If
 ``model.action_size`` is an integer, the outputs are one score per action (logits or Q-values; higher is
-better). If it is None, such as for an `AttentionNetwork` without ``output_size``, the outputs are features.
+better). If ``model.action_size`` is None, the outputs are features. This is the case, for example, for an
+`AttentionNetwork` built without ``output_size``.
 
 A custom model needs a constructor with ``input_size`` and ``output_size`` and a ``forward``::
 
@@ -42,7 +43,7 @@ class BaseModel(nn.Module, ABC):
     """
 
     def __init__(self, input_size: int, output_size: int, **options: Any) -> None:
-        """``options`` holds any other constructor arguments as plain values, for `get_config` to return."""
+        """Store the sizes, and any other constructor arguments (plain values) for `get_config` to return."""
         super().__init__()
         self._options = options
         self.input_size = check_integer("input_size", input_size, 1, ConfigurationError)
@@ -96,8 +97,8 @@ class BaseModel(nn.Module, ABC):
         """Load weights from a file without executing any code in it. On failure the model is unchanged.
 
         Args:
-            path: a file written by ``save`` for the same class and configuration, or ``model_weights.pt`` in
-                a checkpoint folder, in which case the model takes on that policy's behaviour.
+            path: a file that ``save`` wrote for the same class and configuration. It may also be the
+                ``model_weights.pt`` of a checkpoint folder; the model then acts like the trained policy.
             policy: the policy to load if the checkpoint has several.
 
         Raises:
@@ -208,7 +209,7 @@ def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
 
 
 def has_own_forward(model: BaseModel, base: type[BaseModel]) -> bool:
-    """Return whether a subclass, the instance or a hook may change the outputs that ``base`` computes."""
+    """Return whether ``model`` overrides the ``forward`` or ``outputs`` of ``base``, or has forward hooks."""
     overridden = any(
         getattr(getattr(model, name), "__func__", None) is not getattr(base, name)
         for name in ("forward", "outputs")

@@ -6,11 +6,11 @@ resources, so they have a similar scale:
 - **service**: ``weight * served - holding * weight * waiting - loss * weight * lost``
 - **cost**: ``-price * granted``
 - **fairness**: the increase in `fair_service`, which is the total service so far times Jain's index of the
-  agents' service ratios. It is split equally among the present agents, and across resources in proportion to
-  the service.
+  agents' service ratios. The increase is split equally among the present agents. Each agent's part is split
+  across resources in proportion to the amounts served.
 
-Their weighted sum is ``reward_function`` `efficiency` with the weights (1, 1, 0), `fairness` with (0, 0, 1),
-and `hybrid` with (0.7, 0.7, 0.3).
+The reward is a weighted sum of these three objectives, and the setting ``reward_function`` selects the
+weights: (1, 1, 0) for `efficiency`, (0, 0, 1) for `fairness`, and (0.7, 0.7, 0.3) for `hybrid`.
 
 Axes, always in this order: B environments, N agents, R resources, O objectives.
 """
@@ -58,9 +58,10 @@ def load_reward_fn(reward_fn: str | RewardFn | None) -> RewardFn | None:
 def user_rewards(
     reward_fn: RewardFn, agent_ids: list[str], grants: np.ndarray, capacity: np.ndarray
 ) -> np.ndarray:
-    """Return the user's reward (B, N) for grants (B, N, R) out of the pool's nominal capacities (R,).
+    """Return the rewards (B, N) that the user's reward function gives for ``grants`` (B, N, R).
 
-    The function is called once per agent and environment, see `call_reward_fn`.
+    ``capacity`` (R,) is the nominal capacity of each resource. The function is called once per agent and
+    environment; `call_reward_fn` describes its arguments.
     """
     agents = np.tile(np.arange(len(agent_ids)), len(grants))  # (B * N,)
     rows = grants.reshape(len(agents), -1)
@@ -70,15 +71,17 @@ def user_rewards(
 def call_reward_fn(
     reward_fn: RewardFn, agent_ids: list[str], capacity: np.ndarray, agents: np.ndarray, grants: np.ndarray
 ) -> np.ndarray:
-    """Return the user's rewards (Q,) for the agent indices ``agents`` (Q,) and their ``grants`` (Q, R).
+    """Call the user's reward function for each of Q agents, and return the rewards (Q,).
 
-    The function is called as ``reward_fn(agent_id, allocation, resources)``. ``allocation`` (R,) is the
-    agent's grant, and ``resources`` (R,) its equal share, the capacity divided by the number of agents. Both
-    are relative to that share, so ``resources`` is all ones. If the function returns an array, its mean is
-    used.
+    ``agents`` (Q,) holds the agents' indices, and ``grants`` (Q, R) holds their grants.
+
+    The function is called as ``reward_fn(agent_id, allocation, resources)``. Both arrays are (R,) and are
+    measured in equal shares, where an equal share is the capacity divided by the number of agents.
+    ``allocation`` is the agent's grant. ``resources`` is one equal share of each resource, so it is all ones.
+    If the function returns an array, the array's mean is the reward.
 
     Raises:
-        ConfigurationError: the function raised, or returned anything but a finite number or an array of them.
+        ConfigurationError: the function raised, or did not return a finite number or an array of numbers.
     """
     rewards = np.empty(len(agents))  # (Q,)
     equal_share = np.ones_like(capacity)  # (R,)
@@ -133,8 +136,8 @@ def share_among_team(rewards: np.ndarray, present: np.ndarray | None) -> np.ndar
 class Preferences:
     """The objective weights of B environments, either fixed by the configuration or sampled per episode.
 
-    A policy that observes sampled weights learns to act for all of them at once (Abels et al. 2019; Yang, Sun
-    and Narasimhan 2019), and can later be steered by the weights that it is shown.
+    A policy that observes sampled weights learns to act well under any weights (Abels et al. 2019; Yang, Sun
+    and Narasimhan 2019). After training, a user can steer the policy by choosing the weights it observes.
 
     Attributes:
         now: (B, O) the weights of the running episodes, or None if only efficiency is rewarded. Sampled
@@ -204,15 +207,18 @@ def check_objective_weights(
 
 
 class Rewarder:
-    """Turns the agents' values into rewards, with individual, team or marginal credit.
+    """Computes the agents' rewards from the value they earn, using individual, team or marginal credit.
 
-    With several objectives, each is credited separately. Fairness is a property of the whole episode, so
-    dropping one request for one step says little about it: falling behind and catching up would be rewarded
-    repeatedly. Its difference reward (Wolpert and Tumer 2001) leaves the agent out entirely instead, and is
-    the increase in `fair_service` minus the increase for the other agents alone.
+    If there are several objectives, credit is assigned separately for each objective.
+
+    Marginal credit normally compares a step with the same step without the agent's request. That comparison
+    does not suit fairness, which is a property of the whole episode: an agent could collect rewards by
+    repeatedly falling behind and catching up. Fairness therefore uses a difference reward (Wolpert and Tumer
+    2001) that leaves the agent out of the whole episode. This reward is the increase in `fair_service` for
+    all agents, minus the increase in `fair_service` for the other agents alone.
 
     Attributes:
-        credit: the credit assignment; initially the configured one, which defaults to marginal.
+        credit: the credit assignment method. It starts as the configured method, by default marginal.
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, preferences: Preferences) -> None:
@@ -233,8 +239,9 @@ class Rewarder:
     ) -> tuple[np.ndarray, np.ndarray | None, dict[str, np.ndarray]]:
         """Return the rewards (B, N), the per-resource rewards (B, N, R) or None, and extra ``info`` arrays.
 
-        Absent agents get zero. ``earned`` is the step's value under ``objective``, either (B, N) or (B, N,
-        R); only the latter gives per-resource rewards. ``totals`` must already include the step.
+        ``earned`` is the value that each agent earned in this step under ``objective``. If it is (B, N, R),
+        per-resource rewards are returned. If it is (B, N), they are None. Absent agents get zero reward.
+        The episode's running ``totals`` must already include this step.
         """
         present = step.state.offer.present
         info: dict[str, np.ndarray] = {}
@@ -299,9 +306,10 @@ class Rewarder:
     def _fair_service_increase(
         self, outcome: Outcome, totals: Totals, defers: bool
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return this step's increase in `fair_service` (B,), and its leave-one-out values (B, N).
+        """Return this step's increase in `fair_service` (B,), and the increase without each agent (B, N).
 
-        If waiting demand counts as already served, only the step's losses change it.
+        If ``defers`` is true, waiting demand counts as already served. In that case, only the demand lost in
+        this step changes `fair_service`.
         """
         served = totals.served
         demanded = totals.demanded

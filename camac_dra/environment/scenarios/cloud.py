@@ -1,10 +1,12 @@
-"""GPU-sharing cluster: hosts bid for each arriving pod, and the highest bidder with room gets it.
+"""GPU-sharing cluster: hosts bid for each arriving pod, which goes to the highest bidder that has room.
 
-A pod needs cores, memory, and either a fraction of one GPU card or several whole cards. It runs for a limited
-time or until the episode ends. Hosts run out of cores before GPUs, and the remainder of a card may be too
-small for any pod. Schedulers try to minimise this fragmentation. Hosts, pods and baselines follow Weng et
-al., "Beware of Fragmentation: Scheduling GPU-Sharing Workloads with Fragmentation Gradient Descent", USENIX
-ATC 2023.
+A pod needs CPU cores, memory, and either a fraction of one GPU card or several whole cards. A pod runs for a
+limited time or until the episode ends.
+
+GPU capacity can become unusable in two ways: a host runs out of cores while it still has idle GPUs, or the
+free part of a card is too small for any pod. Schedulers try to minimise this fragmentation. The hosts, pods
+and baselines follow Weng et al., "Beware of Fragmentation: Scheduling GPU-Sharing Workloads with
+Fragmentation Gradient Descent", USENIX ATC 2023.
 
 Axes, always in this order: B parallel environments, G cards, N agents (hosts), T steps (one pod per step).
 """
@@ -138,7 +140,10 @@ class FragmentationGradient(_ScoringScheduler):
 
 
 class Cloud(Dynamics):
-    """Cluster of N hosts. One pod arrives per step until the pods request a share ``demand`` of the GPUs."""
+    """A cluster of N hosts at which one pod arrives per step.
+
+    Pods stop arriving once their total GPU request reaches the fraction ``demand`` of the cluster's GPUs.
+    """
 
     class Settings(Section):
         """The options of the cloud scenario, set under ``environment.dynamics.options``."""
@@ -232,7 +237,7 @@ class Cloud(Dynamics):
         return self._start
 
     def _lifetimes(self, rng: np.random.Generator, sequence: np.ndarray) -> np.ndarray:
-        """Return the lifetimes of the pods in ``sequence`` (B, T + 1), measured in arrivals."""
+        """Return the lifetimes, in steps, of the pods in ``sequence`` (B, T + 1)."""
         stay = self.settings.stay
         if stay is None:
             return np.full(sequence.shape, sequence.shape[1])
@@ -241,7 +246,7 @@ class Cloud(Dynamics):
         return rng.geometric(1.0 / max(stay, 1.0), sequence.shape)
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
-        """Return the arriving pod (B, 5), and masks (B, N) of the hosts that are up and about to fail."""
+        """Return the arriving pod (B, 5), and masks (B, N) of working hosts and of hosts about to fail."""
         options = self.settings
         events = {"pod": self._pods[:, time], "time": np.array(time)}
         if options.card == "random":
@@ -300,7 +305,10 @@ class Cloud(Dynamics):
         return host_features
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
-        """Place the pod on the winning host. The loss of an unplaced pod is split equally among all hosts."""
+        """Place the pod on the winning host.
+
+        If no host gets the pod, its GPU demand is lost, and that loss is split equally among all hosts.
+        """
         env_index, host = np.nonzero(grants[..., 0] > 0.0)  # (W,) at most one winner per environment
         pod = draw["pod"][env_index]  # (W, 5)
         lot = draw.get("lot")  # (B, G)
@@ -323,7 +331,7 @@ class Cloud(Dynamics):
     def _allocate(
         self, world: World, env_index: np.ndarray, host: np.ndarray, pod: np.ndarray, taken: np.ndarray
     ) -> World:
-        """Return the state after W hosts allocate the pods' resources (W, 5) and card shares (W, G)."""
+        """Return the state after placing W pods (W, 5), which use the card shares ``taken`` (W, G)."""
         world = {**world, **{name: world[name].copy() for name in ("cpu", "memory", "cards", "usable")}}
         np.subtract.at(world["cpu"], (env_index, host), pod[:, CPU])
         np.subtract.at(world["memory"], (env_index, host), pod[:, MEMORY])
@@ -366,9 +374,10 @@ class Cloud(Dynamics):
         return world, killed
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan | None:
-        """Return the grants of `FragmentationGradient`, and an upper bound that assumes perfect packing.
+        """Return the grants that `FragmentationGradient` makes, and an upper bound on the episode's value.
 
-        Returns None if pods can leave or hosts can fail, since no bound is known for those cases.
+        The bound assumes that pods are packed perfectly. Returns None if pods can leave or hosts can fail,
+        since no bound is known for those cases.
         """
         if self.settings.stay is not None or self.settings.failures:
             return None
@@ -398,7 +407,10 @@ class Cloud(Dynamics):
 
 
 def _card_shares(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:
-    """Return the card shares (W, G) that pods (W, 5) take, on the fullest or random cards with room."""
+    """Return the share of each GPU card (W, G) that each of the pods (W, 5) occupies.
+
+    Among the cards that have room, a pod uses the fullest cards, or random cards if ``lot`` is given.
+    """
     part = pod[:, PART, None]
     key = np.where(cards >= part, cards / PARTS if lot is None else lot, 2.0)
     rank = np.argsort(np.argsort(key, axis=1, kind="stable"), axis=1)

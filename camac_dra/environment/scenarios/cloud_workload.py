@@ -86,7 +86,7 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
 
 
 def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
-    """Return a bitmask (J,) of the models that each pod accepts; an empty ``gpu_spec`` accepts all."""
+    """Return a bitmask (J,) of the GPU models each pod accepts; an empty ``gpu_spec`` means any model."""
     specs = trace.text("gpu_spec", optional=True)
     named = [{name.strip() for name in spec.split("|")} - {""} for spec in specs.categories]
     bit_of = {model: 1 << index for index, model in enumerate(models)}
@@ -116,7 +116,7 @@ def _repeat_by_count(trace: Trace, rows: np.ndarray) -> np.ndarray:
 
 
 def pod_requests(pod: np.ndarray) -> np.ndarray:
-    """Return the requests of pods (B, 5) in cores, GiB and GPUs (B, 3)."""
+    """Convert pod rows (B, 5) to resource requests (B, 3), in cores, GiB of memory and GPUs."""
     return np.stack(
         [pod[:, CPU] / 1000.0, pod[:, MEMORY] / 1024.0, pod[:, NUMBER] * pod[:, PART] / PARTS], axis=1
     )
@@ -169,16 +169,20 @@ def max_usable_gpus(cards: int, pods: np.ndarray) -> float:
 
 
 def count_true(mask: np.ndarray) -> np.ndarray:
-    """Count the true values along axis 1 of (., G, ...); faster than `np.count_nonzero`."""
+    """Count the true values along axis 1 (the GPU cards) of ``mask``; faster than `np.count_nonzero`."""
     return np.add.reduce(mask.view(np.int8), axis=1, dtype=np.int8)
 
 
 class TypicalPods:
     """Computes how much of a host's idle GPU capacity typical pods can use, following Weng et al.
 
-    A pod kind can use the cards that have room for it, provided the host has enough such cards and enough
-    cores. The frequency-weighted sum over kinds has two terms: a sum over cards for pods that need at most
-    one card, and a function of the number of free cards for larger pods. Both come from lookup tables.
+    Pods with identical requirements form a kind. A kind can use every card that has room for it, provided
+    that the host has enough such cards and enough cores. The usable capacity is the average over kinds,
+    weighted by how often each kind arrives.
+
+    This average is computed from two lookup tables. The first table covers pods that need at most one card,
+    and is summed over the host's cards. The second covers pods that need several cards, and is indexed by the
+    number of completely free cards.
     """
 
     def __init__(self, workload: Workload) -> None:
@@ -241,7 +245,7 @@ class TypicalPods:
         return ((env_index % num_envs) * models + model) * levels + level
 
     def gpus(self, tables: dict[str, np.ndarray], rows: np.ndarray, cards: np.ndarray) -> np.ndarray:
-        """Return the usable GPUs (...) of the hosts in ``rows``.
+        """Return the GPU capacity that typical pods can use on each host, given the hosts' table ``rows``.
 
         ``cards`` (., G, ...) holds the free hundredths of each card.
         """
@@ -258,7 +262,10 @@ class TypicalPods:
         fullest: np.ndarray,
         part: np.ndarray,
     ) -> np.ndarray:
-        """Return the usable GPUs after taking ``part`` from the ``num_cards`` fullest cards with room."""
+        """Return the GPU capacity that typical pods could still use on each host after placing one pod.
+
+        The pod takes ``part`` hundredths from each of the ``num_cards`` fullest cards that have room for it.
+        """
         single = tables["single"].ravel()
         at = rows * (PARTS + 1)
         total = single.take(at[:, None] + cards).sum(axis=1)

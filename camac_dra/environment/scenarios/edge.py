@@ -4,9 +4,9 @@ Servers are located at radio sites. In every slot, each user chooses a server fo
 server loses time to context switching, and work not finished within the slot is lost. Upload time grows with
 distance. Users move, and their demand fluctuates.
 
-The city is either generated to resemble central Melbourne or read from the files of that data set (EUA, with
-125 sites and 816 users: Lai et al., "Optimal edge user allocation in edge computing with variable sized
-vector bin packing", ICSOC 2018).
+The city is either read from the files of the EUA data set or generated to resemble it. That data set covers
+125 sites and 816 users in central Melbourne (Lai et al., "Optimal edge user allocation in edge computing with
+variable sized vector bin packing", ICSOC 2018).
 
 Axes, always in this order: B parallel environments, N agents (users), L choices, R resources (servers).
 """
@@ -68,10 +68,11 @@ class Nearest(_ServerRule):
 
 
 class LeastLoaded(_ServerRule):
-    """Picks the server with the lowest load, relative to its capacity, in the previous slot.
+    """Picks the server that had the lowest load, relative to its capacity, in the previous slot.
 
-    If all users did this in every slot, they would keep herding onto the same server. A user therefore stays
-    while its server has room, and otherwise moves with `MOVE_PROBABILITY`, tuned on training episodes.
+    If all users switched in every slot, they would keep crowding onto the same server. A user therefore stays
+    on its server unless that server is overloaded. A user on an overloaded server moves with probability
+    `MOVE_PROBABILITY`, which was tuned on training episodes.
     """
 
     name = "least_loaded"
@@ -79,7 +80,7 @@ class LeastLoaded(_ServerRule):
     MOVE_PROBABILITY = 0.15
 
     def score(self, state: EnvironmentState) -> np.ndarray:
-        """Return the loads, with -1 for the current server of each user that stays."""
+        """Return the servers' loads as scores. If a user is not moving, its current server scores -1."""
         load = last_load(state)
         on_server = is_last_server(state)
         stays = on_server & (
@@ -139,7 +140,7 @@ class Edge(Dynamics):
         )
 
         def contradictions(self) -> Iterator[tuple[str, str]]:
-            """Report ``users`` given without ``sites``."""
+            """Report an error if the ``users`` option is set but the ``sites`` option is not."""
             if self.users is not None and self.sites is None:
                 yield "sites", "is required when users is set"
 
@@ -222,9 +223,16 @@ class Edge(Dynamics):
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the features of each user and candidate server (B, N, L, 8).
 
-        In order: the distance; the server's previous load; whether the user was on that server; the product
-        of those two; the user's demand as a share of the server's capacity; the load including the user; a
-        random number that breaks symmetry between identical users; and whether the server is in range.
+        The features are, in order:
+
+        - the distance to the server;
+        - the server's load in the previous slot;
+        - whether the user was on that server;
+        - the previous load if the user was on that server, and 0 if not;
+        - the user's demand as a share of the server's capacity;
+        - the server's load with this user included;
+        - a random number that breaks symmetry between identical users;
+        - whether the server is in range.
         """
         draw = state.draw
         load = last_load(state)
@@ -261,7 +269,10 @@ class Edge(Dynamics):
         return requests
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan:
-        """Return the optimum if tasks can be split among servers, using one linear programme per slot."""
+        """Return the optimal plan, assuming that tasks can be split among servers.
+
+        One linear programme is solved per slot.
+        """
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(len(weights))
         unit = self.constraints.unit[0] * self.num_resources

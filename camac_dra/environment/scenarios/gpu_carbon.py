@@ -1,8 +1,8 @@
 """Recorded GPU demand of several teams, priced at the hourly marginal carbon emission rate.
 
-The demand (three weeks of May 2020) is shorter than the carbon trace (May to August), so an episode draws
-whole days of demand at random, while carbon comes in its recorded order. Training draws from the even days
-and evaluation from the odd ones.
+The demand trace (three weeks of May 2020) is shorter than the carbon trace (May to August). Each episode
+therefore samples whole days of demand at random, but replays the carbon trace in its recorded order. Training
+samples the even-numbered days of demand, and evaluation samples the odd-numbered days.
 
 Axes: B parallel environments, N agents, R resources (one), D days.
 """

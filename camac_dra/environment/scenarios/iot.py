@@ -53,7 +53,7 @@ class _ChannelRule(Heuristic):
 
     @abstractmethod
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Return actions (B, N): 0 to stay silent, c + 1 for a quarter of channel c."""
+        """Return actions (B, N): 0 stays silent, and c + 1 requests a quarter of channel c's airtime."""
 
 
 class RoundRobin(_ChannelRule):
@@ -87,7 +87,7 @@ class SlottedAloha(_ChannelRule):
     RATE = 1.0
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Sample new channels."""
+        """Return a random channel for each node that transmits in this step, and 0 for the other nodes."""
         batch_size, nodes, channels = state.pending.shape
         sends = self._rng.random((batch_size, nodes)) < self.RATE
         return self._rng.integers(1, channels + 1, (batch_size, nodes)) * sends
@@ -125,10 +125,10 @@ class MaxWeight(Heuristic):
 
 
 class Iot(Dynamics):
-    """N nodes and R channels. An action is silence, or a request for a quarter or half of one channel.
+    """N nodes that share R channels. A node stays silent, or requests a quarter or half of one channel.
 
-    A packet takes one unit of airtime and one of charge. The state holds the waiting packets, ``queue``, and
-    the battery ``charge``, (B, N) each.
+    Sending a packet takes one unit of airtime and one unit of battery charge. The state has two (B, N)
+    arrays: ``queue``, the number of waiting packets, and ``charge``, the battery level.
     """
 
     class Settings(Section):
@@ -215,9 +215,18 @@ class Iot(Dynamics):
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the features of each node and action (B, N, L, 10).
 
-        In order: the requested airtime; the delivery ratio; the channel's previous load; whether the node
-        used that channel; the product of those two; the load including this request; the queue length; the
-        charge; a random number that breaks symmetry between identical nodes; and an action mask of all ones.
+        The features are, in order:
+
+        - the requested airtime;
+        - the delivery ratio on the channel;
+        - the channel's load in the previous step;
+        - whether the node used that channel;
+        - the previous load if the node used that channel, and 0 if not;
+        - the channel's load with this request included;
+        - the queue length;
+        - the battery charge;
+        - a random number that breaks symmetry between identical nodes;
+        - an action mask, which is always 1.
         """
         draw = state.draw
         world = state.world
@@ -262,7 +271,7 @@ class Iot(Dynamics):
         return {"queue": queue, "charge": charge}, outcome
 
     def useful(self, draw: dict[str, np.ndarray], requests: np.ndarray) -> np.ndarray:
-        """Return the delivered part of the requests, which needs no retransmission."""
+        """Return the part of the requested airtime in which packets would be delivered successfully."""
         return requests * draw["delivery"]
 
     def _sendable(self, world: World, draw: dict[str, np.ndarray]) -> np.ndarray:
@@ -334,8 +343,9 @@ class Iot(Dynamics):
 def draw_links(rng: np.random.Generator, count: int) -> np.ndarray:
     """Sample link delivery ratios (count, 16) that resemble the Grenoble measurements.
 
-    Each link has a random signal strength, which varies across channels due to fading. Packets are lost below
-    -87 dBm and almost never above it, except that WiFi interference makes some links lose a share of them.
+    Each link has a random signal strength, which varies across channels due to fading. Packets are lost if
+    the signal is below -87 dBm, and are almost always delivered if it is stronger. In addition, some links
+    lose a share of their packets to WiFi interference.
     """
     signal = np.clip(rng.normal(-72.0, 10.0, (count, 1)), -86.0, -30.0) + rng.normal(0.0, 3.2, (count, 16))
     wifi_distance = np.abs(2405.0 + 5.0 * (CHANNELS - 11)[:, None] - WIFI).min(axis=1)  # MHz
@@ -347,9 +357,10 @@ def draw_links(rng: np.random.Generator, count: int) -> np.ndarray:
 
 
 def read_links(path: str) -> np.ndarray:
-    """Return the mean delivery ratios (J, 16) of all links in a trace that routing would use.
+    """Read a trace, and return the mean delivery ratio of each usable link on each channel (J, 16).
 
-    A channel without a row has a delivery ratio of zero.
+    A link is usable if its mean over all channels exceeds `MIN_DELIVERY_RATIO`, since routing avoids worse
+    links. If the file has no row for a link on some channel, that delivery ratio is zero.
 
     Raises:
         TraceError: the file cannot be read, or a value is out of range.

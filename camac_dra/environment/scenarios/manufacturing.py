@@ -1,9 +1,11 @@
 """Job shop: every order bids for the next machine on its route, and a machine processes one order at a time.
 
 A step occurs whenever a machine is free and an order is waiting for it, so each environment has its own
-clock. Orders that are still on another machine also bid. If one of them wins, the machine stays idle until
-the next step, so bids also decide when to wait. Operations not started by the last step are assumed to run
-sequentially after all others.
+clock. An order may bid for its next machine while it is still being processed on another machine. If such an
+order wins, the free machine stays idle until the next step. Bids therefore also decide when machines wait.
+
+Any operations that have not started by the episode's last step are assumed to run one at a time, after all
+other operations have finished.
 
 Axes, always in this order: B parallel environments, N orders, L operations per order, M machines, X features.
 """
@@ -142,7 +144,9 @@ class Manufacturing(Dynamics):
         """Read the orders, if a file is given.
 
         Raises:
-            ConfigurationError: a machine can work on more than one order; or see `shop_floor.read_orders`.
+            ConfigurationError: a machine's capacity is not 1, a requested instance is not in the file, or an
+                instance has more orders than there are agents.
+            TraceError: the file is malformed, or names an unknown machine.
         """
         super().__init__(problem, constraints, num_envs)
         if (constraints.capacity != 1.0).any():
@@ -161,7 +165,10 @@ class Manufacturing(Dynamics):
         self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Sample durations and routes that visit every machine, or take the file's next instances."""
+        """Start episodes with the next problem instances in the file, or with random instances.
+
+        A random instance has random durations, and each order's route visits every machine.
+        """
         settings = self.settings
         batch_size = self.cells[0]
         if self._orders is None:
@@ -185,9 +192,14 @@ class Manufacturing(Dynamics):
     def initial_floor(self, times: np.ndarray, route: np.ndarray) -> World:
         """Return the initial shop state, given the operations' zero-padded durations and machines (B, N, L).
 
-        In addition to the entries of `shop_floor`, it holds the ``due`` dates (B, N), a lower bound ``best``
-        on the makespan (B,), the ``mean`` operation time (B,), the ``rate`` at which `settle` charges delays
-        (B, N), and ``near``, the proximity of the machines after the next one on each route (B, N, M).
+        The state has the entries described in `shop_floor`, and also:
+
+        - ``due`` (B, N): each order's due date;
+        - ``best`` (B,): a lower bound on the makespan;
+        - ``mean`` (B,): the mean duration of an operation;
+        - ``rate`` (B, N): the loss per unit of delay, used by `settle`;
+        - ``near`` (B, N, M): how soon an order will need each machine that comes after its next machine.
+          Larger values mean sooner.
         """
         floor = shop_floor.initial_floor(times, route, self.num_resources)
         num_operations = (times > 0.0).sum(axis=2)  # (B, N)
@@ -216,7 +228,10 @@ class Manufacturing(Dynamics):
         """Return None: all random events are sampled at reset."""
 
     def offer(self, world: World, draw: None) -> Offer:
-        """Let orders request their next machine if it is free. Waiting orders rank first."""
+        """Let each order request its next machine if that machine is free.
+
+        Orders that are already waiting at a machine take priority over orders that are still on their way.
+        """
         clock = world["clock"][:, None]
         left = world["left"] > 0.0
         idle = entries(world["free"], world["machine"]) <= clock  # (B, N)
@@ -229,12 +244,16 @@ class Manufacturing(Dynamics):
         )
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Start the granted operations of waiting orders, and advance to the next event.
+        """Start the operations of the waiting orders that won a machine, and advance to the next event.
 
-        Amounts are measured in operations. The loss is the number of operations that the shop could have run
-        during the newly unavoidable delay, either of the makespan beyond ``best`` or of each order beyond its
-        due date. Over an episode, the lost share of demand equals the relative gap to ``best``, or the mean
-        tardiness divided by ``best``.
+        The outcome is measured in operations. Delay counts as lost demand: a step's loss is the number of
+        operations that the shop could have run during the delay that this step made unavoidable.
+
+        When minimising makespan, delay is the time by which the makespan exceeds its lower bound ``best``.
+        The share of demand lost over an episode then equals the makespan's relative gap to ``best``.
+
+        When minimising tardiness, delay is the time by which each order misses its due date. The share of
+        demand lost over an episode then equals the mean tardiness divided by ``best``.
         """
         clock = world["clock"][:, None]
         arrived = (world["left"] > 0.0) & (world["ready"] <= clock)  # (B, N)
@@ -252,7 +271,7 @@ class Manufacturing(Dynamics):
         )
 
     def plan(self, weights: np.ndarray, draws: Sequence[None]) -> Plan | None:
-        """Replay the optimal schedule from its start times, if the file has one."""
+        """Return a plan that replays the optimal schedule in the orders file, or None if none applies."""
         if self._starts is None or self.settings.minimise == "tardiness" or "failures" in self._initial_floor:
             return None
         objective = Objective.of(weights, self.constraints, self.problem)
@@ -277,13 +296,16 @@ class Manufacturing(Dynamics):
         return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
 
     def _at_next_machine(self, world: World, mask: np.ndarray) -> np.ndarray:
-        """Return the one-hot next machine (B, N, M) of the orders in ``mask`` (B, N)."""
+        """Return a one-hot encoding (B, N, M) of each order's next machine; 0 where ``mask`` is False."""
         out = np.zeros(mask.size * self.num_resources)
         out[np.arange(0, out.size, self.num_resources).reshape(mask.shape) + world["machine"]] = mask
         return out.reshape(*mask.shape, -1)
 
     def _delay(self, world: World) -> np.ndarray:
-        """Return a lower bound on tardiness (B, N), or on the makespan (B, 1), floored at ``best``."""
+        """Return a lower bound on the objective: each order's tardiness (B, N), or the makespan (B, 1).
+
+        The bound on the makespan is never below the state's ``best`` entry.
+        """
         clock = world["clock"]
         left = world["left"]
         ready = world["ready"]
@@ -301,12 +323,12 @@ class Manufacturing(Dynamics):
 
         - the duration of the next operation;
         - the time until the order reaches its next machine, and whether it is still on its way;
-        - how much later it would finish than the earliest-finishing order for that machine;
-        - its remaining work minus the mean over orders;
-        - the queued work and the load of the machine after the next;
-        - its proximity to later machines with a high load, to those with the highest load, and to highly
-          loaded ones that are about to go idle;
-        - when minimising tardiness, its urgency, where 1 means no slack.
+        - how much later the order would finish on that machine than the order that could finish first;
+        - the order's remaining work, minus the mean remaining work of all orders;
+        - the queued work and the load at the second machine ahead on the order's route;
+        - three measures of how soon the order will reach a bottleneck: one for heavily loaded machines, one
+          for the most heavily loaded machines, and one for heavily loaded machines that will soon be idle;
+        - when minimising tardiness, the order's urgency, where 1 means no slack.
         """
         clock = world["clock"][:, None]
         mean = world["mean"][:, None]

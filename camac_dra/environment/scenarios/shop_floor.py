@@ -2,17 +2,18 @@
 
 Axes, always in this order: B parallel environments, N orders, L operations per order, M machines, F failures.
 
-A floor is a dict of arrays, the state format of `Dynamics`:
+The shop's state, called a floor, is a dict of arrays like the state of any `Dynamics`. Its entries are:
 
-- ``times``, ``route``, ``work`` (B, N, L + 1): each operation's duration, its machine, and the total duration
-  of it and all later operations; 0 after the last operation;
+- ``times``, ``route``, ``work`` (B, N, L + 1): each operation's duration, its machine, and the order's
+  remaining work including that operation. All three are 0 after the last operation;
 - ``begun`` (B, N): the number of operations started;
-- ``time``, ``machine``, ``left`` (B, N): the next operation's entries in the three tables above;
+- ``time``, ``machine``, ``left`` (B, N): the ``times``, ``route`` and ``work`` of the next operation;
 - ``after`` (B, N): the machine of the operation after the next;
 - ``ready`` (B, N): when the order leaves its machine; ``free`` (B, M): when a machine can start an operation;
 - ``load`` (B, M): the total duration of the operations that a machine has yet to start;
 - ``clock``, ``before`` (B,): the time of this step and of the previous one;
-- ``failures``, ``repairs`` (B, M, F), if machines fail: failure times (infinite once past) and repair times.
+- ``failures``, ``repairs`` (B, M, F), only if machines can fail: the time of each failure and the duration
+  of its repair. A failure's time is set to infinity once the failure has happened.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ OPTIMAL = "optimal_start"  # optional column
 
 
 def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) -> dict[str, np.ndarray]:
-    """Return ``times`` and ``route``, (I, N, L) each, of the named instances, or of all if ``names`` is None.
+    """Read job shop instances, and return their ``times`` and ``route`` arrays, (I, N, L) each.
+
+    ``names`` selects the I instances to read; None selects all instances in the file.
 
     If the file has an optimal schedule, its start times are included as ``starts``.
 
@@ -126,7 +129,10 @@ def pad_operations(table: np.ndarray) -> np.ndarray:
 
 
 def entries(table: np.ndarray, index: np.ndarray) -> np.ndarray:
-    """Gather each order's entry (B, N) at ``index`` from a table (B, N, L + 1) or shared table (B, M)."""
+    """Look up one table entry for each order (B, N), at the position ``index``.
+
+    The table either has one row per order (B, N, L + 1) or is shared by all orders (B, M).
+    """
     first = np.arange(0, table.size, table.shape[-1]).reshape(len(table), -1)
     return table.ravel().take(first + index)  # several times as fast as take_along_axis
 
@@ -143,10 +149,12 @@ def _next_operations(floor: World) -> World:
 
 
 def _next_event_time(floor: World) -> np.ndarray:
-    """Return the time (B,) of the next event: a machine becomes free for a waiting order, or fails.
+    """Return the time (B,) of the next event: a machine becomes free for a waiting order, or a machine fails.
 
-    If no operation is left, this is the end of the schedule. If an order could have started but was skipped,
-    the next order to leave its machine is also an event; if none is running, the clock advances by one unit.
+    If no operations remain, the end of the schedule is returned.
+
+    If an order could have started but was not chosen, the end of any running operation also counts as an
+    event. If no operation is running in that case, the clock advances by one time unit.
     """
     clock = floor["clock"][:, None]
     left = floor["left"] > 0.0

@@ -60,7 +60,10 @@ class BaseStock(Heuristic):
     description = "every stage orders up to a base-stock level tuned by simulation"
 
     def __init__(self, levels: Sequence[float] | None = None) -> None:
-        """Order up to ``levels`` (N,), starting with the retailer. If None, the levels are optimised."""
+        """Set each stage's target inventory position to ``levels`` (N,), listed from the retailer upstream.
+
+        If ``levels`` is None, the targets are optimised by simulation.
+        """
         self._fixed_levels = levels
 
     def begin(self, env: VectorEnvironment) -> None:
@@ -112,10 +115,13 @@ class RunOut(BaseStock):
 
 
 class Newsvendor(BaseStock):
-    """Base-stock policy whose levels are the mean of two quantiles of demand over a stage's risk period.
+    """Base-stock policy that computes each stage's level from the newsvendor formula.
 
-    Shang and Song, "Newsvendor bounds and heuristic for optimal policies in serial supply chains", Management
-    Science 49, 2003. A lost sale counts as a shortage that also costs the sales margin.
+    The level is the mean of two quantiles of the demand during the stage's risk period, which is the time
+    that an order has to cover. A lost sale is charged the shortage cost plus the sales margin.
+
+    See Shang and Song, "Newsvendor bounds and heuristic for optimal policies in serial supply chains",
+    Management Science 49, 2003.
     """
 
     name = "newsvendor"
@@ -342,11 +348,14 @@ class SupplyChain(Dynamics):
         return solution.x.reshape(-1, steps)[1:].T, -solution.fun - fixed
 
     def _build_lp(self, discounts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the LP's constraint matrix and objective coefficients for the ``discounts`` (T,).
+        """Return the linear programme's constraint matrix and objective, given discount factors (T,).
 
-        The variables are the sales and the shipments to each stage in each period: (N + 1) T columns. A flow
-        reduces its source's stock from that period on, and adds to its destination's stock on arrival. Sales
-        are also limited by demand, and each group shares its transport capacity: (N + 1 + K) T rows.
+        The matrix has (N + 1) T columns: in each period, one for sales and one for the shipment to each
+        stage. A sale or shipment reduces the sender's stock from that period on. A shipment adds to the
+        receiver's stock when it arrives.
+
+        The matrix has (N + 1 + K) T rows. In each period, N rows limit each stage's outflow to its stock, one
+        row limits sales to demand, and K rows limit each group's shipments to its transport capacity.
         """
         settings = self.settings
         steps = len(discounts)
@@ -366,20 +375,24 @@ class SupplyChain(Dynamics):
         return np.concatenate([uses.reshape(gain.size, -1), np.kron(members, np.eye(steps))]), gain.ravel()
 
     def _money_value(self, world: World) -> np.ndarray:
-        """Return the current value (B,) of a unit of money in the objective."""
+        """Return the factor (B,) that converts money in this period to objective units, with discounting."""
         return self._unit * self.settings.discount ** world["period"]
 
     def _features(self, world: World, max_order: np.ndarray) -> np.ndarray:
         """Return the stage features (B, N, 6), given each stage's ``max_order`` (B, N).
 
-        In order:
+        A stage's risk period is the number of periods of demand that its order has to cover. Its inventory
+        cover is its inventory position (see `position`) divided by the mean demand. The features are:
 
-        - the order that covers demand over the risk period (or the rest of the episode) plus one standard
-          deviation, as the logit of its share of ``max_order``;
-        - in units of five periods: the risk period minus the inventory cover (see `position`), the remaining
-          time minus that cover, and the remaining time minus the risk period;
-        - the risk period relative to the longest one;
-        - whether the stage is the retailer.
+        1. a suggested order, as the logit of its share of ``max_order``. This order covers the mean demand
+           plus one standard deviation, over the risk period or the rest of the episode if that is shorter;
+        2. the risk period minus the inventory cover;
+        3. the time left in the episode minus the inventory cover;
+        4. the time left in the episode minus the risk period;
+        5. the risk period divided by the longest risk period of any stage;
+        6. whether the stage is the retailer.
+
+        Features 2 to 4 are in units of five periods.
         """
         demand = self.settings.demand
         left = self.episode_length - world["period"][:, None]  # (B, 1)

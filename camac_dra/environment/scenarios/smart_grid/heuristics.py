@@ -2,8 +2,10 @@
 
 First come, equal share, earliest deadline and least laxity are standard: see Z. Lee et al., "Adaptive
 Charging Networks: A Framework for Smart Electric Vehicle Charging", IEEE Transactions on Smart Grid 12, 2021.
-All except `OwnPlan` are centralised: they see every station's queue and request within capacity. They know
-the announced departure times. A session that is overdue or announced no time is treated as about to leave.
+
+All policies except `OwnPlan` are centralised: they see every station's queue, and their requests never exceed
+the capacity. The policies know the announced departure time of each charging session. If that time has passed
+or was never announced, they assume that the session is about to end.
 
 Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups; J sessions.
 """
@@ -60,7 +62,10 @@ class LeastLaxity(FirstCome):
 
 
 class ExperiencedLaxity(FirstCome):
-    """Least laxity, with announced stays scaled by the actual stays of the previous two weeks."""
+    """Serves the session with the least laxity first, after correcting the announced departure times.
+
+    Each announced stay is scaled by how actual stays compared with announced stays in the previous two weeks.
+    """
 
     name = "experienced_laxity"
     description = "least laxity, with announced stays corrected by how long earlier sessions stayed"
@@ -68,7 +73,7 @@ class ExperiencedLaxity(FirstCome):
 
 
 class EqualShare(Heuristic):
-    """Charges all sessions at the same rate, except those that need less."""
+    """Charges all sessions at the same rate, except that no session gets more than it needs."""
 
     name = "equal_share"
     description = "all sessions charge at the same rate, except those that need less"
@@ -83,8 +88,9 @@ class EqualShare(Heuristic):
 class OwnPlan(Heuristic):
     """Every station charges in its most profitable slots before its announced departure.
 
-    It uses the same forecasts and assumptions as `RollingPlan`, but ignores capacities and other stations
-    (see `SessionsDynamics.waiting`). The environment's allocation mechanism cuts any excess requests.
+    This policy uses the same forecasts and assumptions as `RollingPlan`, but ignores capacities and
+    other stations. `SessionsDynamics.waiting` compares the slots. If the requests exceed a capacity, the
+    environment's allocation mechanism reduces them.
     """
 
     name = "own_plan"
@@ -106,9 +112,11 @@ class OwnPlan(Heuristic):
 class RollingPlan(Heuristic):
     """Replans in every step with the latest forecasts, and executes the first step of the plan.
 
-    It optimises the environment's objective: a served unit earns the station's weight, avoids the loss cost
-    and pays the price. A session is assumed to remain for each further step with probability ``stay``. A
-    value of 1 trusts the announced departure; lower values defer less charging.
+    The plan optimises the environment's objective: each unit served earns the station's weight and avoids the
+    penalty for lost demand, but costs the current price.
+
+    The plan assumes that a vehicle stays for each further step with probability ``stay``. With ``stay=1``, it
+    trusts the announced departure time. With a lower ``stay``, it charges earlier.
     """
 
     name = "rolling_plan"
@@ -161,7 +169,7 @@ class RollingPlan(Heuristic):
 
 
 def _summing_matrix(row: np.ndarray, part: np.ndarray) -> sparse.csr_array:
-    """Return the matrix that adds each of V variables, weighted by ``part`` (V,), to its ``row`` (V,)."""
+    """Return a sparse matrix in which column v has the single entry ``part[v]``, in row ``row[v]``."""
     return sparse.csr_array((part, (row, np.arange(len(row)))))
 
 

@@ -43,9 +43,10 @@ class SessionTable:
     stations: list[str]  # one per agent
 
     def kept(self) -> np.ndarray:
-        """Return, per day (D,), the fraction of the announced stay that 70 % of recent sessions reached.
+        """Estimate, for each day (D,), the fraction of its announced stay that a session will actually last.
 
-        Recent sessions are those of the previous two weeks. The fraction is 1 if there are too few of them.
+        The estimate is the fraction that 70 % of the sessions in the previous two weeks reached or exceeded.
+        If those two weeks have too few sessions, the estimate is 1.
         """
         has_estimate = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
         share = (self.last - self.arrival)[has_estimate] / (self.announced - self.arrival)[has_estimate]
@@ -66,8 +67,9 @@ def read_sessions(
 ) -> SessionTable:
     """Return the sessions on the configured days, truncated to episodes of ``episode_length`` slots.
 
-    ``stations`` selects the stations; None selects all in the file, sorted. ``capacities``, the site's total
-    for each resource, is used to detect amounts in the wrong unit.
+    ``stations`` lists the stations to read. If it is None, all stations in the file are read, in sorted
+    order. ``capacities`` is the site's total capacity for each resource. It is used to detect requested
+    amounts that are in the wrong unit.
 
     Raises:
         TraceError: a column is missing; a cell is empty, malformed, negative or not finite; a session leaves
@@ -160,7 +162,10 @@ def _check_timezone(timezone: str | None) -> None:
 
 
 def _resolve_overlaps(rows: pd.DataFrame) -> pd.DataFrame:
-    """Return the sessions that get at least one whole slot, sorted and with their first slot added."""
+    """Make each session start only once its station is free, and record that slot in the column ``first``.
+
+    Returns the sessions in sorted order. Sessions that are left without a whole slot are dropped.
+    """
     rows = rows.sort_values(["midnight", "agent", "arrival", "last"])
     station = [rows["midnight"], rows["agent"]]
     taken = rows["last"].groupby(station).cummax().groupby(station).shift(fill_value=0)  # up to that slot

@@ -1,4 +1,6 @@
-"""Sessions with deadlines at stations: charging, batch jobs, machine bookings; one episode is one day.
+"""A scenario in which sessions occupy stations and must be served before a deadline.
+
+A session can be a charging vehicle, a batch job or a machine booking. One episode is one day.
 
 Axes, always in this order: B parallel environments, N agents (stations), R resources, K capacity groups;
 D days, H steps of an episode, F forecasts.
@@ -37,7 +39,7 @@ class SessionsDraw(Draw):
 
     @property
     def left(self) -> np.ndarray:
-        """(B, N) steps until the announced departure; 0 if the session is overdue or announced none."""
+        """(B, N) steps until the announced departure; 0 if that time has passed or was never announced."""
         assert self.announced is not None
         return np.where(np.isfinite(self.announced), np.maximum(self.announced, 0.0), 0.0)
 
@@ -52,25 +54,29 @@ class SessionsDraw(Draw):
 
 
 class SessionsDynamics(Queues):
-    """Replays days of recorded sessions. A station is present while a session occupies it.
+    """Replays days of recorded sessions. Each station is an agent, which is active while it has a session.
 
-    A session's whole demand arrives in its first slot. It leaves at the end of its last slot, and unserved
-    demand is lost. The next session may start immediately afterwards. Days are either sampled with
-    replacement (``order: random``) or taken in order: with B environments, episode e of environment b is day
-    ``(e * B + b) mod D``. Seeding restarts from the first day.
+    A session's whole demand arrives in its first slot. The session leaves at the end of its last slot, and
+    any unserved demand is lost. The next session may start immediately afterwards. Agents observe a session's
+    announced departure time, not its true departure time.
 
-    A slot's price is the latest one known at its start plus that hour's tariff, and is the same for all
-    resources and all environments on that day. The forecasts are those available at that time. With
-    ``shuffle_prices``, prices come from an independently sampled day, which augments a small data set and
-    keeps agents from memorising which prices go with which sessions. Agents observe a session's announced
-    departure, not the true one.
+    With ``order: random``, days are sampled with replacement. Otherwise they are replayed in order: with B
+    environments and D days, episode e of environment b replays day ``(e * B + b) mod D``. Reseeding the
+    environment restarts this sequence from the first day.
+
+    The price in a slot is the latest price known at the start of the slot, plus the tariff for that hour. It
+    applies to all resources, and to all environments that replay the same day. Agents see the forecasts that
+    were available at the start of the slot.
+
+    With ``shuffle_prices``, the prices come from an independently sampled day. This augments a small data
+    set, and keeps agents from memorising which prices go with which sessions.
 
     Attributes:
         table: the sessions.
         days: (B,) the days of the current episodes, as indices into ``table.midnights``.
         price_days: (B,) the days that supply the prices; equal to ``days`` unless prices are shuffled.
         lead_steps: (F,) lead time of each forecast, in steps.
-        slot_hours: length of a step.
+        slot_hours: length of a step, in hours.
         full_rate: (N, R) a station's maximum use per step: its own limit, capped by its groups' capacities.
     """
 
@@ -118,7 +124,7 @@ class SessionsDynamics(Queues):
         self.days = self.price_days = np.zeros(num_envs, np.int64)  # (B,)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Choose the days of new episodes, and their capacities."""
+        """Choose the day that each new episode replays, and sample the episode's capacities."""
         num_days = len(self.table.midnights)
         if self.settings.order == "random":
             self.days = rng.integers(num_days, size=self.num_envs)
@@ -195,9 +201,11 @@ class SessionsDynamics(Queues):
         - whether it is a weekend;
         - each forecast minus the current price, which determines whether waiting pays.
 
-        With a ``plan``, `offer` appends three features of the session's own plan: the share of the full rate
-        to serve now, the time in more profitable later steps minus the time needed, and the extra gain per
-        unit in the best later step.
+        If the ``plan`` option is set, `offer` appends three features of the session's charging plan:
+
+        - the share of the full rate at which the plan serves the session now;
+        - the total duration of the later steps that are more profitable than now, minus the time needed;
+        - how much more a unit would earn in the best later step than it earns now.
         """
         assert draw.announced is not None
         hours = self.slot_hours / _UNIT_HOURS
@@ -219,7 +227,7 @@ class SessionsDynamics(Queues):
         return (pending / self.full_rate).max(axis=2)
 
     def order(self, rule: str, draw: SessionsDraw, need: np.ndarray) -> np.ndarray | None:
-        """Return the service ranks (B, N), lowest first, for a ``service_order`` rule."""
+        """Return each station's priority (B, N) under a ``service_order`` rule; lowest is served first."""
         if rule == "arrival":
             return draw.arrived
         if rule == "experience":
@@ -229,7 +237,8 @@ class SessionsDynamics(Queues):
     def expected_prices(self, draw: SessionsDraw) -> np.ndarray:
         """Return the expected prices (B, H) from this step on.
 
-        The tariff is exact. The rest is interpolated between the forecasts, and constant after the last one.
+        A price is the sum of the tariff, which is known exactly, and the market price. The market price is
+        interpolated between the forecasts, and is held constant after the last forecast.
         """
         market_prices = np.column_stack([draw.price[:, 0], draw.forecasts]) - self.tariff(
             draw.time + self._price_offsets
@@ -237,7 +246,7 @@ class SessionsDynamics(Queues):
         return market_prices @ self._interpolation + self.tariff(draw.time + np.arange(self.episode_length))
 
     def tariff(self, steps: np.ndarray) -> np.ndarray:
-        """Return the tariff, scaled like prices, at ``steps`` since midnight. It repeats every day."""
+        """Return the daily tariff at the given ``steps`` since midnight, multiplied by ``price_scale``."""
         rates = sorted(self.settings.tariff.items())
         if not rates:
             return np.zeros(len(steps))
@@ -251,14 +260,17 @@ class SessionsDynamics(Queues):
     ) -> tuple[np.ndarray, np.ndarray]:
         """Compare serving each session now with waiting, for each stay probability in ``stays`` (L,).
 
-        A unit served h steps later has the value ``stay^h * (worth - price_h)``, since the session remains
-        for each further step with probability ``stay``. Ignoring capacities, this is a fractional knapsack
-        problem: the most profitable steps are filled first. A session that needs n steps at full rate is
-        therefore served now if fewer than n later steps are more profitable.
+        ``worth`` is the value of one served unit, and ``stay`` is the probability that a session remains for
+        one more step. Serving a unit h steps from now therefore earns ``stay^h * (worth - price_h)``.
+
+        If capacities are ignored, choosing when to serve is a fractional knapsack problem, which is solved by
+        filling the most profitable steps first. A session that needs n steps at full rate should therefore be
+        served now if fewer than n later steps are more profitable than the current step.
 
         Returns:
-            The number of more profitable steps before the announced departure (B, N, L), and the extra gain
-            per unit in the best later step, or 0 if there is no later step.
+            Two arrays (B, N, L). The first counts the steps before the announced departure that are more
+            profitable than the current step. The second is how much more a unit earns in the best later step
+            than it earns now, or 0 if there is no later step.
         """
         prices = self.expected_prices(draw)  # (B, H)
         stay_probability = np.power.outer(stays, np.arange(self.episode_length))  # (L, H)
