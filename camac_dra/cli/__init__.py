@@ -1,6 +1,8 @@
-"""The command line: one module per command, with its options beside its handler.
+"""The command-line interface. Each command has one module, which holds its options and its handler.
 
-Each command module defines ``COMMAND``, and `camac_dra.run` lists them. `options`, `session` and `output`
-hold shared code. Torch, Ray, pandas and SciPy take seconds to load, so handlers import them lazily: this
-keeps ``--help`` and errors about bad input fast.
+Each command module defines ``COMMAND``, and `camac_dra.run` lists all the commands. The modules `options`,
+`session` and `output` hold shared code.
+
+Torch, Ray, pandas and SciPy take seconds to load, so the handlers import these libraries lazily. As a
+result, ``--help`` and errors about bad input appear quickly.
 """

@@ -157,7 +157,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
 
 
 def format_learned_line(deployed: Deployed) -> str:
-    """Return the output line with the path of the checkpoint that online learning saved."""
+    """Return a line of output that tells the user where online learning saved its checkpoint."""
     assert deployed.learned is not None
     return f"Learned:     {deployed.learned.checkpoint} (pass it as --checkpoint to evaluate or deploy)"
 

@@ -150,7 +150,7 @@ def check_gpu(needed: float) -> Check:
 
 
 def check_shared_memory() -> Check:
-    """Check the free shared memory; without enough, Ray's object store falls back to the slow disk."""
+    """Check that enough shared memory is free. If it runs short, Ray stores objects on the slower disk."""
     if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
     remedy = (
@@ -187,7 +187,10 @@ def _check_size(name: str, size: int, recommended: int, where: str, remedy: str)
 
 
 def check_running_rays() -> Check:
-    """Warn about Ray servers without token authentication, whose ports allow remote code execution."""
+    """Warn about running Ray servers that do not require token authentication.
+
+    Anyone who can connect to such a server can execute code on this machine.
+    """
     importlib.import_module("ray")  # makes Ray's bundled psutil importable
     psutil = importlib.import_module("psutil")
     unguarded = []
@@ -205,7 +208,10 @@ def check_running_rays() -> Check:
 
 
 def _default_auth_mode(server: str) -> str:
-    """Return the default authentication mode of a Ray server executable: ``token`` since Ray 2.61."""
+    """Return the authentication mode that a Ray server executable uses by default.
+
+    The default is ``token`` in Ray 2.61 and later, and ``disabled`` in earlier versions.
+    """
     for folder in Path(server).parents:
         for distribution in importlib.metadata.distributions(name="ray", path=[str(folder)]):
             return "token" if Version(distribution.version).release >= (2, 61) else "disabled"

@@ -41,12 +41,14 @@ _NO_PATIENCE = (
 
 
 def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) -> list[str]:
-    """Write a configuration and its traces (all files or none), and return the lines to print.
+    """Write a configuration file and its trace files, and return the lines to print.
+
+    Either all of the files are written, or none of them.
 
     Args:
         options: the command-line options, by name.
-        ask: prompts the user about an ambiguous column and returns the answer. If None, the first choice
-            is used.
+        ask: a function that asks the user which column to use when several columns could match, and returns
+            the answer. If None, the first candidate column is used.
 
     Raises:
         TraceError: a table cannot be read, or the tables are inconsistent.
@@ -117,7 +119,7 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
 def _derive(
     demand: Demand, source: Source, known: WorkloadOptions, options: Mapping[str, Any], zone: str | None
 ) -> Derived:
-    """Return the prices, aligned with the demand's time steps, and the settings derived from the options."""
+    """Derive the settings that depend on the options, and align any prices with the demand's time steps."""
     if source.patience is None:
         return Derived(timezone=zone)
     patience = int(known.patience.max())

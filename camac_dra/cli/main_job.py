@@ -14,7 +14,10 @@ MAIN_JOB = "gpu_carbon"  # the main job's configuration
 
 
 def run_main_job() -> int:
-    """Plan the example's capacity, train agents, deploy them on Ray, and compare them with baselines."""
+    """Run the built-in example from start to finish, and return the exit code.
+
+    The job plans the capacity, trains agents, deploys the agents on Ray, and compares them with baselines.
+    """
     from camac_dra.planning.report import CapacityPlan
 
     plan = CapacityPlan.of_options({"file": EXAMPLE})

@@ -1,4 +1,4 @@
-"""Setup that several commands share: the process, the Ray cluster, and the checkpoint to load."""
+"""Shared setup for commands: preparing the process, and finding the Ray cluster and the checkpoint."""
 
 from __future__ import annotations
 
@@ -53,7 +53,10 @@ def local_path(path: str) -> str:
 def resolve_checkpoint_and_config(
     args: argparse.Namespace, overrides: dict[str, Any]
 ) -> tuple[Path | None, Config]:
-    """Return the checkpoint folder, if any, and the configuration from ``--config`` or the checkpoint.
+    """Return the checkpoint folder (None if no checkpoint is given) and the configuration to use.
+
+    The configuration comes from ``--config`` if that option is given. By default, it comes from the
+    checkpoint.
 
     Raises:
         ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.

@@ -57,7 +57,10 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
-    """Train and return the exit code. If given, ``resume`` is the command to print after an interrupt."""
+    """Run the training, and return the exit code.
+
+    If training is interrupted, a command for resuming it is printed. ``resume`` overrides that command.
+    """
     from camac_dra.training.training_loop import Status
 
     path = experiment.run.path

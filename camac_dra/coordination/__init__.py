@@ -1,6 +1,7 @@
-"""Agents, the message bus between them, agreement protocols, and the plant interface.
+"""Agents, the message bus between them, agreement protocols, and the interface to the controlled system.
 
-Names are imported lazily, so that the bus's own processes do not load the environment package.
+The exported classes and functions are imported lazily, so that the bus's actor processes do not have to
+load the environment package.
 """
 
 from __future__ import annotations

@@ -47,22 +47,23 @@ _LOCAL_AGENTS: WeakValueDictionary[tuple[int, str], Agent] = WeakValueDictionary
 class Agent:
     """An agent that selects actions, keeps a state, and exchanges messages with other agents.
 
-    On construction the agent adds itself to ``env.agents`` and registers with its bus; `close` undoes both.
-    An agent belongs to one environment: creating an agent with the same ID on the same bus, for another
-    environment, closes the older agent. Not thread-safe.
+    The constructor adds the agent to ``env.agents`` and registers it with the bus. `close` undoes both
+    steps. An agent belongs to one environment. If a second agent with the same ID is created on the same
+    bus for another environment, the first agent is closed. This class is not thread-safe.
 
-    The agent publishes its state on the bus at its first step and then every ``coordination.sync_interval``
-    steps, so its neighbours can read the state without any messages being sent. An agent that rejoins sees
-    its neighbours' latest states immediately.
+    The agent publishes its state on the bus at its first step, and then every
+    ``coordination.sync_interval`` steps. Neighbours read the published state directly, so no messages need
+    to be sent. An agent that leaves the bus and later rejoins sees its neighbours' latest states immediately.
 
     Attributes:
         agent_id, id: the agent's ID, one of ``env.agent_ids``.
         env: the environment that the agent acts in.
         model: the model passed to the constructor.
         bus: the bus that carries the agent's messages.
-        state: (*shape) float32, the array most recently passed to `act` or `update_state`.
-        messages: received messages other than state updates, as (sender, message) pairs, oldest first. When
-            the deque is full, the oldest are dropped.
+        state: the array most recently passed to `act` or `update_state`. It is a float32 array with the
+            shape of an observation.
+        messages: a deque of the received messages other than state updates, as (sender, message) pairs,
+            oldest first. When the deque is full, the oldest messages are dropped.
     """
 
     def __init__(
@@ -137,7 +138,8 @@ class Agent:
     def neighbor_states(self) -> dict[str, np.ndarray]:
         """The latest known state of each neighbour, and of any other agent that sent a state update.
 
-        Published states are read on access, and cached for one second or until this agent publishes its own.
+        Accessing this property reads the states that the neighbours have published. The result is cached
+        for one second, or until this agent next publishes its own state.
         """
         now = time.time()
         if self._read_at <= max(self._shared[0], now - _CACHE_SECONDS):
@@ -178,7 +180,9 @@ class Agent:
         return policy.act(self.state, name)
 
     def update_state(self, new_state: np.ndarray) -> None:
-        """Replace the state with a copy of ``new_state`` (*shape), and publish it if a sync is due.
+        """Replace the agent's state with a copy of ``new_state``, which has the shape of an observation.
+
+        The state is published on the first call, and then once every ``sync_interval`` calls.
 
         Raises:
             AgentError: ``new_state`` has the wrong shape or is not finite. The state is left unchanged.
@@ -248,10 +252,11 @@ class Agent:
         return sent
 
     def receive_message(self, message: dict[str, Any], sender_id: str | None = None) -> None:
-        """Handle one message: store a state update in `neighbor_states`, and any other in `messages`.
+        """Handle one incoming message.
 
-        A state update has the form ``{"type": "state_update", "data": state}``. Without a ``sender_id``, it
-        is validated and then discarded.
+        A state update, which has the form ``{"type": "state_update", "data": state}``, is stored in
+        `neighbor_states`. If no ``sender_id`` is given, the update is validated but not stored. Every other
+        kind of message is appended to `messages`.
 
         Raises:
             AgentError: the message is not a dict, or the data of a state update are not finite numbers.
@@ -287,8 +292,14 @@ class Agent:
         """Return the agent's ID and activity counters.
 
         Returns:
-            A dict with `agent_id`; the sizes `neighbors`, `known_states` and `kept_messages`; the number of
-                `decisions`; and the message counts `sent`, `not_sent`, `received` and `rejected`.
+            A dict with these keys:
+
+            - `agent_id`: the agent's ID.
+            - `neighbors`: the number of neighbours.
+            - `known_states`: the number of entries in `neighbor_states`.
+            - `kept_messages`: the number of entries in `messages`.
+            - `decisions`: the number of actions selected so far.
+            - `sent`, `not_sent`, `received`, `rejected`: the number of messages with each outcome.
         """
         counts = ("decisions", "sent", "not_sent", "received", "rejected")
         return {
@@ -302,7 +313,7 @@ class Agent:
     def close(self) -> None:
         """Remove the agent from its environment and unregister it from the bus.
 
-        Undelivered messages to the agent become dead letters. Calling it again has no effect.
+        Undelivered messages to the agent become dead letters. Calling `close` again has no effect.
         """
         if self._is_active:  # a newer agent may be using this ID
             del self.env.agents[self.agent_id]

@@ -18,7 +18,7 @@ class ConflictResolver:
     """Divides contested resources using a mechanism from `camac_dra.environment.allocation`.
 
     A grant never exceeds its request, and the total never exceeds the capacity (within a relative tolerance
-    of 1e-9). The `first_come` mechanism treats the order of the conflicts as their order of arrival. Not
+    of 1e-9). The `first_come` mechanism serves the claims in the order in which they are listed. Not
     thread-safe.
 
     Attributes:
@@ -37,8 +37,8 @@ class ConflictResolver:
         Args:
             strategy: one of the names returned by `get_available_strategies`.
             capacity: one capacity for all resources, or a mapping from resource name to capacity. If None,
-                the capacity is the largest single claim, which makes `weighted_random` a lottery for that
-                amount.
+                the capacity equals the largest single claim. The `weighted_random` strategy then acts as a
+                lottery that decides which agents receive that capacity.
             seed: seed for `weighted_random`; None gives different draws in every run.
 
         Raises:

@@ -1,4 +1,4 @@
-"""Live prices for a real plant. Each reading is validated, and a bad one never stops the deployment.
+"""Live prices for a real system. Each price reading is validated, and a bad reading never stops a deployment.
 
 Axes: R resources.
 """
@@ -57,9 +57,10 @@ class LivePrice:
     """Tracks the last valid price and counts the failed readings.
 
     Attributes:
-        value: (R,) the last valid price; initially the problem's mean weight.
+        value: the last valid price of each resource, shape (R,). Before the first reading, the price is
+            the mean value of one unit of work (the configuration's ``mean_weight``).
         known: whether the most recent reading was valid.
-        expected: whether a missing price counts as a fault.
+        expected: whether a price is required, so that a missing price counts as a fault.
         incidents: the number of bad readings for each kind of fault.
     """
 
@@ -78,7 +79,10 @@ class LivePrice:
         self._cap = _MAX_LATE_SHARE * late_cost if self.expected else np.inf
 
     def update(self, reading: np.ndarray | NoPrice | None) -> None:
-        """Record one step's reading (None if the plant reported none). Warns once per kind of fault."""
+        """Record the price reading for one step. ``reading`` is None if the plant reported no price.
+
+        A warning is logged the first time that each kind of fault occurs.
+        """
         if reading is None and not self.expected:
             self.value = np.zeros_like(self.value)
             self.known = True

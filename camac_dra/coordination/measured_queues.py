@@ -1,4 +1,6 @@
-"""The queue model of a real plant. Queue sizes are measured, and the age of work is inferred from them.
+"""A model of a real system's work queues.
+
+The queue sizes are measured. The time that work has spent waiting is inferred from changes in those sizes.
 
 Axes: N agents, R resources, P steps until the deadline. Arrays have a leading environment axis of size 1.
 """
@@ -21,17 +23,21 @@ from camac_dra.utils.schema.traces import DynamicsConfig
 
 
 class MeasuredQueues(Queues):
-    """Queues driven by measurements: arrivals are the measured demand minus the known backlog.
+    """Work queues that follow the measurements of a real system.
 
-    With deadlines (`patience`), the age of work is never underestimated. Overdue work stays at the head of
-    its queue, and counts as ``lost`` only in the step in which its deadline passes. Withdrawn demand is
-    removed from the newest work first.
+    The newly arrived work in each step is the measured demand minus the backlog that the model already
+    holds. If the measured demand is below that backlog, the newest work is assumed to have been withdrawn.
+
+    Work may have a deadline: the `patience` setting gives the number of steps that it may wait. In that
+    case, the model never underestimates how long work has waited. Overdue work stays at the head of its
+    queue. It is reported as ``lost`` only once, in the step in which its deadline passes.
 
     Attributes:
         interval: seconds between measurements.
-        measured: the last measurement; its ``arrivals`` hold the total pending demand.
+        measured: the last measurement. Its ``arrivals`` field holds the total pending demand.
         timestamp: the Unix time of that measurement.
-        served: (1, N, R) work measured as done in the current step; None assumes that the grants were used.
+        served: (1, N, R) the measured amount of work done in the current step. If None, the agents are
+            assumed to have used the capacity that they were granted.
     """
 
     def __init__(
@@ -42,9 +48,10 @@ class MeasuredQueues(Queues):
         constraints: Constraints,
         num_envs: int,
     ) -> None:
-        """Create the queues with the step length and time zone of the ``training`` clock.
+        """Create the queues, using the length of a day and the time zone from the ``training`` clock.
 
-        For agents that bid by slack, deadlines are also counted in training steps.
+        If the observation type is ``slack`` (time left until a deadline), deadlines are measured with the
+        step length used in training. For other observation types, the step length is ``interval``.
         """
         # The options of the problem's configured dynamics do not apply to this class.
         super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)
@@ -72,7 +79,7 @@ class MeasuredQueues(Queues):
         return super().offer(*_reconcile(world, draw))
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Serve the measured demand, oldest first."""
+        """Serve the measured demand, oldest work first. Return the new queue state and the outcome."""
         pending = draw.arrivals
         world, draw = _reconcile(world, draw)
         if self.patience is None:
@@ -96,8 +103,10 @@ class MeasuredQueues(Queues):
 def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
     """Reconcile the modelled queues with the measured demand.
 
-    Returns the state with withdrawn work removed from its ages, and a draw whose arrivals are the new demand
-    (negative if demand was withdrawn).
+    Returns:
+        The queue state and a copy of ``draw``. In the queue state, withdrawn work has been removed from the
+            record of recent arrivals. In the copy, ``arrivals`` is the measured demand minus the modelled
+            backlog, which is negative if work was withdrawn.
     """
     arrivals = draw.arrivals - world["waiting"]
     if "recent" in world:

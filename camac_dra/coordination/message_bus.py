@@ -1,8 +1,12 @@
-"""The message bus: reliable messages between agents, plus a latest-value channel.
+"""The message bus: reliable messages between agents, and topics that hold their latest published value.
 
-`MessageBus.send` appends a message to the sender's log (`bus.outbox`). The process's next upload
-(`bus.client`) takes it to the recipient's shard (`bus.ray_transport`, `bus.shard`), which forwards it to the
-recipient's inbox (`bus.inbox`). `MessageBus.receive` reads it from there.
+A message travels as follows:
+
+1. `MessageBus.send` appends the message to the sender's log (`bus.outbox`).
+2. The sending process (`bus.client`) uploads the message through a transport (`bus.ray_transport`) to the
+   shard that is responsible for the recipient.
+3. The shard (`bus.shard`) forwards the message to the recipient's inbox (`bus.inbox`).
+4. `MessageBus.receive` reads the message from the inbox.
 """
 
 from __future__ import annotations
@@ -47,31 +51,40 @@ RETRY_SECONDS = 0.05
 class MessageBus(OpenBus):
     """Delivers messages between agents exactly once and in order, even if processes crash.
 
-    A message is a dict, and may contain arrays and tensors. Agents are registered on first use, as a sender
-    or as a recipient; call `register` only to set its options.
+    A message is a dict, and may contain arrays and tensors. An agent is registered automatically when it
+    first sends or receives. Call `register` only if you need to set the agent's options.
 
-    If `send` returns True, the message is *admitted*: it stays in this process's log until it is
-    acknowledged. The log holds up to ``max_queue_size`` messages or 64 MiB per recipient. Every admitted
-    message is either returned by the recipient's `receive` exactly once, in the order in which its sender
-    sent it, or listed with a reason in `dead_letters` in the sender's process. This guarantee survives:
+    If `send` returns True, the bus has accepted (*admitted*) the message. The message then stays in the
+    sending process's log until it is acknowledged. The log holds up to ``max_queue_size`` messages or
+    64 MiB per recipient. Every accepted message has one of two outcomes:
 
-    - a crash of any of the bus's actors;
-    - a crash of the recipient's process, if the recipient uses ``acknowledge="manual"``, saves its `marks`
-      with its state before acknowledging, and passes them to `register` when it restarts;
-    - a crash of the sender's process, if the bus has a ``journal``. `send` then returns True only after the
-      message is synced to disk, and messages must be plain data.
+    - The recipient's `receive` returns the message exactly once. Messages from the same sender arrive in
+      the order in which they were sent.
+    - The message is listed, with a reason, in `dead_letters` in the sender's process.
 
-    `publish` and `latest` form a latest-value channel, which keeps one value per sender and topic while the
-    sender's process is alive. Values may be lost, and publishing never blocks.
+    This guarantee still holds after the following crashes:
 
-    A message is copied when it is sent, and may be up to 16 MiB. A tensor view counts only its own elements.
-    Classes and functions defined in a script or notebook are pickled with the message, as in Ray's own
-    calls.
+    - A crash of any of the bus's actors.
+    - A crash of the recipient's process, if the recipient uses ``acknowledge="manual"``. Before each
+      acknowledgement, the recipient must save its read offsets (from `marks`) together with its state.
+      After a restart, it must pass the saved offsets to `register`.
+    - A crash of the sender's process, if the bus has a ``journal``. With a journal, messages must be plain
+      data, and `send` returns True only after the message is synced to disk.
 
-    All methods are thread-safe. They raise `BusArgumentError` for an invalid argument, and all but `close`
-    and `dead_letters` require an open bus (`BusClosedError`). Pickling a bus gives a handle to the same bus,
-    which can be passed to Ray tasks and actors. The process that created the bus shuts it down with `close`,
-    or by using it as a context manager. A forked process cannot use its parent's bus.
+    Separately from messages, agents can share values with `publish` and read them with `latest`. The bus
+    keeps only the latest value for each sender and topic, and only while the sender's process is alive.
+    Published values may be lost, and publishing never blocks.
+
+    A message is copied when it is sent, and may be up to 16 MiB. For a tensor view, only the elements of
+    the view count toward this limit. Classes and functions defined in a script or notebook are pickled with
+    the message, as they are in Ray's remote calls.
+
+    All methods are thread-safe, and raise `BusArgumentError` for an invalid argument. Once the bus is
+    closed, all methods except `close` and `dead_letters` raise `BusClosedError`.
+
+    Pickling a bus gives a handle to the same bus, which can be passed to Ray tasks and actors. To shut the
+    bus down, call `close` in the process that created it, or use the bus as a context manager there. A
+    forked process cannot use its parent's bus.
     """
 
     def __init__(
@@ -111,9 +124,11 @@ class MessageBus(OpenBus):
     ) -> None:
         """Register this process as the receiver of an agent's messages.
 
-        Messages that a previous instance of the agent did not acknowledge are delivered again, except for
-        those covered by ``marks``. If another process has registered the agent, that process is pinged first,
-        and this one takes over if no reply arrives within 2 seconds.
+        Messages that a previous instance of the agent did not acknowledge are delivered again, unless
+        ``marks`` records them as already delivered.
+
+        If another process has registered the agent, the bus pings that process. If no reply arrives within
+        2 seconds, the calling process takes over the agent.
 
         Args:
             agent_id: the agent's ID.
@@ -134,7 +149,11 @@ class MessageBus(OpenBus):
         )
 
     def _register_inbox(self, inbox: Inbox) -> None:
-        """Register an inbox with its shard, retrying while the shard probes any previous host."""
+        """Register an inbox with its shard.
+
+        If another process had registered the agent, this method retries while the shard checks whether that
+        process is still alive.
+        """
         deadline = time.monotonic() + max(self._settings.timeout, 5.0)
         taken_before = False  # ask twice: a killed process's last call may arrive after the ping
         try:
@@ -171,8 +190,8 @@ class MessageBus(OpenBus):
     def unregister(self, agent_id: str) -> None:
         """Remove an agent from the bus, along with its published values.
 
-        Its undelivered messages, and any that are sent before it registers again, become dead letters in
-        their senders' processes.
+        Undelivered messages to the agent become dead letters in their senders' processes. New messages to
+        the agent also become dead letters, until the agent registers again.
 
         Raises:
             UnknownAgentError: the agent has not sent, published or received in this process.
@@ -203,7 +222,7 @@ class MessageBus(OpenBus):
             timeout: seconds to wait for room; None uses the bus's default, and 0 does not wait.
 
         Returns:
-            True if the message was admitted, False if the queue stayed full.
+            True if the bus accepted the message, False if the queue stayed full until the timeout.
 
         Raises:
             MessageError: the message is not a dict, cannot be pickled or is too large; or the bus has a
@@ -235,7 +254,7 @@ class MessageBus(OpenBus):
             timeout: total seconds to wait for room; None uses the bus's default.
 
         Returns:
-            For each item, whether it was admitted.
+            For each item, whether the bus accepted the message.
 
         Raises:
             MessageError: a message is invalid (see `send`). In that case nothing is sent.
@@ -252,10 +271,11 @@ class MessageBus(OpenBus):
     def broadcast(self, sender_id: str, message: dict[str, Any]) -> list[str]:
         """Send a message to every known agent except the sender.
 
-        Waits for room in full queues for up to the bus's default timeout.
+        If a recipient's queue is full, this method waits for room. The total wait is limited to the bus's
+        default timeout.
 
         Returns:
-            The sorted IDs of the recipients for which the message was admitted.
+            The sorted IDs of the recipients for which the bus accepted the message.
 
         Raises:
             MessageError: the message is invalid (see `send`).
@@ -280,7 +300,10 @@ class MessageBus(OpenBus):
         return payload
 
     def _admit(self, sender: str, items: Sequence[tuple[str, bytes]], seconds: float) -> list[bool]:
-        """Append messages to the log in order, waiting for room; return whether each was admitted."""
+        """Append messages to the sender's log in order, waiting for room if a queue is full.
+
+        Returns, for each message, whether it was appended before the timeout.
+        """
         self._client.check_open()
         if self._journal is not None:
             self._journal.check()
@@ -338,7 +361,7 @@ class MessageBus(OpenBus):
     ) -> list[Envelope]:
         """Receive a batch of messages, each in an `Envelope` that names its sender.
 
-        Waits for the first message only. Raises the same errors as `receive`.
+        The call returns as soon as at least one message is available. It raises the same errors as `receive`.
 
         Args:
             agent_id: the receiving agent, which is registered on first use.
@@ -381,7 +404,8 @@ class MessageBus(OpenBus):
 
         Args:
             agent_id: the receiving agent.
-            marks: offsets from `marks` up to which to acknowledge; None acknowledges everything delivered.
+            marks: offsets returned by the `marks` method. Only messages up to these offsets are
+                acknowledged. If None, all delivered messages are acknowledged.
 
         Raises:
             UnknownAgentError: the agent is not registered in this process.
@@ -412,8 +436,8 @@ class MessageBus(OpenBus):
     def marks(self, agent_id: str) -> dict[str, Any]:
         """Return an agent's delivery offsets, which record how far it has read from each sending process.
 
-        The result is JSON-serializable. Save it atomically with the agent's state, then pass it to
-        `acknowledge`, and to `register` after a restart.
+        The offsets are JSON-serializable. Save them atomically with the agent's state, and then pass them to
+        `acknowledge`. After a restart, pass the saved offsets to `register`.
 
         Raises:
             UnknownAgentError: the agent is not registered in this process.
@@ -425,8 +449,9 @@ class MessageBus(OpenBus):
     def get_message_queue(self, agent_id: str) -> list[dict[str, Any]]:
         """Return copies of an agent's pending messages, oldest first, without consuming them.
 
-        First waits, for up to the bus's default timeout, until this process's own messages to the agent have
-        arrived. The agent is registered on first use.
+        If this process has sent messages to the agent that are still in transit, the call first waits for
+        them to arrive. The wait is limited to the bus's default timeout. The agent is registered on first
+        use.
         """
         inbox = self._inbox(agent_id)
         queue = self._client.outbox.queue_for(agent_id)
@@ -447,7 +472,8 @@ class MessageBus(OpenBus):
     ) -> None:
         """Set the latest value of a sender's topic, without blocking.
 
-        If the sender is registered in another process, only the values published by that process are shared.
+        Publish from the process in which the sender is registered. If the sender is registered in a different
+        process, the value published here is not visible to other processes.
 
         Args:
             sender_id: the publishing agent.
@@ -477,7 +503,8 @@ class MessageBus(OpenBus):
         Args:
             keys: (sender, topic) pairs.
             at_least: the version that every topic should reach; None accepts any.
-            timeout: seconds to wait for that version. An unresponsive actor can add 0.25 seconds.
+            timeout: seconds to wait for that version. If one of the bus's actors is unresponsive, the call
+                can take 0.25 seconds longer.
 
         Returns:
             For each key, (version, value), or None if no value is available. After a timeout, versions may be

@@ -1,4 +1,4 @@
-"""Plants: the systems whose capacity the agents allocate, either simulated or real.
+"""Plants. A plant is the simulated or real system whose capacity the agents allocate.
 
 Axes: N agents, R resources, K capacity groups.
 """
@@ -55,7 +55,10 @@ class PlantState:
             _check_amounts(f"observed {name}", getattr(self, name), getattr(self, name).shape)
 
     def of(self, agents: np.ndarray) -> PlantState:
-        """Return the state of the agents with the given indices (n,), with non-finite observations zeroed."""
+        """Return a copy of this snapshot that contains only the agents with the given indices.
+
+        Non-finite values in the observations are replaced by zero.
+        """
         rows = ("observations", "present", "askable", "fair_share", "weights", "menu", "pending")
         subset = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
         subset["observations"] = np.nan_to_num(subset["observations"], posinf=0.0, neginf=0.0)
@@ -94,7 +97,7 @@ class Plant(ABC):
     Attributes:
         env: a single-environment model of the plant, with its names, groups, topology, queues and
             observations.
-        interval: the seconds that `apply` deliberately waits in each step.
+        interval: the length of a step in seconds. `apply` waits until the step has ended.
     """
 
     interval = 0.0
@@ -168,7 +171,8 @@ class Plant(ABC):
     def watch(self) -> Effect:
         """Wait for the end of the step without changing the plant, and return the observed outcome.
 
-        In shadow mode, the runtime calls this instead of `apply`.
+        The runtime calls this method instead of `apply` in shadow mode, in which the agents' decisions are
+        computed but not applied.
 
         Raises:
             ConfigurationError: the subclass does not override this method.
@@ -179,14 +183,19 @@ class Plant(ABC):
         )
 
     def check_writable(self) -> None:  # noqa: B027 - most plants have nothing to check
-        """Check that grants can be applied, without changing anything. Not called in shadow mode.
+        """Check that grants can be applied to the plant, without changing anything.
+
+        The runtime skips this check in shadow mode, in which grants are never applied.
 
         Raises:
             PlantError: the plant cannot be written to. The default implementation never raises.
         """
 
     def incidents(self) -> dict[str, int]:
-        """Return the count of each kind of incident, for the final summary. Thread-safe."""
+        """Return how often each kind of problem, such as a missing price, has occurred. Thread-safe.
+
+        The counts appear in the deployment's final summary.
+        """
         return {}
 
     def close(self) -> None:
@@ -194,10 +203,11 @@ class Plant(ABC):
         self.env.close()
 
     def _advance(self, grants: np.ndarray) -> Effect:
-        """Step the model with the given grants.
+        """Advance the plant's model by one step, using the given grants.
 
-        If the grants came from the last `allocate` call, the model is stepped with the original requests, so
-        that it sees their conflicts. Otherwise the grants themselves are used as the requests.
+        If the grants are the result of the last `allocate` call, the model receives the requests that were
+        passed to that call. The model can then detect requests that exceeded the capacity. Any other grants
+        are passed to the model as if they were the requests.
         """
         as_allocated = self._last_grants is not None and np.array_equal(grants, self._last_grants)
         requests = self._last_requests if as_allocated and self._last_requests is not None else grants
@@ -221,7 +231,10 @@ class Plant(ABC):
     def _timeliness(
         self, before: EnvironmentState, info: Mapping[str, np.ndarray]
     ) -> tuple[np.ndarray, np.ndarray] | tuple[None, None]:
-        """Return the amounts of work that were on time and late in a step; see `Effect`."""
+        """Return the amount of work served on time in a step, and the amount that missed its deadline.
+
+        Both values are None if work has no deadlines. The fields of `Effect` give the shapes and units.
+        """
         patience = getattr(self.env.dynamics, "patience", None)
         if patience is None or before.offer.recent is None:
             return None, None
@@ -247,7 +260,10 @@ class SimulatedPlant(Plant):
         self.env.reset(seed)
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Step the environment with the grants (N, R). Excess requests incur its usual contention loss."""
+        """Step the environment with the grants (N, R).
+
+        If the requests exceeded the capacity, the environment applies its contention loss, as in training.
+        """
         return self._advance(grants)
 
     def watch(self) -> Effect:
@@ -261,7 +277,7 @@ class SimulatedPlant(Plant):
 class Measurement:
     """A measurement of a real plant at the start of a step.
 
-    Only ``demand`` is required. By default, capacities are nominal and all agents are present.
+    Only ``demand`` is required. By default, the configured capacities apply and all agents are present.
     """
 
     demand: np.ndarray  # (N, R) pending demand, in the resources' units
@@ -275,18 +291,21 @@ class Measurement:
 class MeasuredPlant(Plant):
     """Base class for adapters to real plants. Subclasses implement `measure` and `actuate`.
 
-    Each step applies the grants, waits for the rest of ``interval``, and takes a measurement. Queues,
-    observations and limits are computed the same way as in training. Measurements are evenly spaced; if a
-    step overruns the interval, the next one starts immediately. In shadow mode, `actuate` is never called.
-    There are no episodes, so waiting work keeps its age for as long as the plant runs.
+    Each step applies the grants, waits for the rest of ``interval``, and takes a measurement. Measurements
+    are therefore evenly spaced. If a step lasts longer than the interval, the next step starts immediately.
+    In shadow mode, the plant is only observed, and `actuate` is never called.
 
-    A measurement that is negative, not finite or of the wrong shape raises `PlantError`. A bad price raises
-    only in the first measurement; later ones are reported through `PlantState.price_known` and `incidents`.
+    Queues, observations and request limits are computed in the same way as in training. However, there are
+    no episodes, so the waiting time of queued work is never reset.
+
+    A measurement that is negative, not finite or of the wrong shape raises `PlantError`. An invalid price
+    raises `PlantError` only in the first measurement. In later measurements, an invalid price sets
+    `PlantState.price_known` to False and is counted in `incidents`.
 
     Attributes:
         training_clock: the step length and time zone used in training.
-        demand_includes_usage: True if the measured demand includes running work (as with pods), False if it
-            counts only queued work.
+        demand_includes_usage: True if the measured demand includes running work (as with Kubernetes pods),
+            False if it counts only queued work.
     """
 
     demand_includes_usage: ClassVar[bool] = False
@@ -302,10 +321,12 @@ class MeasuredPlant(Plant):
     ) -> None:
         """Build the model of the plant and take the first measurement.
 
-        This calls `measure`, so a subclass must finish its own set-up before calling it.
+        This constructor calls `measure`, so a subclass must finish its own set-up before it calls
+        ``super().__init__``.
 
         Args:
-            config: names, nominal capacities, groups and topology. Only the clock is taken from `dynamics`.
+            config: the configuration, which supplies the names, default capacities, groups and topology. Its
+                `dynamics` section is used only to determine the step length and time zone of training.
             interval: seconds per step, zero or more.
             clock: returns monotonic time in seconds.
             sleep: waits for a number of seconds.
@@ -344,13 +365,13 @@ class MeasuredPlant(Plant):
     def set_interval(self, seconds: float) -> None:
         """Set the step length in seconds. Call this before the first step.
 
-        Deadlines keep their length in steps.
+        Deadlines are counted in steps, and this method does not change the number of steps.
         """
         self._next += seconds - self.interval
         self.interval = self._measured_queues.interval = seconds
 
     def observe(self) -> PlantState:
-        """Return the plant's current state, with `PlantState.price_known` set from the last reading."""
+        """Return the plant's current state, including whether the last price reading was valid."""
         return replace(super().observe(), price_known=self._live_price.known)
 
     def incidents(self) -> dict[str, int]:
@@ -359,9 +380,11 @@ class MeasuredPlant(Plant):
 
     @abstractmethod
     def measure(self) -> Measurement:
-        """Measure the plant's pending demand and, optionally, its usage, capacity, price and agents.
+        """Measure the plant's pending demand.
 
-        Called once on construction and once per step. The runtime retries the step if this raises.
+        The measurement may also include the usage, the capacity, the price, and which agents are present.
+        This method is called once by the constructor and then once per step. If it raises an exception, the
+        runtime retries the step.
         """
 
     @abstractmethod
@@ -386,7 +409,9 @@ class MeasuredPlant(Plant):
             self._measured_queues.served = None
 
     def watch(self) -> Effect:
-        """Wait for the end of the step without actuating, and return the measured usage as the grants.
+        """Wait for the end of the step without changing the plant, and return the measured outcome.
+
+        No grants are applied, so the outcome's ``grants`` field holds the measured usage instead.
 
         Raises:
             PlantError: the measurement is invalid. The model does not advance, so the call can be retried.
@@ -400,16 +425,20 @@ class MeasuredPlant(Plant):
         return replace(self._advance(used), grants=used, used=used)
 
     def _wait_and_measure(self) -> None:
-        """Wait for the end of the step and measure. This can fail, so call it before advancing the model."""
+        """Wait for the end of the step, and take a measurement.
+
+        Measuring can fail, so call this method before advancing the model.
+        """
         self._sleep(max(0.0, self._next - self._clock()))
         self._measurement = self._measure_and_validate()
         self._next = max(self._next, self._clock()) + self.interval
         self._publish_measurement()
 
     def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
-        """Return the work (1, N, R) done in the step just measured, or None if usage is unknown.
+        """Return the amount of work (1, N, R) done in the last measured step, or None if usage is unknown.
 
-        Work that was granted capacity but is still reported as pending is not done, and keeps its age.
+        Work that the plant still reports as pending does not count as done, even if it was granted capacity.
+        The waiting time of that work is not reset.
         """
         used = self._measurement.used
         if used is None:
@@ -442,7 +471,10 @@ class MeasuredPlant(Plant):
         self._measured_queues.timestamp = now
 
     def _measure_and_validate(self, *, first: bool = False) -> Measurement:
-        """Take and validate a measurement. An invalid price raises if ``first``, or else becomes NaN."""
+        """Take and validate a measurement.
+
+        If ``first`` is true, an invalid price raises `PlantError`. Otherwise, it is replaced by NaN.
+        """
         measurement = self.measure()
         groups = self.env.constraints.capacity.shape
         cells = (self.env.num_agents, self.env.num_resources)

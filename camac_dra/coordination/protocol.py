@@ -1,4 +1,8 @@
-"""Coordination of agents in one process: each call polls messages, acts, agrees and allocates."""
+"""Coordination of agents that run in a single process.
+
+In each step, the agents read their messages, choose actions and agree on their requests. The environment
+then allocates the resources.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +41,9 @@ class Protocol:
     agree on their requests using the chosen strategy. The environment then grants the requests, never
     exceeding a capacity. Agents that are not passed to `coordinate` request nothing.
 
-    The agents share a process, so the agreement is computed directly, without messages. The result is the
-    same as when they are deployed in separate processes and exchange their demand by messages. The outcome
-    reports how many rounds and messages that would take.
+    The agents share a process, so the agreement is computed directly, without messages. The agreed requests
+    are the same as if the agents ran in separate processes and exchanged messages. `coordinate` reports how
+    many rounds and messages such an exchange would need.
 
     Not thread-safe. A protocol coordinates one group of agents at a time.
 
@@ -135,7 +139,8 @@ class Protocol:
             A dict with these keys:
 
             - `allocation`: the granted amounts, by agent and resource.
-            - `requests`, `intended`: the requests after and before the agreement, in the same form.
+            - `intended`: the requests before the agreement, by agent and resource.
+            - `requests`: the requests after the agreement, by agent and resource.
             - `rewards`, `dones`: by agent, as returned by `Environment.step`.
             - `rounds`, `messages`, `bytes`: the cost of the agreement if each agent had its own process.
             - `residual`: the fraction of the agents that had no turn before the timeout.

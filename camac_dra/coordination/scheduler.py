@@ -28,11 +28,12 @@ class Scheduler:
     The available orders are:
 
     - `simultaneous`: all agents act in a single turn.
-    - `round_robin`: the agent that has waited longest goes first, so turn counts differ by at most one. If
-      every agent gets a turn, the first agent goes last in the next step.
+    - `round_robin`: the agent that has waited longest goes first, so the agents' total numbers of turns
+      differ by at most one. If all agents get a turn in a step, the agent that went first goes last in the
+      next step.
     - `random`: a new random order in each step.
-    - `priority`: highest priority first, with ties in the order given. With limited ``slots``, a low-priority
-      agent may never get a turn.
+    - `priority`: the agent with the highest priority goes first. Agents with equal priority keep their input
+      order. If ``slots`` limits the number of turns per step, a low-priority agent may never get a turn.
 
     Not thread-safe.
 
@@ -69,7 +70,8 @@ class Scheduler:
         """Return the turns of one step in order, each as a tuple of agent IDs.
 
         Args:
-            agents: the IDs of the agents that are ready. Other agents keep their round-robin position.
+            agents: the IDs of the agents that are ready to act. An agent that is not listed gets no turn,
+                but keeps its position in the round-robin order.
             priorities: each agent's priority, for the `priority` order. The default is 0.
 
         Raises:

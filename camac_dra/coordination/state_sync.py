@@ -1,4 +1,4 @@
-"""State sharing between agents over the bus's latest-value channel."""
+"""State sharing between agents: each agent publishes its latest state on a topic of the message bus."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ TOPIC = "shared state"
 class StateSync:
     """One agent's view of its own state and of the states that other agents have published.
 
-    Each remote state is a complete snapshot of that agent's state at some moment, and is never replaced by an
-    older one. Not thread-safe.
+    The state stored for another agent is always a complete snapshot, exactly as that agent published it. A
+    snapshot is never replaced by an older snapshot. This class is not thread-safe.
 
     Attributes:
         agent_id: the agent whose state this object publishes.
-        sync_interval: the number of steps between exchanges.
+        sync_interval: the number of steps between synchronizations. Each synchronization publishes the
+            local state and reads the states of other agents.
     """
 
     def __init__(
@@ -43,7 +44,7 @@ class StateSync:
         self._states: dict[str, dict[str, Any]] = {agent_id: {}}
 
     def update(self, state: Mapping[str, Any]) -> None:
-        """Merge ``state`` into the local state. Other agents see the change after the next exchange.
+        """Merge ``state`` into the local state. Other agents see the change once the state is published.
 
         Raises:
             StateSyncError: ``state`` is not a dict.
@@ -74,7 +75,10 @@ class StateSync:
         self._bus.publish(self.agent_id, self._topic, self._states[self.agent_id])
 
     def read(self, others: Iterable[str]) -> None:
-        """Fetch the latest states of ``others``, keeping the last known state if none is published."""
+        """Fetch the latest states of the agents in ``others``.
+
+        If no published state is available for an agent, that agent's last known state is kept.
+        """
         names = [name for name in others if name != self.agent_id]
         values = self._bus.latest_many([(name, self._topic) for name in names])
         self._states |= {

@@ -1,4 +1,4 @@
-"""The step length and the time of day that agents were trained with."""
+"""The time settings that agents were trained with: step length, steps per day and time zone."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True, slots=True)
 class TrainingClock:
-    """The clock of the simulated dynamics, which a real plant reproduces for its agents."""
+    """The step length, steps per day and time zone of the training simulation.
+
+    A deployment on a real system reuses these settings, so that the agents observe time as in training.
+    """
 
     step_seconds: float | None = None  # None if unknown
     steps_per_day: float | None = None  # None if unknown or if there is no daily cycle
@@ -27,7 +30,7 @@ class TrainingClock:
 
     @classmethod
     def of(cls, problem: EnvironmentConfig) -> TrainingClock:
-        """Derive the clock from the problem's data, or from its settings if the data is unavailable."""
+        """Derive the clock from the training data, or from the configuration if the data is unavailable."""
         try:
             kind = dynamics_class(problem)
             if not issubclass(kind, Queues):
@@ -56,7 +59,11 @@ class TrainingClock:
 
 
 def _training_timezone(queues: Queues) -> tzinfo | None:
-    """Return the training time zone: None for naive timestamps, and UTC if there are no timestamps."""
+    """Return the time zone used in training.
+
+    The result is None if the training data's timestamps have no time zone, and UTC if the data has no
+    timestamps.
+    """
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC
     dynamics = queues.problem.dynamics

@@ -1,4 +1,7 @@
-"""Agreement on resource requests, with one definition shared by environments and deployed agents."""
+"""Protocols by which agents agree on their resource requests.
+
+Simulated environments and deployed agents use the same rules to compute the agreed requests.
+"""
 
 from camac_dra.coordination.agreement.exchange import (
     TOPIC,

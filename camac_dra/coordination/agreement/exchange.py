@@ -1,12 +1,16 @@
-"""The exchange of demand between the processes that host agents.
+"""The exchange of demand data between the processes that host agents.
 
-Each process keeps a table of every party's latest demand. In each round it publishes the entries for the
-current decision, and merges the tables of the peers that its protocol assigns to it, until the table is
-complete. It then reads any missing parties directly. For a party that is still silent, it uses the last known
-demand.
+A *party* is a participant in the exchange: either a process or a standalone agent. Each party keeps a table
+of every party's latest demand, and updates the table for each decision as follows:
 
-Axes: P parties (processes, or standalone agents), K capacity groups, C classes of agents that draw on the
-same groups (see `market.Clearing`), L prices, R resources.
+1. In each round, the party publishes the table entries that belong to the current decision. It then merges
+   in the tables of the peers that the protocol selects for that round. Rounds repeat until the table is
+   complete.
+2. If an entry is still missing after the rounds, the entry is read directly from the party that owns it.
+3. If the owner has published nothing for this decision, the owner's last known demand is used.
+
+Axes: P parties, K capacity groups, C classes of agents, L prices, R resources. Agents are in the same class
+if they use the same capacity groups (see `market.Clearing`).
 """
 
 from __future__ import annotations
@@ -51,17 +55,18 @@ class MessageFaults(Section):
 
 
 class Channel:
-    """A party's endpoint on the bus topic where every party publishes once per round.
+    """One party's connection to the bus topic on which all parties publish once per round.
 
-    A process counts as one party, however many agents it hosts. If a party stops responding, the others wait
-    for it in one decision, and then skip it until it publishes again.
+    A party is one process, however many agents the process hosts. If a party stops responding, the other
+    parties wait for it during one decision only. In later decisions they skip the silent party, until it
+    publishes again.
 
     Attributes:
         names: the mailbox names of the P parties on the bus.
         party: the index of this party.
         party_of: (N,) the party index of each agent.
-        steps: (P,) the latest decision for which each party's data is known. The caller updates it, including
-            for data relayed by other parties.
+        steps: (P,) for each party, the number of the latest decision for which its data has been received.
+            The caller must update this array, whether the data came directly or through another party.
         awaited: (P,) bool, the parties to wait for in the current decision.
         clock: returns the time in seconds.
     """
@@ -128,15 +133,15 @@ class Channel:
         return now + _WAIT_FRACTION * (deadline - now)
 
     def tell(self, version: int, message: dict[str, Any]) -> None:
-        """Publish a message with the given version, replacing this party's previous one."""
+        """Publish a message with the given version, replacing this party's previous message."""
         self._bus.publish(self.names[self.party], self._topic, message, version=version)
 
     def hear(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
-        """Wait for the given parties to publish ``version`` or later, giving up at time ``until``.
+        """Wait until the given parties have published ``version`` or later, or until time ``until``.
 
         Returns:
-            The latest (version, message) by party, which may be older than ``version``. Parties with no
-                available message are omitted.
+            A dict that maps each party to its latest (version, message). If the wait timed out, a returned
+                version may be older than ``version``. Parties with no available message are omitted.
         """
         received = self._read(parties, version, until)
         self._answered[
@@ -178,7 +183,11 @@ class Channel:
 
 @dataclass(frozen=True, slots=True)
 class CommunicationCost:
-    """The communication cost of one decision, for both the agreement and the agents' learned messages."""
+    """The communication cost of one decision.
+
+    The cost includes the messages of the agreement protocol and the messages that the agents' policies
+    have learned to send.
+    """
 
     rounds: int = 0
     messages: int = 0  # messages received
@@ -189,7 +198,10 @@ class CommunicationCost:
     missed_messages: int = 0  # learned messages that were late, so that the previous one was used
 
     def __add__(self, other: CommunicationCost) -> CommunicationCost:
-        """Combine two concurrent costs: take the maximum of rounds and residuals, and sum the rest."""
+        """Combine the costs of two exchanges that ran concurrently.
+
+        For ``rounds`` and ``residual``, the larger value is kept. All other fields are summed.
+        """
         return CommunicationCost(
             max(self.rounds, other.rounds),
             self.messages + other.messages,
@@ -228,8 +240,8 @@ class Exchange:
     ) -> Play[tuple[FloatArray, CommunicationCost]]:
         """Exchange demand with the other parties for one decision.
 
-        This is a generator; run it with `play_together`. An unresponsive party delays only one decision, by
-        a fifth of the time remaining until ``deadline``.
+        This is a generator; run it with `play_together`. If a party stops responding, this method waits for
+        a fifth of the time remaining until ``deadline``. Later decisions do not wait for that party.
 
         Args:
             step: the number of the decision.
@@ -273,7 +285,7 @@ class Exchange:
         )
 
     def _publish(self, version: int) -> None:
-        """Publish the entries of the demand table that are current for this decision."""
+        """Publish the entries of the demand table that are up to date for the current decision."""
         step = self._step
         known = self._channel.steps >= step  # (P,)
         message = {"step": step, "parties": np.flatnonzero(known), "demand": self._demand[known]}
@@ -303,10 +315,12 @@ class Exchange:
 
 
 class Negotiator:
-    """Negotiates resource requests with the other processes, on behalf of this process's agents.
+    """Negotiates resource requests with the other processes, on behalf of this process's n agents.
 
     Attributes:
-        level: (n or 1, R) the clearing price level of the last agreement; see `market.price_at`.
+        level: the clearing price of each of the R resources in the last agreement, as a fractional index
+            into the list of prices (see `market.price_at`). The shape is (n, R), or (1, R) if one row
+            applies to all agents.
     """
 
     def __init__(
@@ -366,7 +380,8 @@ class Negotiator:
             demand: (n, L, R) each agent's demand at each price; see `PriceAgreement.demand`.
             capacity: (K, R) the capacities in this step.
             deadline: the monotonic time by which the other parties' demand must be known.
-            gone, cut: see `Exchange.play`.
+            gone: the names of parties known to be dead, whose demand counts as zero.
+            cut: the names of the parties on one side of a simulated network partition.
 
         Returns:
             The agreed requests (n, R), which never exceed the demand, and the communication cost.

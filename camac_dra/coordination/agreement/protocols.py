@@ -1,10 +1,13 @@
 """Agreement protocols, which reduce the agents' requests to fit the capacity.
 
-Each agent states its demand at a few prices, and then requests its demand at the price that just fills the
-capacity; see `PriceAgreement`. All agents end up with the same demand table and therefore the same price. The
-protocols differ only in which peers exchange tables in each round, and so in their cost.
+Each agent reports how much it would demand at each of a few prices. The agents then find the price at which
+their total demand equals the capacity, and each agent requests the amount that it demands at that price
+(see `PriceAgreement`). All agents end up with the same demand table, so they all compute the same price.
 
-Axes: ... any, B parallel environments, N agents, L prices, R resources.
+The protocols differ only in which peers exchange tables in each round. That choice determines the
+communication cost.
+
+Axes: B parallel environments, N agents, L prices, R resources. ``...`` stands for any number of axes.
 """
 
 from __future__ import annotations
@@ -32,15 +35,16 @@ OBJECTIVES = AGREEMENTS
 
 @dataclass(slots=True)
 class ProtocolAgreement:
-    """A protocol's result and cost, computed directly for use inside an environment.
+    """Computes the result and the cost of an agreement protocol directly, without sending messages.
 
-    The environment applies it to the requests before contention. The result is the same as if the agents had
-    run the protocol.
+    An environment applies this agreement to the agents' requests before it resolves contention for
+    resources. The result is the same as if the agents had run the protocol.
 
     Attributes:
-        objective: the rule for reducing excess requests.
+        objective: the rule for reducing requests that exceed the capacity.
         rounds: the number of communication rounds per decision.
-        messages: messages per decision and environment, one per recipient, if each agent has its own process.
+        messages: the number of messages that one decision in one environment would need if each agent ran
+            in its own process. A message is counted once for each recipient.
         bytes: the total size of the arrays in those messages.
     """
 
@@ -75,7 +79,10 @@ def make_agreement(config: Config | Mapping[str, Any]) -> Agreement | None:
 
 
 def agreement_for(coordination: CoordinationConfig, environment: EnvironmentConfig) -> Agreement | None:
-    """Build an agreement from the two relevant configuration sections; see `make_agreement`."""
+    """Build an agreement from the ``coordination`` and ``environment`` configuration sections.
+
+    The result is the same as that of `make_agreement`, which takes a full configuration.
+    """
     if coordination.protocol == "none":
         return None
     names = environment.agent_ids
@@ -92,7 +99,9 @@ def agreement_among(
     constraints: Constraints,
     topology: Topology | None,
 ) -> ProtocolAgreement:
-    """Build the agreement for a subset of the agents, with its cost if each has its own process.
+    """Build the agreement for a subset of the agents.
+
+    The agreement's communication cost is computed as if each agent ran in its own process.
 
     Args:
         agents: the agents' indices, ascending. All other agents request nothing and send no messages.
@@ -120,7 +129,7 @@ def agreement_among(
 
 
 def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
-    """Return the number of rounds that consensus takes among these agents, and the number of linked pairs."""
+    """Return how many rounds these agents need for consensus, and how many pairs of them communicate."""
     check_connected(topology)
     if topology.is_complete:
         return min(len(agents) - 1, 1), math.comb(len(agents), 2)
@@ -134,7 +143,7 @@ def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[
 
 
 def gossip_rounds(parties: int) -> int:
-    """Return the number of rounds for gossip to reach all parties, when each reads one peer per round."""
+    """Return how many rounds gossip needs to reach all parties, if each party reads one peer per round."""
     return math.ceil(math.log2(parties))
 
 
@@ -149,11 +158,12 @@ def check_connected(topology: Topology) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Partners:
-    """The communication schedule: for each of P parties (processes), the peers that it reads in each round.
+    """The communication schedule, which says which peers each party (process) reads from in each round.
 
     Attributes:
-        protocol: with `gossip`, party i reads parties i + 1, i + 2, i + 4, ... in successive rounds,
-            regardless of the topology. With `distributed_consensus`, it reads its neighbours.
+        protocol: the name of the protocol. With `gossip`, party i reads from parties i + 1, i + 2,
+            i + 4, ... in successive rounds, regardless of the topology. With `distributed_consensus`, each
+            party reads from its neighbours.
         neighbors: the neighbours of each party.
     """
 
@@ -162,7 +172,7 @@ class Partners:
 
     @classmethod
     def of(cls, protocol: str, topology: Topology, party_of: np.ndarray) -> Partners:
-        """Build the party graph from the agents' topology and each agent's party, ``party_of`` (N,)."""
+        """Build the schedule from the agents' topology. ``party_of`` (N,) gives each agent's party."""
         parties = int(party_of.max()) + 1
         if protocol == "gossip":
             return cls(protocol, [()] * parties)
@@ -187,7 +197,8 @@ class Partners:
     def peers_to_read(self, party: int, round_number: int, alive: Collection[int]) -> list[int]:
         """Return the peers that ``party`` reads in a round.
 
-        A dead neighbour is replaced by its own neighbours, so that failures never split the graph.
+        If a neighbour is dead, ``party`` reads from that neighbour's neighbours instead. Failures therefore
+        never split the graph.
 
         Args:
             party: the index of the reading party.

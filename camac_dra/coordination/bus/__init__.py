@@ -1,16 +1,18 @@
 """Internals of the message bus.
 
-Layout:
+The modules are:
 
-- state machines without I/O: ``outbox``, ``inbox`` and ``client`` in each process, and ``shard`` between them
-- the data that they exchange: ``wire``
-- serialization: ``pickling`` and ``definitions``
-- transports: ``ray_transport`` (with ``ray_connection``) and ``local_transport``
-- the life cycle of a bus: ``opening``
-- persistence: ``journal``
+- ``outbox``, ``inbox`` and ``client``: the state machines that run in each process. They do no I/O.
+- ``shard``: the state machine that routes messages between processes. It does no I/O either.
+- ``wire``: the data types that clients and shards exchange.
+- ``pickling`` and ``definitions``: serialization.
+- ``ray_transport`` (with its helper ``ray_connection``) and ``local_transport``: the transports.
+- ``opening``: opening and closing a bus.
+- ``journal``: on-disk storage of messages.
 
-Senders keep each message until it is settled, and recipients track their offsets. Everything in between may
-be lost at any moment, because a new session resends it.
+A sender keeps each message until the message is acknowledged or rejected, and each recipient tracks how far
+it has read. It is therefore safe to lose data in transit at any moment: the sender reconnects and resends
+the messages, and the recipient drops any duplicates.
 
 The modules that a shard actor imports must not import torch or RLlib, so that a killed actor restarts
 quickly.

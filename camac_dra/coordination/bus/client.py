@@ -1,11 +1,14 @@
-"""One process's bus state and its sessions with the shards. This module does no I/O and never blocks.
+"""The bus client: one process's messages and its connections to the shards.
 
-A transport sends the result of ``collect`` to the shard, and passes the shard's reply to ``deliver``. After
-any failure it starts a new session (``begin_session``, then ``activate_session``), which resends everything
-unsettled. This is the only recovery path, whatever the failure.
+This module does no I/O and never blocks. Instead, a transport sends the result of ``collect`` to a shard,
+and passes the shard's reply to ``deliver``.
 
-Lock order: take ``link.lock`` before the lock of a send queue or an inbox, never after it. ``wake`` is called
-with none of these locks held.
+All failures are handled in the same way. The transport opens a new session (a numbered connection) with the
+shard, by calling ``begin_session`` and then ``activate_session``. The client then resends all of its
+unacknowledged messages.
+
+Lock order: acquire ``link.lock`` before the lock of a send queue or an inbox, never the other way round. The
+``wake`` callback is called with none of these locks held.
 """
 
 from __future__ import annotations
@@ -44,7 +47,10 @@ CLEANUP_SECONDS = 5.0
 
 
 class Envelope(NamedTuple):
-    """A received message with its sender and recipient. ``delivery`` identifies it for ``reject``."""
+    """A received message, with its sender and recipient.
+
+    The ``delivery`` field identifies the message if the envelope is later passed to ``reject``.
+    """
 
     sender: str
     recipient: str
@@ -54,7 +60,10 @@ class Envelope(NamedTuple):
 
 @dataclass(slots=True)
 class Link:
-    """The session with one shard, and the acknowledgements and values waiting to be uploaded to it."""
+    """The state of the connection to one shard.
+
+    The state includes the acknowledgements and published values that have yet to be uploaded to the shard.
+    """
 
     lock: threading.RLock = field(default_factory=threading.RLock)
     session: int = 0
@@ -69,8 +78,8 @@ class BusClient:
     """One process's side of a bus. All methods are thread-safe.
 
     Attributes:
-        name: this process's unique name on the bus, which also identifies its sender session.
-        outbox: the messages sent from this process that are not settled yet.
+        name: this process's unique name on the bus, which also identifies the messages that it sends.
+        outbox: the messages sent from this process that have not yet been acknowledged or rejected.
         inboxes: the received messages, by agent.
         topics: the latest values published by this process.
         waiters: one token for each thread that is blocked on the bus.
@@ -85,7 +94,10 @@ class BusClient:
         wake: Callable[[int], None],
         journal: Journal | None = None,
     ) -> None:
-        """Create an empty client. ``wake`` is called with a shard's index when there is data for it."""
+        """Create an empty client.
+
+        Whenever the client has data to upload to a shard, it calls ``wake`` with that shard's index.
+        """
         self.name = name
         self.outbox = Outbox(self.name, num_shards, max_queue_size, wake, journal)
         self.inboxes: dict[str, Inbox] = {}
@@ -121,7 +133,10 @@ class BusClient:
         return inbox
 
     def confirm_registration(self, inbox: Inbox, session: int) -> bool:
-        """Record that the shard accepted a registration; return False if the session has changed since."""
+        """Record that the shard accepted an agent's registration.
+
+        Returns False if the session in which the agent was registered is no longer active.
+        """
         link = self.links[inbox.shard]
         with link.lock:
             inbox.hosted = link.session == session and link.ready
@@ -137,7 +152,7 @@ class BusClient:
         return self.inboxes[agent_id]
 
     def drop_inbox(self, inbox: Inbox, reason: str) -> Offsets:
-        """Close and remove an inbox; return its final offsets."""
+        """Close and remove an inbox. Return its final offsets, which record how far the agent has read."""
         with inbox.lock:
             offsets = inbox.close(reason)
         with self._lock:
@@ -146,7 +161,7 @@ class BusClient:
         return offsets
 
     def unregister(self, agent_id: str) -> Offsets:
-        """Remove an agent from this process; return its final offsets."""
+        """Remove an agent from this process. Return the offsets that record how far the agent has read."""
         inbox = self.inboxes.get(agent_id)
         if inbox is None and agent_id not in self.outbox.names:
             raise self._unknown_agent_error(agent_id)
@@ -223,7 +238,7 @@ class BusClient:
     # -- latest values ----
 
     def publish(self, sender: str, topic: str, payload: bytes, version: int | None) -> None:
-        """Store a topic's latest value, unless ``version`` is older than the current one."""
+        """Store a topic's latest value, unless ``version`` is older than the stored value's version."""
         self.outbox.announce(sender)
         shard = shard_of(sender, len(self.links))
         slot = (sender, topic)
@@ -274,7 +289,11 @@ class BusClient:
             return upload if upload else None
 
     def deliver(self, shard: int, download: Download) -> None:
-        """Process a download from a shard. A gap in a stream forces a new session."""
+        """Process the data downloaded from a shard.
+
+        If the sequence numbers show that messages are missing, the client must start a new session, so
+        that the missing messages are resent.
+        """
         link = self.links[shard]
         with link.lock:
             if download.session != link.session:
@@ -305,7 +324,10 @@ class BusClient:
     # -- sessions ----
 
     def begin_session(self, shard: int) -> Hello:
-        """Start a new session and return its handshake. Data in flight from the old one is discarded."""
+        """Start a new session with a shard, and return the handshake message to send to the shard.
+
+        Any data still in flight from the previous session is discarded.
+        """
         link = self.links[shard]
         with link.lock:
             link.session += 1
@@ -320,7 +342,10 @@ class BusClient:
             return Hello(self.name, link.session, names, hosted, unregistered)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:
-        """Activate the session once the shard has the handshake, and queue everything for resending."""
+        """Activate a new session, after the shard has received the handshake.
+
+        All of the unacknowledged messages and published values for that shard are queued for resending.
+        """
         link = self.links[shard]
         with link.lock:
             link.restarts += link.incarnation not in ("", incarnation)

@@ -1,11 +1,13 @@
 """Pickling of classes and functions that a recipient cannot import, such as those defined in a notebook.
 
-Definitions from a script, a notebook or a function body are pickled by value with Ray's copy of cloudpickle,
-under cloudpickle's own identifier. A class that reaches an actor both through Ray and through the bus is
-therefore the same class in that actor. A process that already knows the identifier keeps its definition,
-because reloading would replace the live class's methods with copies that no longer see the script's globals.
+A class or function that is defined in a script, a notebook or a function body is pickled by value, using
+Ray's copy of cloudpickle. The pickle carries the identifier that cloudpickle assigns to the definition. So if
+an actor receives the same class once through Ray and once through the bus, it gets a single class object.
 
-Ray is imported on first use, because a local bus does not need it otherwise.
+If the receiving process already has a definition with that identifier, the existing definition is reused.
+Unpickling a class again would overwrite its methods with copies that cannot see the script's globals.
+
+Ray is imported only on first use, because a local bus needs Ray for nothing else.
 """
 
 from __future__ import annotations
@@ -18,7 +20,10 @@ _pickled_classes: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictio
 
 
 def has_usable_name(definition: Any, portable: bool) -> bool:
-    """Return whether a class or function can be pickled by name (across processes, if ``portable``)."""
+    """Return whether a class or function can be pickled by name.
+
+    If ``portable`` is true, other processes must also be able to import it by that name.
+    """
     if portable:
         from ray.cloudpickle import cloudpickle
 
@@ -31,7 +36,10 @@ def has_usable_name(definition: Any, portable: bool) -> bool:
 
 
 def reduce_definition(definition: Any) -> tuple[Any, ...]:
-    """Return a ``__reduce__`` tuple that pickles a class or function by value. Classes are cached."""
+    """Return a ``__reduce__`` tuple that pickles a class or function by value.
+
+    The pickled bytes of a class are cached. A function is pickled again on every call.
+    """
     from ray.cloudpickle import cloudpickle
 
     if not isinstance(definition, type):

@@ -1,8 +1,13 @@
-"""The recipient's side: one agent's received messages, and the offsets used to drop duplicates.
+"""The receiving side of the bus: one agent's incoming messages, and the offsets used to drop duplicates.
 
-A stream holds the messages from one sender session to the agent. Each stream has three offsets: ``accepted``
-(received in order, without gaps), ``delivered`` (returned to the user) and ``confirmed`` (acknowledged). An
-inbox accepts each message only once, however often it is resent.
+A *stream* is the sequence of numbered messages from one sending process to the agent. The inbox tracks three
+offsets (sequence numbers) for each stream:
+
+- ``accepted``: the last message that was received in order, without gaps.
+- ``delivered``: the last message that was returned to the user.
+- ``confirmed``: the last message that was acknowledged.
+
+An inbox accepts each message only once, however often the message is resent.
 """
 
 from __future__ import annotations
@@ -31,7 +36,7 @@ from camac_dra.utils.errors import BusArgumentError
 
 
 class Delivery(NamedTuple):
-    """A delivered envelope, with its sender session and sequence number."""
+    """A delivered message, with its sequence number and the ID of the process that sent it."""
 
     sender_session: str
     number: int
@@ -54,14 +59,17 @@ class _ArrivedRun:
 
     @property
     def envelopes(self) -> list[RawEnvelope]:
-        """The batch's envelopes, unpickled on first access because a packed block is cheaper to keep."""
+        """The envelopes in the batch. To save memory, they stay pickled until they are first accessed."""
         if self.decoded is None:
             self.decoded = pickle.loads(self.run.block)
         return self.decoded
 
 
 class Inbox:
-    """One agent's received messages. Callers must hold ``lock``; ``changed`` is notified on each arrival."""
+    """One agent's received messages.
+
+    Callers must hold ``lock``. The condition variable ``changed`` is notified whenever messages arrive.
+    """
 
     def __init__(
         self, agent_id: str, shard: int, auto_ack: bool, offsets: Offsets, implicit: bool = False
@@ -86,7 +94,7 @@ class Inbox:
         self.restore_offsets(offsets)
 
     def restore_offsets(self, offsets: Offsets) -> None:
-        """Restore the offsets and rejections of a previous instance of the agent."""
+        """Restore the read offsets and the rejection records saved by a previous instance of the agent."""
         for sender_session, offset in offsets[DELIVERED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
             stream.accepted = max(stream.accepted, offset)
@@ -94,7 +102,10 @@ class Inbox:
             self._rejections[sender_session].setdefault(number, Rejection(number, reason))
 
     def accept(self, segment: Segment) -> bool:
-        """Store a segment's new messages; return False if earlier messages of the stream are missing."""
+        """Store the messages in a segment, skipping duplicates.
+
+        Returns False, and stores nothing, if earlier messages from the same sending process are missing.
+        """
         run = segment.run
         settled = segment.settled
         last = run.last
@@ -158,14 +169,17 @@ class Inbox:
             self.waiting -= 1
 
     def reject(self, delivery: Delivery, reason: str) -> None:
-        """Mark a delivered envelope to become a dead letter once it is acknowledged."""
+        """Mark a delivered message as rejected. It becomes a dead letter once it is acknowledged."""
         sender_session, number, envelope = delivery
         self._rejections[sender_session][number] = Rejection(number, reason, envelope)
         self._streams[sender_session].reported = min(self._streams[sender_session].reported, number - 1)
         self.unreported.add(sender_session)
 
     def confirm(self, covered: Offsets | None) -> None:
-        """Acknowledge the delivered messages up to the ``covered`` offsets, or all of them if None."""
+        """Acknowledge the delivered messages up to the offsets in ``covered``.
+
+        If ``covered`` is None, all delivered messages are acknowledged.
+        """
         for sender_session, stream in self._streams.items():
             limit = (
                 stream.delivered
@@ -177,7 +191,7 @@ class Inbox:
                 self.unreported.add(sender_session)
 
     def offsets(self) -> Offsets:
-        """Return each stream's delivered offset and the rejections, as plain data."""
+        """Return, as plain data, how far the agent has read in each stream and which messages it rejected."""
         delivered = {sender_session: stream.delivered for sender_session, stream in self._streams.items()}
         returned = [
             [sender_session, number, rejection.reason]
@@ -217,7 +231,10 @@ class Inbox:
 
 
 def normalize_offsets(offsets: Any) -> Offsets:
-    """Validate offsets and convert them to the current format. An empty mapping covers no messages."""
+    """Validate an agent's saved read offsets, and convert them to the current format.
+
+    An empty mapping means that no messages have been delivered.
+    """
     if not offsets and isinstance(offsets, Mapping):
         return {DELIVERED: {}, REJECTED: []}
     try:

@@ -1,11 +1,11 @@
-"""An on-disk journal of admitted messages, which survives a crash of both the sender and the bus.
+"""An on-disk journal of sent messages, which lets the messages survive a crash of both sender and bus.
 
-Each process keeps its unsettled messages in its own SQLite database in the journal folder, and holds a lock
-on it while alive. A starting process takes over the databases of dead processes. Messages are restricted to
-plain data, so reading a journal cannot execute code.
+Each process keeps its unacknowledged messages in its own SQLite database in the journal folder. The process
+holds a lock on that database for as long as it runs. When a process starts, it takes over the databases of
+any dead processes. Messages are restricted to plain data, so reading a journal cannot execute code.
 
-In the stored format, the ``life`` column is the sender session, and the ``marks`` table holds the settled
-offsets.
+In the database, the ``life`` column identifies the process that sent a message. The ``marks`` table holds
+the sequence number of the last acknowledged message for each pair of sending process and recipient.
 
 Guarantee: when ``sync`` returns, all previously added messages are on disk, provided that the disk honours
 fsync.
@@ -97,7 +97,10 @@ class RecoveredStream(NamedTuple):
 
 
 class Journal:
-    """One process's journal. ``add`` and ``settle`` return immediately; ``sync`` waits for the disk.
+    """One process's on-disk journal of unacknowledged messages.
+
+    The methods ``add`` and ``settle`` only queue a change, and return immediately. The method ``sync``
+    waits until the queued changes are on disk.
 
     Raises:
         JournalError: the folder cannot be created, or a file cannot be written.
@@ -123,10 +126,11 @@ class Journal:
         )
 
     def recover(self) -> list[RecoveredStream]:
-        """Move the unsettled streams of dead processes into this journal, and return them.
+        """Move the unacknowledged messages of dead processes into this journal, and return those messages.
 
         Raises:
-            JournalError: a file is damaged, contains more than plain data, or was written by a later version.
+            JournalError: a file is damaged, contains objects that are not plain data, or was written by a
+                later version of this package.
         """
         streams: dict[tuple[str, str], RecoveredStream] = {}
         with contextlib.ExitStack() as locks:
@@ -171,13 +175,17 @@ class Journal:
             ) from error
 
     def add(self, recipient: str, sender_session: str, first: int, envelopes: Sequence[RawEnvelope]) -> None:
-        """Queue admitted messages, numbered from ``first``, for writing. Call this in stream order."""
+        """Queue messages to be written to disk. ``first`` is the sequence number of the first message.
+
+        The messages for each recipient must be added in order of sequence number.
+        """
         self._added.append((recipient, sender_session, first, envelopes))
 
     def settle(self, recipient: str, sender_session: str, offset: int) -> None:
-        """Record that a stream is settled up to ``offset``.
+        """Record that a recipient has acknowledged a sender's messages up to sequence number ``offset``.
 
-        A crash may lose this record, which is safe because recipients drop duplicates.
+        A crash may lose this record. The messages are then resent, which is safe because recipients drop
+        duplicates.
         """
         self._settled.append((recipient, sender_session, offset))
 
@@ -205,7 +213,7 @@ class Journal:
             raise JournalError(f"journal: {self.folder} cannot be written: {self._failed}")
 
     def close(self) -> None:
-        """Flush and close the journal. Its database is kept only if it holds unsettled messages."""
+        """Flush and close the journal. The database is deleted unless it holds unacknowledged messages."""
         self._closing.set()
         if self._thread.is_alive():
             self._thread.join(SYNC_SECONDS)
@@ -218,7 +226,10 @@ class Journal:
                 _remove(self._path)
 
     def abandon(self) -> None:
-        """Leak the database connection in a forked child, because closing it would damage the file."""
+        """Keep a forked child process from ever closing the database connection that it inherited.
+
+        The connection is leaked on purpose, because closing it in the child would damage the database file.
+        """
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._database))
 
     # -- writing, under the write lock ----
@@ -233,7 +244,10 @@ class Journal:
                 return
 
     def _write(self) -> None:
-        """Write the queued changes. After a failure or an interrupt, they stay queued for the next write."""
+        """Write the queued changes to disk.
+
+        If the write fails or is interrupted, the changes stay queued for the next write.
+        """
         ticket = next(self._order)  # drawn first, so that the counts cover every call with an earlier ticket
         settled = len(self._settled)
         added = len(self._added)
@@ -253,7 +267,12 @@ class Journal:
                 queue.popleft()
 
     def _commit(self, added: int, settled: int) -> None:
-        """Commit the first ``added`` queued batches (merged per stream) and the first ``settled`` offsets."""
+        """Write queued message batches and queued acknowledgement offsets in one transaction.
+
+        ``added`` is the number of batches to write, and ``settled`` is the number of offsets. Both are
+        counted from the front of their queues. Batches with the same sending process and recipient are
+        merged into one row.
+        """
         runs: dict[tuple[str, str], tuple[int, list[RawEnvelope]]] = {}
         for recipient, sender_session, start, more in (self._added[index] for index in range(added)):
             first, envelopes = runs.get((recipient, sender_session), (start, []))
@@ -294,7 +313,7 @@ def _open(path: Path) -> sqlite3.Connection:
 
 
 def _remove(path: Path) -> None:
-    """Remove an emptied file. On Windows, it is left in place if another process has it open."""
+    """Delete an emptied journal file. On Windows, the file stays if another process has it open."""
     with contextlib.suppress(FileNotFoundError, PermissionError):
         path.unlink()
 
@@ -320,7 +339,7 @@ def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dic
 
 
 def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, BinaryIO]:
-    """Lock and return the legacy record files left by dead processes."""
+    """Lock and return the journal files in the legacy (non-SQLite) format that dead processes left."""
     files: dict[Path, BinaryIO] = {}
     for path in folder.glob(f"*{LEGACY_SUFFIX}"):
         try:
@@ -336,7 +355,7 @@ def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, 
 
 
 def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
-    """Return the unsettled streams in a database."""
+    """Return the unacknowledged messages in a database, grouped by sending process and recipient."""
     try:
         columns = tuple(name for _, name, *_ in database.execute("PRAGMA table_info(runs)"))
         if columns == _COLUMNS:
@@ -353,7 +372,7 @@ def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
 
 
 def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
-    """Return the unsettled streams in legacy record files."""
+    """Return the unacknowledged messages in journal files that use the legacy (non-SQLite) format."""
     try:
         return _parse_streams(
             *legacy.from_files({str(path): file.read() for path, file in files.items()}, time.time())
@@ -365,7 +384,10 @@ def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
 def _parse_streams(
     offsets: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]
 ) -> list[RecoveredStream]:
-    """Build streams from the rows of the two tables, validating them because the file is untrusted."""
+    """Rebuild the streams of unacknowledged messages from the rows of the ``marks`` and ``runs`` tables.
+
+    The file is untrusted, so every message is checked to contain only plain data.
+    """
     settled = {(recipient, sender_session): offset for recipient, sender_session, offset in offsets}
     streams: dict[tuple[str, str], list[EnvelopeRun]] = defaultdict(list)
     for recipient, *row in rows:

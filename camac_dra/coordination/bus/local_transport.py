@@ -1,4 +1,4 @@
-"""The in-process transport: the usual client and shard, connected by direct calls."""
+"""The in-process transport, which connects a bus client to a shard through direct method calls."""
 
 from __future__ import annotations
 
@@ -31,16 +31,19 @@ class LocalTransport:
         self.client = client
 
     def wake(self, index: int) -> None:
-        """Transfer pending data now if a thread is waiting; otherwise leave that to the next ``pump``."""
+        """Transfer pending data immediately if a thread is blocked on the bus.
+
+        If no thread is blocked, the data is transferred by the next call to ``pump``.
+        """
         if self.client.waiters:
             self.pump(index)
 
     def pump(self, index: int) -> None:
-        """Move all pending data in both directions."""
+        """Transfer all pending data between the client and the shard, in both directions."""
         self._pump_and_call(lambda shard: None)
 
     def _pump_and_call(self, call: Callable[[Shard], Result]) -> Result:
-        """Move all pending data, then return the result of ``call`` on the shard."""
+        """Transfer all pending data between the client and the shard, then return ``call(shard)``."""
         with self._lock:
             published = self._shard.published
             try:
@@ -100,7 +103,10 @@ class LocalTransport:
         )
 
     def handle(self) -> int:
-        """Return this process's ID, for the error that is raised if another process tries to join."""
+        """Return this process's ID.
+
+        Other processes cannot join a local bus. If one tries, the error message includes this ID.
+        """
         return os.getpid()
 
     def close(self) -> None:

@@ -144,7 +144,7 @@ class OpenBus:
         atexit.register(_close_all)
 
     def flush(self, timeout: float | None = None) -> None:
-        """Wait until every message admitted in this process is acknowledged or is a dead letter.
+        """Wait until every message sent from this process is acknowledged or has become a dead letter.
 
         Args:
             timeout: seconds to wait; None uses the bus's default.
@@ -184,10 +184,16 @@ class OpenBus:
             shards: whether to query the shards too, which may block for up to the bus's default timeout.
 
         Returns:
-            A dict with the numbers of messages that are `outstanding` (sent but not settled), `dead_letters`,
-                `handed` (delivered), `waiting` (in an inbox) and `doubles` (dropped duplicates), and the
-                number of `shard_restarts`. If requested, `shards` lists the `recipients`, `queued` and
-                `topics` counts of each shard that responded.
+            A dict with these keys:
+
+            - `outstanding`: the number of messages sent but not yet acknowledged or rejected.
+            - `dead_letters`: the number of sent messages that became dead letters.
+            - `handed`: the number of messages delivered to agents in this process.
+            - `waiting`: the number of messages waiting in an inbox.
+            - `doubles`: the number of duplicate messages dropped.
+            - `shard_restarts`: the number of times that a shard has restarted.
+            - `shards` (only if requested): one dict for each shard that responded, with the counts
+              `recipients`, `queued` and `topics`.
         """
         self._pump_transport()
         counters: dict[str, Any] = dict(self._client.stats())
@@ -201,7 +207,7 @@ class OpenBus:
         return self._transport.num_shards
 
     def kill_shard(self, number: int) -> None:
-        """Kill a shard actor to simulate a crash. Ray restarts it, and no admitted message is lost.
+        """Kill a shard actor to simulate a crash. Ray restarts the actor, and no sent message is lost.
 
         Args:
             number: the index of the shard, below `num_shards`.
@@ -212,22 +218,26 @@ class OpenBus:
         self._transport.kill(number)
 
     def dead_letters(self, sender_id: str | None = None) -> list[DeadLetter]:
-        """Return the messages from this process that were admitted but not handled, oldest first.
+        """Return the dead letters, oldest first: messages that this process sent but no recipient handled.
 
-        The bus keeps the newest 10,000, up to 64 MiB in total. They remain available after `close`.
+        The bus keeps the newest 10,000 dead letters, up to 64 MiB in total. They remain available after
+        `close`.
 
         Args:
-            sender_id: return only this sender's messages; None returns all of them.
+            sender_id: return only this sender's dead letters; None returns those of all senders.
         """
         if not self._client.closed:
             self._pump_transport()
         return self._client.outbox.dead_letters(sender_id)
 
     def close(self) -> None:
-        """Close the bus. The process that created it shuts it down; any other process only disconnects.
+        """Close the bus in this process.
 
-        Unacknowledged messages are lost unless the bus has a journal, so call `flush` first. Blocked calls
-        raise `BusClosedError`. Closing again has no effect.
+        If this process created the bus, the bus is shut down for all processes. Otherwise, this process
+        only disconnects from the bus.
+
+        Unacknowledged messages are lost unless the bus has a journal, so call `flush` first. Calls that are
+        blocked on the bus raise `BusClosedError`. Calling `close` again has no effect.
         """
         if OPEN_BUSES.pop(self._identity, None) is None:
             return
@@ -261,7 +271,7 @@ class OpenBus:
 def _rejoin(
     bus_class: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
 ) -> OpenBus:
-    """Return this process's instance of a pickled bus, opening it if necessary."""
+    """Unpickle a bus: return its open instance in this process, connecting to the bus first if necessary."""
     with LOCK:
         bus = OPEN_BUSES.get(identity)
         if bus is None:

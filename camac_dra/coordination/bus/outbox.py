@@ -1,11 +1,11 @@
-"""The sender's side: a bounded log of admitted messages for each recipient.
+"""The sending side of the bus: a bounded log of outgoing messages for each recipient.
 
-A message stays in the log until it is *settled*, which means either handled by the recipient or turned into a
-dead letter. Until then, it is resent whenever it may have been lost.
+A message stays in the log until the recipient has handled it or it has become a dead letter. The code calls
+such a message *settled*. A message that is still in the log is resent whenever it may have been lost.
 
-In the main thread, Ctrl-C can interrupt a method at any function call. Each method therefore makes its plain
-assignments first, and ends with the single call that completes them. An interrupted operation then happens
-either fully or not at all.
+In the main thread, Ctrl-C can interrupt a method at any function call, but not between simple assignments.
+Each method therefore updates its state with simple assignments first, followed by a single function call
+that finishes the update. As a result, an interrupted update happens either completely or not at all.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def encode(message: dict[str, Any], portable: bool = False) -> bytes:
 
 
 def _describe_unpicklable(message: dict[str, Any], portable: bool) -> str:
-    """Describe the first entry of a message that cannot be pickled."""
+    """Find the first unpicklable entry in a message, and describe that entry for an error message."""
     for key, value in message.items():
         try:
             dumps((key, value), portable)
@@ -80,10 +80,10 @@ class DeadLetter(NamedTuple):
 
 
 class SendQueue:
-    """The unsettled messages from this process to one recipient. Callers must hold ``lock``.
+    """The unacknowledged messages from this process to one recipient.
 
-    ``changed`` is notified when room becomes available. Messages recovered from dead processes' journals are
-    sent before this process's own.
+    Callers must hold ``lock``. The condition variable ``changed`` is notified when room becomes available.
+    Messages recovered from the journals of dead processes are sent before this process's own messages.
     """
 
     def __init__(self, recipient: str, shard: int, sender_session: str, max_count: int, first: int) -> None:
@@ -145,7 +145,7 @@ class SendQueue:
             self._runs.append(run)
 
     def take(self, budget: int) -> list[Segment]:
-        """Return the next segments to send, stopping once they reach ``budget`` bytes."""
+        """Return the next batches of messages to send, stopping once their size reaches ``budget`` bytes."""
         self._pack_run()
         segments: list[Segment] = []
         for run in itertools.islice(self._runs, self._sent, None):
@@ -159,11 +159,11 @@ class SendQueue:
         return segments
 
     def resend_unsettled(self) -> None:
-        """Mark all unsettled messages for resending."""
+        """Mark all unacknowledged messages for resending."""
         self._sent = 0
 
     def settle(self, ack: Ack) -> bool:
-        """Drop the messages that an acknowledgement covers; return whether the offset advanced."""
+        """Drop the messages that ``ack`` acknowledges. Return whether any message was newly acknowledged."""
         sender_session = ack.sender_session
         offset = ack.offset
         before = self.settled.get(sender_session, offset)
@@ -178,7 +178,10 @@ class SendQueue:
         return True
 
     def rejected(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
-        """Yield (sequence number, reason, envelope) for each rejected message that may still be unsettled."""
+        """Yield (sequence number, reason, envelope) for each message that ``ack`` rejects.
+
+        If a message was already acknowledged, it is yielded only if ``ack`` includes its envelope.
+        """
         reasons = {}
         for number, reason, envelope in ack.rejections:
             if envelope is not None:
@@ -193,14 +196,14 @@ class SendQueue:
                 )
 
     def adopt(self, runs: Sequence[EnvelopeRun], settled: int) -> None:
-        """Take over the log of a process that died."""
+        """Add a dead process's unacknowledged messages to this queue."""
         self.settled[runs[0].sender_session] = settled
         self.outstanding += runs[-1].last - settled
         self.bytes += sum(len(run.block) for run in runs)
         self._runs.extend(runs)
 
     def idle(self) -> bool:
-        """Return whether the queue is empty and has not been used since the last call."""
+        """Return whether the queue is empty and has been unused since this method was last called."""
         idle = not (self.used or self.outstanding)
         self.used = False
         return idle
@@ -225,7 +228,10 @@ class Outbox:
         wake: Callable[[int], None],
         journal: Journal | None = None,
     ) -> None:
-        """Create an empty outbox. ``wake`` is called with a shard's index when there is data for it."""
+        """Create an empty outbox.
+
+        Whenever the outbox has data to upload to a shard, it calls ``wake`` with that shard's index.
+        """
         self.queues: dict[str, SendQueue] = {}
         self.names: set[str] = set()
         self.unsent: list[deque[SendQueue]] = [deque() for _ in range(num_shards)]
@@ -284,11 +290,14 @@ class Outbox:
             return count
 
     def _has_room(self) -> bool:
-        """Return whether the process is below the total byte limit, so that large messages are accepted."""
+        """Return whether the send queues' total size is small enough to accept another large message."""
         return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 
     def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:
-        """Take over a log recovered from a journal. Call this before the first session starts."""
+        """Queue a dead process's unacknowledged messages, which were recovered from its journal.
+
+        Call this before the client first connects to a shard.
+        """
         queue = self.queue_for(recipient)
         queue.adopt(runs, settled)
         self.unsent[queue.shard].append(queue)
@@ -316,7 +325,7 @@ class Outbox:
             self._dead_letter_bytes -= len(oldest)
 
     def dead_letters(self, sender: str | None = None) -> list[DeadLetter]:
-        """Return the newest dead letters of one sender or of all, oldest first."""
+        """Return the stored dead letters, oldest first. If ``sender`` is given, filter by that sender."""
         return [
             DeadLetter(name, recipient, reason, _try_decode(payload))
             for (recipient, _, _), (reason, (name, payload)) in list(self._dead_letters.items())
@@ -324,14 +333,14 @@ class Outbox:
         ]
 
     def resend_unsettled(self, queues: Iterable[SendQueue]) -> None:
-        """Mark the unsettled messages in these queues for resending."""
+        """Mark the unacknowledged messages in these queues for resending."""
         for queue in queues:
             with queue.lock:
                 self.unsent[queue.shard].append(queue)
                 queue.resend_unsettled()
 
     def collect(self, shard: int, budget: int) -> list[Segment]:
-        """Return the next segments for a shard, stopping once they reach ``budget`` bytes."""
+        """Return the next batches of messages for a shard, stopping once they total ``budget`` bytes."""
         segments: list[Segment] = []
         while self.unsent[shard] and budget > 0:
             queue = self.unsent[shard].popleft()
@@ -344,7 +353,7 @@ class Outbox:
         return segments
 
     def clean_up(self) -> None:
-        """Drop the empty send queues that have not been used since the last call."""
+        """Drop the empty send queues that have been unused since this method was last called."""
         for name, queue in list(self.queues.items()):
             with queue.lock:
                 if queue.idle():

@@ -1,7 +1,9 @@
 """Serialization of messages to bytes that `pickle.loads` can read.
 
-Unlike with `pickle.dumps`, a tensor view is stored without the rest of its storage, and classes and functions
-that the recipient cannot import are pickled by value (see `definitions`).
+The output differs from that of `pickle.dumps` in two ways:
+
+- For a tensor view, only the elements of the view are stored, not the whole underlying storage.
+- Classes and functions that the recipient cannot import are pickled by value (see the `definitions` module).
 """
 
 from __future__ import annotations
@@ -23,7 +25,11 @@ _DEFINITIONS = (type, FunctionType)
 
 
 class _MessagePickler(pickle.Pickler):
-    """A reusable pickler. Numbers, strings and built-in containers never reach its Python code."""
+    """A reusable pickler for messages.
+
+    Numbers, strings and built-in containers are handled by pickle's C code, without a call to
+    `reducer_override`.
+    """
 
     def __init__(self, portable: bool) -> None:
         self.chunks: list[bytes] = []
@@ -58,7 +64,10 @@ _idle: tuple[list[_MessagePickler], ...] = ([], [])  # indexed by ``portable``
 
 
 def dumps(value: Any, portable: bool) -> bytes:
-    """Pickle a value. If ``portable``, processes with another ``__main__`` can load it too. Thread-safe."""
+    """Pickle a value. This function is thread-safe.
+
+    If ``portable`` is true, the result can also be loaded by a process with a different ``__main__`` module.
+    """
     idle = _idle[portable]
     try:
         pickler = idle.pop()  # making a pickler takes longer than pickling a small message
@@ -78,7 +87,7 @@ def _is_tensor(value: Any) -> bool:
 
 
 def _reduce_tensor(tensor: torch.Tensor) -> Any:
-    """Return a reduce value for a tensor that omits the storage outside its view."""
+    """Return a ``__reduce__`` value that pickles only a tensor's own elements, not its whole storage."""
     import torch
 
     if not _pickles_its_storage(tensor) or tensor.untyped_storage().nbytes() <= _element_bytes(tensor):
@@ -92,7 +101,10 @@ def _reduce_tensor(tensor: torch.Tensor) -> Any:
 
 
 def _pickles_its_storage(tensor: torch.Tensor) -> bool:
-    """Return whether a tensor pickles its storage directly, unlike parameters and sparse tensors."""
+    """Return whether pickling this tensor writes its underlying storage directly.
+
+    This is true for ordinary dense tensors, and false for parameters and sparse tensors.
+    """
     import torch
 
     kind = type(tensor)

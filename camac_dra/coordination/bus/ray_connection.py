@@ -1,12 +1,15 @@
 """Delays `ray.shutdown` until no bus thread is inside a Ray call.
 
-Ray frees its core worker without waiting for other threads. A thread that is blocked in `ray.get` or
-`ray.wait` then wakes up in freed memory, and may hang or crash. A thread that calls Ray a moment later ends
-the process or starts a new cluster. Checking for a cluster before each call cannot prevent either failure,
-so the shutdown has to wait for the bus.
+At shutdown, Ray frees its core worker without waiting for other threads. This causes two kinds of failure:
 
-Ray has no public hook for this. Importing this module therefore wraps the private ``disconnect``, which
-`ray.shutdown` calls before it frees the core worker.
+- A thread that is blocked in `ray.get` or `ray.wait` accesses freed memory, and may hang or crash.
+- A thread that calls Ray just after the shutdown either terminates the process or starts a new cluster.
+
+Checking that Ray is running before each call prevents neither failure, because the shutdown can begin right
+after the check. The shutdown must therefore wait for the bus's threads.
+
+Ray has no public hook for delaying a shutdown. Instead, importing this module wraps Ray's private
+``disconnect`` function, which `ray.shutdown` calls before it frees the core worker.
 """
 
 from __future__ import annotations
@@ -32,11 +35,14 @@ _connections: weakref.WeakSet[RayConnection] = weakref.WeakSet()
 class RayConnection:
     """Tracks which threads of a bus are calling Ray, so that `ray.shutdown` can wait for them.
 
-    A thread may call Ray only inside `in_use`, after checking there that ``ended`` is false.
+    Before calling Ray, a thread must enter an `in_use` block and then check that ``ended`` is false.
     """
 
     def __init__(self, interrupt: Callable[[], None]) -> None:
-        """Register ``interrupt``, which is called at shutdown to make all threads leave `in_use`."""
+        """Store the ``interrupt`` callback, which must make all threads exit their `in_use` blocks.
+
+        The callback is called when Ray shuts down.
+        """
         self.ended = False
         self._interrupt = interrupt
         self._threads: set[int] = set()
@@ -44,7 +50,10 @@ class RayConnection:
 
     @contextlib.contextmanager
     def in_use(self) -> Iterator[None]:
-        """Make `ray.shutdown` in another thread wait until the block ends."""
+        """Mark this thread as using Ray, so that `ray.shutdown` waits until the ``with`` block ends.
+
+        Only a shutdown that is called from another thread waits.
+        """
         thread = threading.get_ident()
         try:
             self._threads.add(thread)

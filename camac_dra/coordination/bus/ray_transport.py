@@ -52,7 +52,7 @@ class ShardActor:
         self._ticker: asyncio.Task[None] | None = None
 
     async def hello(self, hello: Hello) -> str:
-        """Start a client's session; return an ID that is unique to this incarnation of the actor."""
+        """Start a client's session, and return an ID that changes whenever this actor restarts."""
         if self._ticker is None:
             self._ticker = asyncio.create_task(self._tick())
         self._shard.hello(time.monotonic(), hello)
@@ -90,7 +90,10 @@ class ShardActor:
         return status
 
     async def read_latest(self, slots: list[Slot], at_least: int | None, seconds: float) -> list[Latest]:
-        """Return the latest values once all have reached version ``at_least``, or after ``seconds``."""
+        """Wait until all given topics have reached version ``at_least``, then return their latest values.
+
+        If the wait exceeds ``seconds``, the current values are returned anyway.
+        """
         deadline = time.monotonic() + seconds
         while (
             not self._shard.topics.have_version(slots, at_least)
@@ -163,7 +166,10 @@ class RayTransport:
     # -- the two threads of a shard ----
 
     def _run(self, work: Callable[[int], None], index: int) -> None:
-        """Run the push loop or the poll loop; after `ray.shutdown`, wake all callers blocked on the bus."""
+        """Run a shard's push loop or poll loop.
+
+        If the loop ends because of `ray.shutdown`, all threads that are blocked on the bus are woken.
+        """
         with self._connection.in_use():
             work(index)
         if self._connection.ended:
@@ -201,7 +207,10 @@ class RayTransport:
                 client.suspend(index)  # the polling thread begins a new session
 
     def _wait_for_push(self, pushed: Any, index: int, session: int, seconds: float) -> bool:
-        """Return whether the shard accepted an upload. Gives up if the session changes."""
+        """Wait for a shard's reply to an upload, and return whether the shard accepted the upload.
+
+        Returns False if the wait times out, or if the client's session with the shard ends first.
+        """
         deadline = time.monotonic() + seconds
         link = self.client.links[index]
         while link.ready and link.session == session and time.monotonic() < deadline:
@@ -264,7 +273,7 @@ class RayTransport:
     def _interrupt(self) -> None:
         """Close the bus because Ray is shutting down.
 
-        This takes none of the client's locks, because the caller may be a signal handler.
+        This method acquires none of the client's locks, because the caller may be a signal handler.
         """
         if self._threads:
             self.client.closed = self.client.closed or SHUT_DOWN
@@ -344,7 +353,10 @@ class RayTransport:
         return replies.get(index, "wait"), session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
-        """Return the latest values once all have reached version ``at_least``, or after ``timeout``."""
+        """Wait until all given topics have reached version ``at_least``, then return their latest values.
+
+        If the wait exceeds ``timeout`` seconds, the available values are returned anyway.
+        """
         deadline = time.monotonic() + timeout
         requests: dict[int, list[Slot]] = {}
         for slot in slots:
@@ -375,7 +387,7 @@ class RayTransport:
         return self._actors
 
     def close(self) -> None:
-        """End the sessions and stop the threads. The owner also kills the actors."""
+        """Disconnect from the shards and stop the threads. If this transport owns the actors, kill them."""
         with self._connection.in_use():
             if not self._ray_is_shutting_down():
                 self._stop_threads()

@@ -1,11 +1,13 @@
-"""A shard's state machine: it routes messages to the agents whose names hash to it. No I/O, no clock.
+"""The state machine of a shard, which routes messages to a subset of the agents.
 
-A shard does not store messages; senders keep them until they are settled. Whenever a message may have been
-lost (a recipient registered or moved, a connection broke, or the shard died), senders resend everything
-unsettled, and recipients drop the duplicates.
+Agents are assigned to shards by a hash of their names. This module does no I/O and never reads the clock.
 
-A client has one session with a shard at a time. Uploads from an older session are ignored, and uploads within
-a session arrive in order.
+A shard does not store messages. Instead, each sender keeps its messages until they are acknowledged.
+Messages may be lost when a recipient registers or moves, when a connection breaks, or when the shard dies.
+After any of these events, senders resend all unacknowledged messages, and recipients drop the duplicates.
+
+A client has one session (a numbered connection) with a shard at a time. Uploads from an older session are
+ignored, and uploads within a session arrive in order.
 """
 
 from __future__ import annotations
@@ -52,8 +54,9 @@ class _Session:
 class _Recipient:
     """The routing state of one agent.
 
-    ``senders`` has a flag for each client that has sent to the agent: whether all of that client's segments
-    reached the agent's host. A client whose flag is false is asked to resend once the agent has a host.
+    The agent's *host* is the client that holds its inbox. ``senders`` maps each client that has sent
+    messages to the agent to a flag. The flag is true if all of those messages were forwarded to the host.
+    If the flag is false, the client is asked to resend its messages as soon as the agent has a host.
     """
 
     host: str | None = None  # the client that holds the agent's inbox
@@ -62,13 +65,14 @@ class _Recipient:
 
 
 class Shard:
-    """One shard's state machine. ``woken`` collects the clients that have new data to download."""
+    """One shard's state machine. The ``woken`` set names the clients that have new data to download."""
 
     def __init__(self, *, now: float, grace: float = 0.0) -> None:
         """Create an empty shard.
 
-        For the first ``grace`` seconds, no agent is reassigned or treated as gone, so that hosts have time to
-        reconnect after a restart.
+        During the first ``grace`` seconds, the shard does not assign an agent to a new client, and does not
+        reject messages to unregistered agents. This gives the existing clients time to reconnect after the
+        shard restarts.
         """
         self.woken: set[str] = set()
         self.topics = TopicStore()
@@ -83,7 +87,7 @@ class Shard:
     # -- sessions ----
 
     def hello(self, now: float, hello: Hello) -> None:
-        """Start a client's session: discard its old state, and record the agents that it hosts."""
+        """Start a new session for a client: discard the client's old state, and record its agents."""
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
@@ -140,7 +144,10 @@ class Shard:
                 del self._recipients[name]
 
     def forget(self, client: str) -> None:
-        """Drop a client that closed or died. Messages to its agents are held until they register again."""
+        """Remove a client that has closed or died.
+
+        Messages to that client's agents wait in their senders' queues until the agents register again.
+        """
         self._sessions.pop(client, None)
         self.woken.add(client)
         self.topics.forget_client(client)
@@ -155,14 +162,15 @@ class Shard:
     # -- recipients ----
 
     def register(self, now: float, client: str, session: int, name: str) -> str:
-        """Try to make a client the host of an agent, and return the status.
+        """Try to make a client the host of an agent, that is, the client that receives the agent's messages.
 
-        Statuses:
+        Returns one of these statuses:
 
         - ``ok``: the client is now the host.
         - ``taken``: another live client is the host.
-        - ``wait``: try again, because the current host is being pinged or the grace period has not ended.
-        - ``hello``: the session is not the client's current one.
+        - ``wait``: the client should try again. Either the shard is checking whether the current host is
+          alive, or the shard has just restarted and is waiting for its clients to reconnect.
+        - ``hello``: ``session`` is out of date, so the client must start a new session.
         """
         if not self.alive(now, client, session):
             return "hello"
@@ -189,7 +197,7 @@ class Shard:
         return "wait"
 
     def _assign_host(self, client: str, name: str) -> None:
-        """Make a client an agent's host, and request a resend of the agent's unsettled messages."""
+        """Route an agent's messages to ``client``, and ask senders to resend the unacknowledged messages."""
         recipient = self._recipient(name)
         self._drop_queued(name)
         recipient.host = client
@@ -202,20 +210,20 @@ class Shard:
         self._request_resend(name)
 
     def _drop_queued(self, name: str) -> None:
-        """Drop an agent's segments that are still queued for its host."""
+        """Drop the messages to an agent that are still waiting to be downloaded by the agent's client."""
         session = self._sessions.get(self._recipient(name).host or "")
         if session is not None:
             session.segments = deque(segment for segment in session.segments if segment.recipient != name)
 
     def _request_resend(self, name: str) -> None:
-        """Ask all of an agent's senders to resend their unsettled messages."""
+        """Ask every client that has sent to an agent to resend its unacknowledged messages to that agent."""
         senders = self._recipients[name].senders
         for client in senders:
             senders[client] = False
             self._pending_download(client).resend.append(name)
 
     def unregister(self, client: str, name: str, offsets: Offsets) -> None:
-        """Unregister an agent. Its undelivered and future messages become dead letters."""
+        """Unregister an agent. Undelivered and future messages to the agent become dead letters."""
         recipient = self._recipient(name)
         if recipient.host in (None, client):
             self._drop_queued(name)
@@ -260,7 +268,7 @@ class Shard:
         return True
 
     def _forward(self, client: str, segment: Segment) -> None:
-        """Forward a segment to its recipient's host, unless that would leave a gap in the stream."""
+        """Forward a batch of messages to the recipient's client, unless earlier messages may be missing."""
         recipient = self._recipient(segment.recipient)
         host = self._sessions.get(recipient.host or "")
         if host is None:
@@ -274,7 +282,10 @@ class Shard:
             self._pending_download(client).resend.append(segment.recipient)
 
     def _reject_undelivered(self, segment: Segment) -> Ack:
-        """Return an acknowledgement that rejects an unregistered agent's undelivered messages."""
+        """Build the reply to a batch of messages whose recipient has been unregistered.
+
+        The reply is an acknowledgement that marks every undelivered message as rejected.
+        """
         recipient, run, settled, _ = segment
         offsets = self._unregistered[recipient][1]
         delivered = max(settled, offsets[DELIVERED].get(run.sender_session, 0))

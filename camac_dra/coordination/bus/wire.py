@@ -1,12 +1,16 @@
-"""The data that clients and shards exchange.
+"""The data types that bus clients and shards exchange.
 
-A *sender session* is one process's lifetime on the bus, identified by its client's name. (It outlasts the
-client's numbered sessions with each shard.) The messages from one sender session to one recipient form a
-*stream*, with sequence numbers starting at 1. Each message is pickled when it is sent. Messages of one stream
-travel together in a block, which shards never open.
+Terms:
 
-Trust: recipients unpickle messages, so all parties on a bus must trust each other, as on any Ray cluster.
-Data read from disk is first checked to be plain data.
+- A *sender session* is the whole time that one process spends on the bus. It is identified by the name of
+  the process's client, and does not change when the client reconnects to a shard.
+- A *stream* is the sequence of messages from one sender session to one recipient. The messages are numbered
+  from 1.
+- A *block* is a batch of messages from one stream. Each message is pickled when it is sent, and shards
+  forward blocks without unpickling them.
+
+Security: recipients unpickle messages, so all processes on a bus must trust each other, as on any Ray
+cluster. Messages that are read from disk are first checked to contain only plain data.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ MAX_TRANSFER_BYTES = 4 * 2**20  # per upload or download; the last run may excee
 
 
 class EnvelopeRun(NamedTuple):
-    """Consecutive envelopes of one stream, packed into a block."""
+    """Consecutive messages from one sending process to one recipient, pickled together as one block."""
 
     sender_session: str
     first: int
@@ -52,7 +56,10 @@ class Segment(NamedTuple):
 
 
 class Rejection(NamedTuple):
-    """The reason why a message was not handled. Includes the envelope if the sender may have dropped it."""
+    """The reason why a message was not handled.
+
+    If the sender may already have discarded its copy of the message, ``envelope`` holds the message.
+    """
 
     number: int
     reason: str
@@ -60,7 +67,7 @@ class Rejection(NamedTuple):
 
 
 class Ack(NamedTuple):
-    """Acknowledges that a stream is settled up to ``offset``: each message was handled or rejected."""
+    """An acknowledgement that all messages up to sequence number ``offset`` were handled or rejected."""
 
     recipient: str
     sender_session: str
@@ -100,7 +107,10 @@ class TopicStore:
         return self._senders.get(slot[0], OrderedDict()).get(slot[1])
 
     def read(self, slots: Sequence[Slot]) -> list[Latest]:
-        """Return (version, pickled message) for each (sender, topic) pair, or None if it has no value."""
+        """Return the latest (version, pickled message) of each (sender, topic) pair.
+
+        The entry is None for a pair that has no value.
+        """
         values = map(self.get, slots)
         return [None if value is None else (value.version, value.payload) for value in values]
 
@@ -134,7 +144,10 @@ class TopicStore:
 
 @dataclass(slots=True)
 class Hello:
-    """The handshake that starts a session. The client resends all its other state afterwards."""
+    """The handshake that starts a client's session with a shard.
+
+    After the handshake, the client resends its unacknowledged messages and its published values.
+    """
 
     client: str
     session: int
