@@ -14,8 +14,9 @@ _WORKING_BYTES = 2**22  # small enough for the CPU cache
 def diameter(edges: np.ndarray, size: int) -> int:
     """Return the diameter of the connected graph with these edges (E, 2) between nodes 0 to ``size`` - 1.
 
-    Distances from a few nodes bound the eccentricity of all others (Takes and Kosters 2011). A bit-parallel
-    breadth-first search then starts from the nodes whose upper bound still exceeds the best result.
+    Searches from a few nodes give bounds on the eccentricity of every node (Takes and Kosters 2011). A
+    bit-parallel breadth-first search then checks each node whose upper bound exceeds the largest
+    eccentricity found so far.
     """
     if size == 1:
         return 0

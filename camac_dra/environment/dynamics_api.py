@@ -36,17 +36,17 @@ class Dynamics(ABC):
     """The base class of scenarios; it simulates B episodes in lockstep.
 
     The result of `draw` never depends on the agents' actions, so all policies see the same episodes for the
-    same seed. `offer` and `settle` are pure functions that also accept stacked batches (see `repeated`),
-    which lets the core re-run a step with other requests.
+    same seed. `offer` and `settle` are pure functions, and also accept several copies of a batch stacked
+    along the first axis. The environment relies on this to re-run a step with different requests.
 
     Attributes:
-        has_patience: whether the scenario supports ``environment.patience``.
+        has_patience: whether the scenario supports deadlines (``environment.patience``).
         Settings: the schema of ``environment.dynamics.options``, for a scenario given by its dotted path.
         heuristics: scenario-specific subclasses of `Heuristic`, evaluated along with the general ones.
         num_features: the size X of `Offer.features`.
-        num_choices: the number of actions L, if the features have one row per action. Their last column then
-            marks the valid actions. Use such a scenario with ``observation_type: field`` and a network that
-            compares actions (``model.type: choice``).
+        num_choices: the number of actions L, if the features have one row per action. The last feature in
+            each row then marks whether that action is valid. Use such a scenario with
+            ``observation_type: field`` and a network that compares actions (``model.type: choice``).
     """
 
     has_patience: ClassVar[bool] = False
@@ -123,11 +123,13 @@ class Dynamics(ABC):
         return {}
 
     def useful(self, draw: Any, requests: np.ndarray) -> np.ndarray | None:
-        """Return the amounts (B, N, R) that the requests would serve if granted in full.
+        """Return the demand (B, N, R) that the requests would serve if granted in full.
 
-        Override this only if service is proportional to the grant, and unserved demand either waits or is
-        lost. Marginal credit then has a closed form. The default returns None, and the step is re-run without
-        each agent.
+        Marginal credit uses this result to compute each agent's effect on the others in closed form. The
+        default returns None; the effect is then computed by re-running the step without each agent in turn.
+
+        Override this method only if service is proportional to the grant, and unserved demand either waits or
+        is lost.
         """
         return None
 

@@ -28,7 +28,10 @@ class EpisodeLog:
     def __init__(
         self, rngs: dict[str, Generator], episode: int, preference: np.ndarray | None, topology: Topology
     ) -> None:
-        """Record the generators, the episode number, the fixed preference and the topology at the start."""
+        """Record the initial random generator states, episode number, objective weights and topology.
+
+        ``preference`` holds the objective weights if they were fixed, and is None otherwise.
+        """
         self._rngs = {name: rng.bit_generator.state for name, rng in rngs.items()}
         self._episode = episode
         self._preference = preference
@@ -67,7 +70,11 @@ class EpisodeLog:
 
 
 def logged_calls(saved: dict[str, Any]) -> Iterator[tuple[str, np.ndarray]]:
-    """Yield the name and argument of each call in a saved log; raise `CheckpointError` for an unknown one."""
+    """Yield the method name and argument of each call in a saved log.
+
+    Raises:
+        CheckpointError: the log names an unknown method.
+    """
     for call, values in saved["calls"].items():
         name = call.rpartition(" ")[2]
         if name not in (*_STEPS, CONNECT):

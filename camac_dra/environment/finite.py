@@ -33,8 +33,8 @@ def check_finite(
 ) -> None:
     """Check that observations or rewards (B, N, ...) are finite in float32.
 
-    One agent's NaN spreads to the others through shared features and credit. The message therefore names its
-    source in the ``state`` or the ``outcome`` if there is one.
+    One agent's NaN spreads to the other agents through shared features and credit assignment. If an array in
+    ``state`` or ``outcome`` is also not finite, the error message therefore names that array as the source.
 
     Raises:
         ConfigurationError: a value is not finite.

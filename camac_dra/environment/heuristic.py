@@ -40,8 +40,8 @@ class Heuristic(RequestPolicy):
         description: a one-line description of the rule.
         central: whether one planner sees all demand and decides for all agents. Otherwise each agent decides
             alone.
-        told: a description of any information that it uses but the agents cannot observe, or None.
-        agreement: the agreement that the agents must reach before they submit requests, or None.
+        told: a description of any information that the heuristic uses but agents cannot observe, or None.
+        agreement: the protocol by which agents coordinate their requests before submitting them, or None.
     """
 
     description: str
@@ -55,13 +55,14 @@ class Heuristic(RequestPolicy):
         return None
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Fit settings or forecasts to the ``training`` problem; most heuristics have none."""
+        """Fit the heuristic's parameters or forecasts to the ``training`` problem; by default, do nothing."""
 
     def field(self, env: VectorEnvironment) -> Any:
         """Return the environment's dynamics, for a scenario-specific heuristic.
 
         Raises:
-            ConfigurationError: the scenario does not list this heuristic, or does not meet its requirements.
+            ConfigurationError: the scenario does not support this heuristic, or the problem does not meet
+                the heuristic's requirements.
         """
         supported = env.dynamics.heuristics
         kind = env.config.dynamics.kind

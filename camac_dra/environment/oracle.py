@@ -75,7 +75,7 @@ def record_episodes(config: EnvironmentConfig | Mapping[str, Any], num_envs: int
 
 
 def solve_oracle(episodes: Episodes) -> OracleSolution:
-    """Return the optimum of the efficiency objective in the recorded episodes.
+    """Return the best total value (efficiency) that is achievable in the recorded episodes.
 
     Raises:
         OutOfTimeError: the current time limit is exceeded.

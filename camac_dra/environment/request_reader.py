@@ -18,10 +18,13 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class RequestReader:
-    """Validates actions and converts them to requests. Absent agents' actions are ignored, even NaN.
+    """Validates actions and converts them to requests.
+
+    The actions of absent agents are ignored, even if they are NaN.
 
     Attributes:
-        space: one agent's action space: a level or a number in [0, 1], for the bundle or per resource.
+        space: one agent's action space. An action consists of discrete levels or of numbers in [0, 1]. It has
+            one value for all resources together, one per resource, or (for bids) one per price and resource.
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
@@ -120,7 +123,7 @@ class RequestReader:
     def _to_multiples(
         self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
     ) -> np.ndarray:
-        """Convert actions to multiples of the request unit, (B, n, 1) or (B, n, R)."""
+        """Convert actions to factors (B, n, 1 or R) that multiply an agent's fair share or request limit."""
         if isinstance(self.space, spaces.Box):
             return self._check_numbers("actions", actions, shape, present, 1.0) * self._largest
         multiples = self._levels.take(self._check_levels(actions, shape, present))

@@ -20,9 +20,9 @@ _SETTING = "environment.mechanism"
 class CustomMechanism:
     """Wraps a user's function as a `Mechanism` whose grants never exceed the requests or capacities.
 
-    The function is called as ``resolve(requests, capacity, groups, **extras)``, with only the extras that its
-    signature names: ``weights`` and ``order`` (B, N), and ``most`` (B, N, R). It must be pure: equal
-    arguments give equal grants.
+    The function is called as ``resolve(requests, capacity, groups)``. It also receives any of these keyword
+    arguments that its signature accepts: ``weights`` (B, N), the service ``order`` (B, N), and the maximum
+    requests ``most`` (B, N, R). The function must be pure: equal arguments give equal grants.
     """
 
     def __init__(self, resolve: Callable[..., Any]) -> None:
@@ -42,7 +42,7 @@ class CustomMechanism:
         return proportional(np.minimum(granted, requests), capacity, groups)
 
     def validate(self, requests: FloatArray, capacity: FloatArray, groups: Groups) -> None:
-        """Run the function on a sample conflict, so that errors surface before training starts.
+        """Call the user's function on sample requests, so that errors surface before training starts.
 
         Raises:
             ConfigurationError: the function raises, returns invalid grants, or exceeds a request or a

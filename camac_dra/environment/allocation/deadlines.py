@@ -1,11 +1,12 @@
 """Queues with deadlines, and the order in which their work is served.
 
-Each agent's queue is served oldest first, so it always holds the most recent arrivals. Its age distribution
-follows from its length and the recent arrivals, and need not be stored. A deadline therefore acts as a limit
-on the queue length, which varies by step and does not depend on the agents' actions.
+Each agent's queue is served oldest first, so the work left in a queue is always the most recent arrivals.
+The age of that work can be computed from the queue length and the recent arrivals, and need not be stored.
+A deadline therefore acts as a limit on the queue length. This limit varies by step, but does not depend on
+the agents' actions. The slack of work is the number of steps that it can still wait.
 
 Axes: B environments, N agents, R resources, K capacity groups, P steps to the deadline, X load levels,
-L ranks.
+L priority ranks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,10 @@ from camac_dra.environment.allocation.groups import SMALLEST, Groups
 
 
 def add_arrivals(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
-    """Advance the cumulative arrivals of the last 0, 1, ... P steps (..., P + 1) by one step."""
+    """Return the running totals ``recent`` (..., P + 1), updated with the ``arrivals`` of a new step.
+
+    Entry p of the last axis is the total that arrived during the last p steps.
+    """
     now = np.zeros_like(recent)
     np.add(recent[..., :-1], np.maximum(arrivals, 0.0)[..., None], out=now[..., 1:])
     return now
@@ -35,7 +39,10 @@ def deferrable_backlog(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
 
 
 def slacks(patience: np.ndarray | None) -> np.ndarray:
-    """Return the slack thresholds (C,) that bin an observed queue; the bins widen as the slack grows."""
+    """Return the bin edges (C,) used to observe a queue by slack, the steps that work can still wait.
+
+    The bins are wider for larger slacks.
+    """
     steps = [0, 1, 2, 3]
     while patience is not None and steps[-1] < patience.max():
         steps.append(2 * steps[-2])
@@ -45,7 +52,10 @@ def slacks(patience: np.ndarray | None) -> np.ndarray:
 def due_within(
     pending: np.ndarray, recent: np.ndarray, patience: np.ndarray, steps: np.ndarray
 ) -> np.ndarray:
-    """Return the pending work (B, N, C, R) whose slack is at most each of ``steps`` (C,)."""
+    """Return, for each threshold in ``steps`` (C,), the pending work that can wait at most that long.
+
+    The result has the shape (B, N, C, R).
+    """
     younger = np.maximum(patience[:, None] - 1 - steps, 0)  # (N, C)
     rest = np.take_along_axis(recent, younger[None, :, None], axis=3)  # (B, N, R, C)
     return np.maximum(pending[..., None] - rest, 0.0).swapaxes(2, 3)
@@ -59,7 +69,7 @@ def max_waiting(
     Args:
         arrivals: (B, N, R) for each step.
         patience: (N,) deadlines, in steps.
-        leaving: for each step, the agents (B, N) bool whose queues are dropped at its end, or None.
+        leaving: for each step, None or a mask (B, N) of the agents whose queues are dropped after that step.
     """
     recent = np.zeros((*arrivals[0].shape, int(patience.max()) + 1))
     limits = []
@@ -73,10 +83,11 @@ def max_waiting(
 
 @dataclass(frozen=True)
 class Order:
-    """A priority order over work, by agent and age, that may depend on the load.
+    """A priority order for queued work, based on the work's agent and age, and optionally on the load.
 
-    The first ``rank`` ranks hold all of an agent's work except the arrivals of its last ``newest[load, rank,
-    agent]`` steps, including the current one.
+    The order divides the work into ranks, which are served one after another. Let ``s`` be
+    ``newest[load, k, agent]``. The first k ranks then contain all of that agent's work, except the work that
+    arrived in the last ``s`` steps. The current step counts as one of these steps.
     """
 
     newest: np.ndarray  # (X, L + 1, N) in steps: the agent's patience at rank 0, and 0 at rank L
@@ -89,7 +100,8 @@ class Order:
 
         Args:
             patience: (N,) deadlines, in steps.
-            keys: for each load level, the keys (N, P) of each agent's work with a slack of 0, 1, ... steps.
+            keys: for each load level, the sort keys (N, P). Entry (n, p) is the key of agent n's work that
+                can wait p more steps (its slack).
                 Keys must not decrease with slack, because each agent's work is served oldest first.
             loads: the values of backlog / capacity at which one load level changes to the next.
         """
@@ -135,7 +147,8 @@ QueuePrefix = Callable[[np.ndarray], np.ndarray]
 class Pools:
     """Distributes each group's capacity over its members' work, in priority order.
 
-    Within a rank, all members of a group are scaled down by the same factor.
+    If the capacity covers only part of a priority rank, every member of the group gets the same fraction of
+    its work in that rank.
     """
 
     def __init__(self, groups: Groups) -> None:
@@ -147,9 +160,11 @@ class Pools:
         self.group = np.zeros(1, int) if groups.num_groups == 1 else groups.members.argmax(axis=0)
 
     def served(self, prefix: QueuePrefix, num_ranks: int, units: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the work served (B, N) with the groups' ``units`` (B, K), and the cut-off rank (B, K).
+        """Serve work from the groups' capacities ``units`` (B, K); return the amounts and the cut-off ranks.
 
-        The cut-off is the first rank that is not fully served. It is not computed if groups overlap.
+        The amounts (B, N) are the work served for each agent. A group's cut-off rank (B, K) is the first
+        priority rank that is not fully served. Cut-off ranks are computed only if every agent is in exactly
+        one group, and are zero otherwise.
         """
         if not self.partitioned:
             return self._serve_rank_by_rank(prefix, num_ranks, units), np.zeros(units.shape, int)

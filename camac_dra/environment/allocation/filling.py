@@ -1,9 +1,11 @@
-"""Closed-form sharing rules, and progressive filling.
+"""Rules for sharing capacity, computed in closed form or by progressive filling.
 
-In progressive filling, every agent's level rises until its request is met or one of its groups is full. See
-Bertsekas and Gallager, Data Networks (1992), section 6.5.2, and for bundles Ghodsi et al., Dominant Resource
-Fairness (NSDI 2011). Instead of processing one event at a time, each round freezes every agent whose final
-level is already known.
+Progressive filling raises every agent's grant along with a common water level. An agent's grant is frozen
+when its request is met or one of its groups is full. This implementation works in rounds: each round freezes
+all agents whose final level is already known, instead of one agent at a time.
+
+See Bertsekas and Gallager, Data Networks (1992), section 6.5.2. For bundles of resources, see Ghodsi et al.,
+Dominant Resource Fairness (NSDI 2011).
 """
 
 from __future__ import annotations
@@ -39,10 +41,11 @@ def equal(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) 
 
 
 def max_min(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
-    """Max-min fairness per resource: no grant can grow without cutting one that is no larger.
+    """Return the max-min fair grants of each resource.
 
-    Exact to rounding. A single group is solved by sorting, in O(N log N). Several groups take rounds of O(P)
-    each, for P (group, member) pairs.
+    No grant can be increased without reducing an equal or smaller grant. The result is exact up to rounding
+    errors. A single group is solved by sorting, in O(N log N). Several groups are solved in rounds that cost
+    O(P) each, where P is the number of (group, member) pairs.
     """
     if groups.single:
         return np.minimum(requests, _single_group_level(requests, capacity))
@@ -53,7 +56,10 @@ def max_min(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any
 def weighted_max_min(
     requests: FloatArray, capacity: FloatArray, groups: Groups, *, weights: FloatArray | None = None, **_: Any
 ) -> FloatArray:
-    """Max-min fairness of grants divided by weights, per resource; without weights, `max_min`."""
+    """Return grants for which grant / weight is max-min fair, separately for each resource.
+
+    Without ``weights``, the result is the same as that of `max_min`.
+    """
     if weights is None:
         return max_min(requests, capacity, groups)
     rate = weights[:, :, None]  # (B, N, 1)
@@ -64,11 +70,12 @@ def weighted_max_min(
 
 
 def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
-    """Dominant resource fairness: bundles are granted in one piece, and dominant shares are max-min fair.
+    """Return grants under dominant resource fairness, which makes the agents' dominant shares max-min fair.
 
-    An agent's dominant share is its largest share of any capacity it draws on, over resources and its groups;
-    it stops growing when one of those is full. All agents have equal weight. An agent that needs a resource
-    with zero capacity gets nothing at all.
+    Each agent is granted the same fraction of its request for every resource. An agent's dominant share is
+    the largest fraction that it uses of any capacity, over all resources and all of its groups. The agent's
+    grant stops growing when any capacity that it uses is exhausted. All agents have equal weight. An agent
+    that needs a resource with zero capacity gets nothing at all.
     """
     least = groups.min_over_groups(capacity)  # (B, N or 1, R), the tightest capacity each agent draws on
     bounded = (requests > 0.0) & (least < np.inf)  # (B, N, R)
@@ -84,10 +91,10 @@ def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) ->
 
 
 def _single_group_level(requests: FloatArray, capacity: FloatArray) -> FloatArray:
-    """Return the water level (B, 1, R) at which a single group's grants, min(request, level), fill it.
+    """Return the water level (B, 1, R) at which the grants min(request, level) use up one group's capacity.
 
-    The total grant is the minimum, over j, of (the j smallest requests) + (N - j) * level,
-    so the level is a maximum over j.
+    The total grant is the minimum over j of S_j + (N - j) * level, where S_j is the sum of the j smallest
+    requests. The level is therefore the maximum over j of (capacity - S_j) / (N - j).
     """
     ordered = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     ordered.sort(axis=2)
@@ -108,9 +115,10 @@ def _single_group_weighted_level(
 
 
 def _water_level(capacity: FloatArray, ordered: FloatArray, remaining: FloatArray) -> FloatArray:
-    """Return the water level for the sorted requests `ordered` (B, R, N).
+    """Return the water level at which the sorted requests `ordered` (B, R, N) use up the capacity.
 
-    It is the maximum over agents of (capacity - sum of earlier requests) / remaining.
+    The level is the maximum over agents of (capacity - sum of earlier requests) / `remaining`. For each
+    agent, `remaining` is the total weight of that agent and all agents after it in the sorted order.
     """
     room = np.zeros_like(ordered)  # (B, R, N)
     np.cumsum(ordered[:, :, :-1], axis=2, out=room[:, :, 1:])
@@ -122,7 +130,8 @@ def _water_level(capacity: FloatArray, ordered: FloatArray, remaining: FloatArra
 def over_resources(ufunc: np.ufunc, values: NDArray[Any]) -> NDArray[Any]:
     """Reduce the resource axis with `ufunc`, from (B, N, R) to (B, N, 1).
 
-    NumPy reduces a short last axis ten times slower than it combines its columns.
+    Large arrays are combined column by column, which is ten times as fast as NumPy's reduction over a short
+    last axis.
     """
     if values.size < _MANY_CELLS:
         return ufunc.reduce(values, axis=2, keepdims=True)
@@ -140,13 +149,14 @@ def _fill(
     groups: Groups,
     bundled: bool = False,
 ) -> FloatArray:
-    """Run progressive filling; return each agent's final level, or infinity if it reaches `top`.
+    """Run progressive filling; return each agent's final level, or infinity if its request is met.
 
     Args:
         top: level at which the request is met, (B, N, R), or (B, N, 1) with `bundled`.
         rate: (B, N, R), amount drawn per unit of level; 0 where nothing is drawn.
         requests: (B, N, R), amount drawn at `top`.
-        bundled: one level for all resources of an agent, stopped by the first of them that runs out.
+        bundled: whether an agent has one level for all resources. That level stops rising as soon as one of
+            the agent's resources runs out.
     """
     levels = np.full(top.shape, np.inf)  # (B, N, R or 1)
     agents = np.arange(groups.num_agents)  # (N,), those still in `state`
@@ -175,11 +185,14 @@ def _fill(
 class _Filling:
     """The state of progressive filling: the agents whose grants still grow, and the frozen grants.
 
-    A group's level is the level at which it would be full if all its growing members kept growing. Freezing
-    an agent at or below that level never lowers it, so it is a lower bound on its members' final levels. Each
-    round can therefore freeze two kinds of agents: those whose `top` is at most the lowest level of their
-    groups, and the members of a group that is the first bottleneck for all of them. The group with the lowest
-    level always has one or the other, so every round makes progress.
+    A group's fill level is the water level at which the group would be full if all its unfrozen members kept
+    growing. Freezing a member at or below the fill level never lowers the fill level, so the group cannot
+    stop any member below that level. Each round can therefore freeze two kinds of agents:
+
+    - An agent whose request is met at or below the lowest fill level of its groups.
+    - All unfrozen members of a group, if each of them reaches that group's fill level before any other limit.
+
+    The group with the lowest fill level always contains one of these kinds, so every round makes progress.
     """
 
     top: FloatArray  # (B, N, R), or (B, N, 1) where bundled
@@ -193,7 +206,10 @@ class _Filling:
     used: FloatArray  # (B, N, R), the amounts of the frozen agents
 
     def advance(self) -> tuple[NDArray[np.bool_], FloatArray]:
-        """Run one round in place; return the agents stopped by a full group (B, N, R or 1) and the level."""
+        """Run one round of filling in place; return a mask and the water level at which each agent stops.
+
+        The mask (B, N, R or 1) marks the agents that were frozen in this round because a group became full.
+        """
         groups = self.groups
         pull = groups.load(self.rate * self.growing)  # (B, K, R)
         room = np.maximum(self.capacity - groups.load(self.used), 0.0)  # (B, K, R)
@@ -216,7 +232,7 @@ class _Filling:
         return held, stop
 
     def among(self, kept: NDArray[np.intp]) -> _Filling:
-        """Restrict the filling to the ``kept`` agents; the others' amounts reduce the capacities."""
+        """Return the state for only the ``kept`` agents, with the others' grants deducted from capacity."""
         gone = self.used.copy()  # (B, N, R)
         gone[:, kept] = 0.0
         return _Filling(

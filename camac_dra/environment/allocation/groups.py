@@ -1,4 +1,6 @@
-"""Capacity groups: sets of agents that share a limit per resource, indexed once and used every step.
+"""Capacity groups: sets of agents that share a limit on each resource.
+
+The index of the groups is built once and reused in every step.
 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
@@ -51,7 +53,7 @@ class Groups:
         """Build the index from `membership` (K, N) and `access` (N, R), both 0/1.
 
         Raises:
-            AllocationError: one of them has another shape, or holds anything but 0 and 1.
+            AllocationError: a matrix has the wrong shape, or contains a value other than 0 and 1.
         """
         matrix = _check_binary_matrix(
             "membership", membership, "(K, N): one row per group, one column per agent"
@@ -128,8 +130,8 @@ class Groups:
     def min_over_groups(self, values: FloatArray) -> FloatArray:
         """Return the minimum over each agent's groups: (B, K, R) gives (B, N, R).
 
-        An agent in no group gets infinity. With `single`, the input itself is returned, as (B, 1, R), which
-        broadcasts against (B, N, R); copy it before writing to it.
+        An agent in no group gets infinity. If a single group contains all agents, ``values`` (B, 1, R) is
+        returned without being copied, and broadcasts against (B, N, R). Copy the result before modifying it.
         """
         if self.single:
             return values
@@ -152,7 +154,10 @@ class Groups:
         return values if self.single else -self.min_or_default(-values, 0.0)
 
     def min_over_members(self, values: FloatArray) -> FloatArray:
-        """Return the minimum over each group's members, (B, N, R) to (B, K, R); infinity if it is empty."""
+        """Return the minimum (B, K, R) of ``values`` (B, N, R) over each group's members.
+
+        An empty group gets infinity.
+        """
         if self.single:
             contiguous = np.ascontiguousarray(values.transpose(0, 2, 1))  # (B, R, N) reduces far faster
             return contiguous.min(axis=2)[:, None]
@@ -164,15 +169,17 @@ class Groups:
         return least
 
     def equal_share(self, capacity: FloatArray, present: FloatArray | None = None) -> FloatArray:
-        """Return each agent's fair share: the minimum, over its groups, of capacity divided by members.
+        """Return each agent's fair share: the smallest capacity per member among the agent's groups.
+
+        Members without access to a resource are left out when that resource is divided.
 
         Args:
-            capacity: (B, K, R), infinite where a group does not bind.
-            present: (B, N) 0/1, the agents that count; None counts every member. Members without access to a
-                resource never count for it.
+            capacity: (B, K, R), infinite where a group has no limit.
+            present: (B, N) 0/1, the agents among which the capacity is divided; None means all members.
 
         Returns:
-            (B, N, R), or (B, 1, R) with `single`; infinity for an agent in no group.
+            The shares (B, N, R), or (B, 1, R) if a single group contains all agents. An agent in no group
+            gets infinity.
         """
         if present is None:
             return self.min_over_groups(capacity / np.maximum(self.sizes, 1.0))
@@ -193,7 +200,7 @@ def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
 def _groups_by_slot(
     pair_groups: IndexArray, pair_agents: IndexArray, per_agent: NDArray[Any]
 ) -> tuple[tuple[IndexArray | slice, IndexArray], ...]:
-    """Return one pair of index arrays per slot g: the agents that have a g-th group, and that group."""
+    """Return two index arrays for each g: the agents in more than g groups, and each agent's g-th group."""
     groups = pair_groups[np.argsort(pair_agents, kind="stable")]  # (P,) by agent
     first = np.cumsum(per_agent) - per_agent  # (N,)
     columns: list[tuple[IndexArray | slice, IndexArray]] = []

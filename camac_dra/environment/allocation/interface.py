@@ -29,20 +29,28 @@ WEIGHTS = (1e-100, 1e100)
 
 
 class Mechanism(Protocol):
-    """A function from requests to grants, for arrays that are already validated.
+    """A function that turns requests into grants, without validating its arguments.
 
-    Every mechanism is pure (`weighted_random` draws from `rng`), leaves its arguments alone, and returns
-    grants of the shape of `requests` which are within [0, request], or [0, most], and within every capacity
-    to a relative 1e-9. It validates nothing: amounts must be 0 or from 1e-150 to 1e150 (capacity may be
-    infinite) and 0 where `groups.access` is 0, weights positive. Each mechanism ignores the keyword arguments
-    that it does not need.
+    Every mechanism guarantees the following:
+
+    - It is a pure function, except that `weighted_random` draws from `rng`.
+    - It does not modify its arguments, and ignores the keyword arguments that it does not need.
+    - The grants have the shape of `requests`.
+    - Each grant is between 0 and the request. For `highest_bid`, the upper limit is `most` instead.
+    - The grants fit every capacity, within a relative tolerance of 1e-9.
+
+    The caller must ensure the following:
+
+    - Requests and capacities are 0 or between 1e-150 and 1e150. Capacities may also be infinite.
+    - Requests are 0 wherever `groups.access` is 0.
+    - Weights are positive.
 
     Args:
         requests: (B, N, R).
         capacity: (B, K, R) or (1, K, R).
         groups: K groups of N agents.
         weights, order: (B, N); by default, equal weights and the order of the agent indices.
-        rng: for `weighted_random`.
+        rng: the random generator for `weighted_random`.
         most: (B, N, R) the maximum requests, which `highest_bid` grants in full to the winners.
     """
 
@@ -97,7 +105,11 @@ def get_mechanism(strategy: str | Callable[..., Any]) -> Mechanism:
 
 
 def is_deterministic(strategy: str | Callable[..., Any]) -> bool:
-    """Return whether equal arguments give equal grants; raise `AllocationError` for an unknown name."""
+    """Return whether a mechanism always gives the same grants for the same arguments.
+
+    Raises:
+        AllocationError: the mechanism's name is unknown.
+    """
     get_mechanism(strategy)
     return strategy != "weighted_random"
 
@@ -114,8 +126,8 @@ def allocate(
 ) -> FloatArray:
     """Allocate capacity to requests with the given strategy, and return the grants.
 
-    The result is within [0, request], and within every group's capacity to a relative 1e-9; no argument is
-    changed. Amounts below 1e-150 count as zero.
+    Each grant is between 0 and the request. The grants fit every group's capacity, within a relative
+    tolerance of 1e-9. The arguments are not modified. Amounts below 1e-150 count as zero.
 
     Args:
         requests: (N, R) or (B, N, R), finite and not negative.
@@ -124,7 +136,8 @@ def allocate(
         weights: (N,) or (B, N), positive; all 1 by default.
         membership: (K, N), 0 or 1; by default, a single group. An agent in no group is unconstrained.
         access: (N, R), 0 or 1: without access an agent is granted nothing; by default, all have access.
-        order: (N,) or (B, N), arrival ranks, lowest first; equal ranks share. By default the agent's index.
+        order: (N,) or (B, N), arrival ranks, served lowest first. Agents of equal rank share the capacity. By
+            default, an agent's rank is its index.
         rng: a random generator; required for `weighted_random`.
 
     Raises:
@@ -161,7 +174,10 @@ def _check_numbers(
     shapes: Sequence[tuple[int, ...]],
     infinite: bool = False,
 ) -> FloatArray:
-    """Validate an array's shape and its range from ``low`` to ``high``; ``infinite`` also allows inf."""
+    """Check that an array has one of the ``shapes``, and values between ``low`` and ``high``.
+
+    If ``infinite`` is true, positive infinity is also allowed.
+    """
     values = check_array(name, value, AllocationError)
     if values.shape not in shapes:
         expected = " or ".join(map(str, shapes))

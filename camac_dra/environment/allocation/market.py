@@ -1,10 +1,11 @@
 """A uniform-price market: agents bid a quantity at each of a few prices, and all pay the clearing price.
 
-A group's total demand falls with the price. At the price where it equals the capacity, each member takes the
-quantity that it bid. All bids are interpolated in the same way between two prices, so the quantities add up
-to the capacity exactly. An agent in several groups pays the sum of their prices.
+A group's total demand falls as the price rises. The clearing price is the price at which total demand equals
+the group's capacity. Each member receives the quantity that it bid at that price. Between two grid prices,
+all bids are interpolated in the same way, so the quantities add up to the capacity exactly. An agent in
+several groups pays the sum of those groups' prices.
 
-Axes: ... any, B environments, N agents, K capacity groups, P prices, R resources.
+Axes: B environments, N agents, K capacity groups, P prices, R resources; ``...`` stands for any leading axes.
 """
 
 from __future__ import annotations
@@ -98,11 +99,14 @@ class Clearing:
     def taken(
         self, demand: FloatArray, total: FloatArray, capacity: FloatArray, prices: FloatArray = PRICES
     ) -> tuple[FloatArray, FloatArray]:
-        """Return the cleared quantities (B, N, R), which fit every capacity, and the level (B, N or 1, R).
+        """Clear the market; return the agents' quantities (B, N, R) and clearing prices (B, N or 1, R).
+
+        The quantities fit every capacity. Each clearing price is a fractional index into ``prices``.
 
         Args:
             demand: (B, N, P, R) each agent's demand at each price, non-increasing.
-            total: (B, C, P, R) each class's total demand, which may include other agents.
+            total: (B, C, P, R) the total demand of each class (agents that belong to the same groups). It
+                may include agents that are not in ``demand``.
             capacity: (B or 1, K, R).
             prices: (P,) ascending from 0. With a single price, all requests are scaled down in proportion.
         """
@@ -150,10 +154,10 @@ def _class_price_levels(
 
 
 def demand_curves(shares: FloatArray, max_request: FloatArray, pending: FloatArray) -> FloatArray:
-    """Convert bids in ``shares`` of the ``pending`` demand (B, N, R) to demand curves (B, N, P, R).
+    """Convert bids, given as fractions ``shares`` of the pending demand, to demand curves (B, N, P, R).
 
-    Demand is clipped to ``max_request`` (B, N, R). If serving one unit takes several units of capacity, its
-    price is multiplied accordingly.
+    ``pending`` and ``max_request`` are (B, N, R), and the curves are clipped to ``max_request``. If serving
+    one unit of demand takes k units of capacity, each bid is read at k times the price of capacity.
     """
     needed = capacity_per_served_unit(max_request, pending)
     if shares.shape[2] > 1 and (needed > 1.0).any():
@@ -181,8 +185,8 @@ def clear_market(
 ) -> tuple[FloatArray, FloatArray]:
     """Clear the market; return the quantities (B, N, R) and the premium per unit (B, N or 1, R).
 
-    The quantities fit every capacity. The premium is paid on top of the tariff, in units of the mean agent
-    weight.
+    The quantities fit every capacity. The premium is the clearing price, which agents pay on top of the
+    resource's base price. It is expressed as a multiple of the mean agent weight.
 
     Args:
         demand: (B, N, P, R) each agent's demand at each of ``prices``, non-increasing.
@@ -196,14 +200,18 @@ def clear_market(
 
 
 def price_at(level: FloatArray) -> FloatArray:
-    """Convert a level from `clearing_level` to the premium above the tariff, in units of the mean weight."""
+    """Convert a fractional index into `PRICES` to the premium that is paid on top of the base price.
+
+    The premium is expressed as a multiple of the mean agent weight.
+    """
     return np.interp(level, np.arange(len(PRICES)), PRICES)
 
 
 def interpolate_at_length(values: FloatArray, length: FloatArray) -> FloatArray:
-    """Interpolate values (..., L) for queue lengths 0, 1, 2, ... linearly at any ``length`` (..., M).
+    """Linearly interpolate a table of ``values`` at the fractional queue lengths ``length`` (..., M).
 
-    Lengths beyond the table get its last value.
+    ``values`` (..., L) has one entry for each queue length 0, 1, 2, and so on. Lengths beyond the end of the
+    table get the last entry.
     """
     low = np.clip(length.astype(np.intp), 0, values.shape[-1] - 2)
     part = np.minimum(length - low, 1.0)

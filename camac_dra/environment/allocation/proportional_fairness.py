@@ -1,9 +1,11 @@
 """Proportional fairness: the grants that maximise the sum of weight * log(grant), per resource.
 
-Kelly, Maulloo and Tan, Rate control for communication networks (1998). If the groups are nested or disjoint,
-such as racks in a pool, this is weighted max-min fairness. Otherwise a primal-dual interior-point method
-(Boyd and Vandenberghe, Convex Optimization, 2004, section 11.7) identifies the binding limits, and Newton's
-method then solves for their prices, for many environments and resources at once.
+See Kelly, Maulloo and Tan, Rate control for communication networks (1998).
+
+If the groups are nested or disjoint, such as racks in a pool, the result equals weighted max-min fairness.
+If groups partly overlap, a primal-dual interior-point method first identifies the binding capacity limits
+(Boyd and Vandenberghe, Convex Optimization, 2004, section 11.7). Newton's method then finds the dual prices
+of those limits. Many environments and resources are solved in one batch.
 """
 
 from __future__ import annotations
@@ -35,11 +37,12 @@ _BATCH_CELLS = 4_000_000  # limits the memory of one batch of problems
 def proportional_fair(
     requests: FloatArray, capacity: FloatArray, groups: Groups, *, weights: FloatArray | None = None, **_: Any
 ) -> FloatArray:
-    """Maximise the sum of weight * log(grant) per resource.
+    """Return the grants that maximise the sum of weight * log(grant), separately for each resource.
 
-    Members of a group with zero capacity get nothing. The result is exact to about 1e-12 of the requests. If
-    groups partly overlap, each of about ten iterations solves a dense K * K system per environment and
-    resource, so keep K under a thousand.
+    Members of a group with zero capacity get nothing. The error is about 1e-12 relative to the requests.
+
+    If groups partly overlap, keep the number of groups K under a thousand. The solver then takes about ten
+    iterations, and each iteration solves a dense K * K system per environment and resource.
     """
     overlaps = _overlaps(groups)
     if overlaps is None:  # dual prices: 1 / level of a full group, minus that of its enclosing group
@@ -71,9 +74,10 @@ def proportional_fair(
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Programme:
-    """P problems: maximise the sum of weights * log(share), subject to share <= 1 and load(share) <= 1.
+    """A batch of P proportional fairness problems.
 
-    Shares are relative to each agent's request, and loads to each group's capacity.
+    Each problem maximises the sum of weight * log(share), subject to share <= 1 and load <= 1. A share is the
+    fraction of an agent's request that is granted. A load is the fraction of a group's capacity that is used.
     """
 
     groups: Groups
@@ -88,7 +92,7 @@ class _Programme:
         return self.groups.load((self.requests * shares)[:, :, None])[:, :, 0] * self.per_capacity
 
     def cost(self, prices: FloatArray) -> FloatArray:
-        """Return the cost of each agent's full request: (P, K) gives (P, N)."""
+        """Return the cost (P, N) of each agent's full request at the groups' dual ``prices`` (P, K)."""
         return self.requests * self.groups.sum_over_groups((prices * self.per_capacity)[:, :, None])[:, :, 0]
 
     def system(self, sensitivity: FloatArray) -> FloatArray:
@@ -102,7 +106,7 @@ class _Programme:
         return matrix * per_capacity[:, :, None] * per_capacity[:, None, :]
 
     def solve(self) -> FloatArray:
-        """Return the optimal shares (P, N) of all problems; entries of excluded agents are undefined."""
+        """Return the optimal shares (P, N) of all problems; entries where ``live`` is False are undefined."""
         point = self.start()
         shares = point.share  # (P, N)
         exact = np.zeros(len(self.live), dtype=np.bool_)  # (P,)
@@ -160,7 +164,7 @@ class _Programme:
             point.all += length[:, None] * move.all
 
     def polish(self, point: _Point) -> tuple[FloatArray, NDArray[np.bool_]]:
-        """Solve for the prices of the active groups; return shares (P, N) and a convergence mask (P,)."""
+        """Refine the binding groups' dual prices; return the shares (P, N) and a convergence mask (P,)."""
         scale = self.weights.sum(axis=1, keepdims=True)  # (P, 1)
         price = np.where(point.price > point.room * scale, point.price, 0.0)  # (P, K)
         for _ in range(_NEWTON_STEPS):
@@ -179,7 +183,7 @@ class _Programme:
 
     @staticmethod
     def solve_linear(system: FloatArray, diagonal: FloatArray | float, rhs: FloatArray) -> NDArray[Any]:
-        """Solve (system + diagonal) @ x = wanted for x (P, K)."""
+        """Solve (system + diagonal) @ x = rhs for x (P, K)."""
         entries = np.einsum("pkk->pk", system)
         entries += diagonal + _RIDGE * entries + _TINY
         return np.linalg.solve(system, rhs[:, :, None])[:, :, 0]

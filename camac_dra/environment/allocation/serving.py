@@ -1,4 +1,4 @@
-"""Mechanisms that serve agents in rank order, each rank from the capacity that earlier ranks left.
+"""Mechanisms that serve agents in rank order; each rank gets the capacity left over by earlier ranks.
 
 Agents of equal rank share the remaining capacity in proportion to their requests.
 """
@@ -24,7 +24,7 @@ _MAX_DENSE_AGENTS = 64
 def priority(
     requests: FloatArray, capacity: FloatArray, groups: Groups, *, weights: FloatArray | None = None, **_: Any
 ) -> FloatArray:
-    """Serve the highest weight first; equal weights share in proportion to their requests."""
+    """Serve agents by descending weight; agents of equal weight share in proportion to their requests."""
     ranks = np.zeros(requests.shape[:2]) if weights is None else -weights  # (B, N)
     return _serve(requests, capacity, groups, ranks)
 
@@ -32,7 +32,10 @@ def priority(
 def first_come(
     requests: FloatArray, capacity: FloatArray, groups: Groups, *, order: FloatArray | None = None, **_: Any
 ) -> FloatArray:
-    """Serve the lowest arrival rank first, equal ranks in proportion; without `order`, by agent index."""
+    """Serve agents by ascending arrival rank ``order``, which defaults to the agent index.
+
+    Agents of equal rank share the remaining capacity in proportion to their requests.
+    """
     ranks = np.broadcast_to(np.arange(requests.shape[1], dtype=np.float64), requests.shape[:2])  # (B, N)
     return _serve(requests, capacity, groups, ranks if order is None else order)
 
@@ -84,9 +87,9 @@ def highest_bid(
 ) -> FloatArray:
     """Run an all-or-nothing auction in which each request is a bid.
 
-    The bid is the request as a share of the agent's maximum request `most` (B, N, R), and a winner is granted
-    that maximum. Ties are broken by `order`, as in `whole`. Without `most`, the bid is the size of the
-    request, and a winner is granted its request.
+    If the maximum requests `most` (B, N, R) are given, an agent's bid is its request divided by its maximum
+    request, and a winner is granted its maximum request. Without `most`, the bid is the size of the request,
+    and a winner is granted its request. Ties go to the lowest arrival rank in `order`, then the lowest index.
     """
     scale = requests.max(axis=1, keepdims=True) if most is None else most
     parts = np.divide(requests, scale, out=np.zeros_like(requests), where=scale > 0.0)
@@ -139,10 +142,10 @@ def weighted_random(
 
 
 def lottery(rng: np.random.Generator, shape: tuple[int, ...], weights: FloatArray | None) -> FloatArray:
-    """Draw an order (B, N) by weighted sampling without replacement.
+    """Draw a random service order by weighted sampling without replacement; return its sort keys (B, N).
 
-    It takes B * N exponential variates, divided by the weights and sorted (Efraimidis and Spirakis, Weighted
-    random sampling with a reservoir, 2006).
+    Each key is an exponential variate divided by the agent's weight, and the lowest key is served first
+    (Efraimidis and Spirakis, Weighted random sampling with a reservoir, 2006).
     """
     tickets = rng.exponential(size=shape)
     return tickets if weights is None else tickets / weights
@@ -151,10 +154,11 @@ def lottery(rng: np.random.Generator, shape: tuple[int, ...], weights: FloatArra
 def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: FloatArray) -> FloatArray:
     """Serve agents by ascending `ranks` (B, N).
 
-    If groups overlap, the amount that an earlier agent takes depends on its position in its other groups.
-    Overestimating the earlier agents' amounts gives a lower bound on the grants, and underestimating them
-    gives an upper bound. Alternating between the two fixes at least one rank per iteration, and usually all
-    ranks that depend on one full group.
+    If groups overlap, the grants are found by iteration, because the capacity that an agent uses in one group
+    depends on how much its other groups can give it. Overestimating the usage of earlier agents gives a lower
+    bound on the grants, and underestimating that usage gives an upper bound. The loop computes each bound
+    from the other until they agree. Each iteration determines the final grants of at least one more rank, and
+    usually of all ranks that are limited by the same full group.
     """
     if groups.single and groups.num_agents <= _MAX_DENSE_AGENTS:
         return _serve_few(requests, capacity, ranks)
@@ -170,7 +174,7 @@ def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: Fl
 
 
 def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) -> FloatArray:
-    """Serve a single group by comparing all pairs of agents, which beats sorting for few agents."""
+    """Serve a single group by comparing all pairs of agents, which is faster than sorting in small groups."""
     own = ranks[:, :, None]  # (B, N, 1)
     others = ranks[:, None, :]  # (B, 1, N)
     taken = (others < own).astype(np.float64) @ requests  # (B, N, R)
@@ -180,16 +184,19 @@ def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) ->
 
 
 class _ServiceQueue:
-    """The P (group, member) pairs of all environments, sorted by environment, group and rank.
+    """A list with one entry per (group, member) pair and environment, in the order of service.
+
+    Each of the B environments has P pairs. The entries are sorted by environment, group and rank.
 
     Attributes:
         agent: (B * P,) each entry's row in an array of amounts (B * N, R).
         ahead: (B * P,) position of the last entry of the previous rank in the same group; 0 if there is none.
         leads: (B * P,) whether the entry has the first rank in its group.
-        by_agent: (B * P,) the positions, sorted by agent.
-        served: the rows of the agents that have entries, and where their entries begin in `by_agent`.
+        by_agent: (B * P,) the positions of the entries, sorted by agent.
+        served: two arrays: the row of each agent that is in a group, and the index in `by_agent` at which
+            that agent's entries begin.
         limits: (B * P, R) the capacity of each entry's group.
-        requested: (B * P, R) the total request of each entry's rank within its group.
+        requested: (B * P, R) the total request of all entries with the same group and rank as this entry.
     """
 
     def __init__(self, requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: FloatArray) -> None:

@@ -1,7 +1,8 @@
 """Pooling of interchangeable agents into one queue per class, to shrink the planning problem.
 
-Pooling is exact for agents with equal deadline, weight and groups and no individual limits: a pooled queue
-is served oldest first, and work that arrived in the same step is served in proportion.
+Agents are interchangeable if they have the same deadline, weight and groups, and have no individual limits.
+Pooling such agents does not change the optimum. A pooled queue is served oldest first. Among work that
+arrived in the same step, each agent is served in proportion to its arrivals.
 
 Axes: T steps, B parallel environments, N agents, C classes of agents, R resources, K capacity groups.
 """
@@ -18,7 +19,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True)
 class AgentClasses:
-    """A partition of the agents into interchangeable classes, with each class's deadline and constraints."""
+    """A partition into classes of interchangeable agents, with each class's deadline and constraints."""
 
     index: np.ndarray  # (N,) class of each agent
     members: np.ndarray  # (C, N) 0/1
@@ -34,9 +35,10 @@ class AgentClasses:
         patience: np.ndarray | None,
         weights: np.ndarray,
     ) -> AgentClasses:
-        """Group the agents with equal deadlines ``patience`` (N,), ``weights`` (B, N) and constraints.
+        """Put agents into the same class if they have equal deadlines, weights and constraints.
 
-        If pooling would change the optimum, each agent gets a class to itself.
+        ``patience`` (N,) holds the deadlines, and ``weights`` is (B, N). If pooling would change the optimum,
+        each agent gets a class to itself.
         """
         agents = weights.shape[1]
         traits = [weights, constraints.membership]

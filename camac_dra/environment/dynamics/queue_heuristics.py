@@ -1,4 +1,6 @@
-"""Baselines for queues with deadlines: service orders and quota policies, also used by ``plan``.
+"""Baseline policies for queues with deadlines: service orders and team quotas.
+
+The ``plan`` command also uses these policies.
 
 Axes: B parallel environments, N agents, R resources, K capacity groups, P steps of the longest deadline,
 L priority ranks.
@@ -25,7 +27,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class LeastSlack(Heuristic):
-    """Serves work from one shared pool, least slack first, until the capacity is used up."""
+    """Serves work from one shared pool, nearest deadline first, until the capacity is used up."""
 
     name = "least_slack"
     description = "one pool, urgent work first"
@@ -34,7 +36,7 @@ class LeastSlack(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Return the unmet requirement if the problem has no deadlines, otherwise None."""
+        """Return an error message if the problem has no deadlines, otherwise None."""
         return None if problem.patience is not None else "needs environment.patience"
 
     def begin(self, env: VectorEnvironment) -> None:
@@ -65,7 +67,8 @@ class LeastSlack(Heuristic):
     def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
         """Return each agent's allocation (B, N) of a resource.
 
-        ``demand_by_rank`` (B, N, L + 1) is each agent's total demand in the top 0, 1, ... priority ranks.
+        ``demand_by_rank`` (B, N, L + 1) is cumulative: entry k is the agent's demand in the first k priority
+        ranks.
         """
         return _serve_in_order(self._pools, demand_by_rank, env.state.capacity[:, :, resource])
 
@@ -94,7 +97,7 @@ class FixedQuotas(LeastSlack):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Return the unmet requirement if the problem has no quota groups or deadlines, otherwise None."""
+        """Return an error message if the problem is missing team quotas or deadlines, otherwise None."""
         if not problem.lent_groups:
             return "needs team quotas. Define them in environment.constraints.groups, with lent: true"
         return super().lacks(problem)

@@ -1,4 +1,4 @@
-"""Lookahead planning: converts the allocation problem to a `QueueProgram` and its solution to grants.
+"""Lookahead planning: builds a linear programme (`QueueProgram`), and converts its solution to grants.
 
 Used by the oracle, which knows the future, and by planners that rely on forecasts.
 
@@ -49,13 +49,15 @@ class Outlook:
 class Planner:
     """Computes optimal plans for a subset of agents and resources over a fixed number of periods.
 
-    Demand is planned in bundles. A bundle holds one resource, or all resources with ``leontief`` coupling.
-    The latter is exact if each agent's demand has fixed proportions and no queue overflows.
+    Each resource is normally planned separately. With ``leontief`` coupling, all of an agent's resources are
+    planned as one bundle. Planning in bundles is exact if each agent demands its resources in fixed
+    proportions and no queue overflows.
 
     Attributes:
         agents, resources: indices (N,) and (R,) of the planned agents and resources (one resource or all).
-        groups: indices (K,) of the groups that contain these agents; `Outlook.capacity` refers to them.
-        copies: number of environments planned together; N and K are multiplied by it.
+        groups: indices (K,) of the groups that contain these agents; `Outlook.capacity` has one entry for
+            each of these groups.
+        copies: number of environments planned together; the N and K axes grow by this factor.
     """
 
     def __init__(
@@ -137,7 +139,7 @@ class Planner:
 
 
 def _min_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
-    """Return the minimum of limit / part over the last axis, treating a zero part as infinity."""
+    """Return the minimum of limit / part over the last axis; the ratio is infinite where part is zero."""
     shape = np.broadcast_shapes(limit.shape, part.shape)
     return np.divide(limit, part, out=np.full(shape, np.inf), where=part > 0.0).min(axis=-1)
 
@@ -147,7 +149,8 @@ def independent_parts(
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Yield independent subproblems as pairs of agent indices (N,) and resource indices (R,).
 
-    Agents are coupled by binding groups, marked in ``binds`` (K, R); resources are coupled by bundles.
+    Agents stay in the same subproblem if they share a capacity limit; ``binds`` (K, R) marks the groups that
+    have a limit. With ``leontief`` coupling, all resources stay in the same subproblem.
     """
     all_resources = np.arange(config.num_resources)
     for resources in [all_resources] if config.coupling == "leontief" else all_resources[:, None]:
@@ -170,12 +173,12 @@ def best_plan(
 ) -> Plan:
     """Return the optimal plan for agents with ``weights`` (B, N), given all ``draws`` in advance.
 
-    ``most_waiting`` (T, B, N, R) limits the backlog to work that has not reached its deadline; None means no
+    ``max_waiting`` (T, B, N, R) limits the backlog to work that has not reached its deadline; None means no
     deadlines. With a ``leftover_price`` (B, R), the final backlog counts as served at that price.
 
-    The result is a certified upper bound on the reward of any policy. It has one relaxation: the planner may
-    drop demand before a queue is full, which saves the holding cost of work that would be lost later. If no
-    demand is lost, the bound is the exact optimum.
+    The plan includes a certified upper bound on the reward of any policy. The bound can exceed the true
+    optimum for one reason: the planner may drop demand before a queue is full, and so avoid the holding cost
+    of work that would be lost later. If no demand is lost, the bound is the exact optimum.
 
     Raises:
         OutOfTimeError: the current time limit is exceeded.
@@ -224,9 +227,9 @@ def _stack_steps(steps: list[np.ndarray], num_envs: int) -> np.ndarray:
 
 
 def _check_fixed_proportions(config: EnvironmentConfig, arrivals: np.ndarray) -> None:
-    """Raise `OracleError` if the resource proportions of pending demand can vary.
+    """Raise `OracleError` if the mix of resources in an agent's pending demand can vary over time.
 
-    The served fraction would then multiply another variable, making the problem nonlinear.
+    With a varying mix, the amount served is a product of two variables, so the problem is not linear.
     """
     if config.backlog_limit is not None:
         raise OracleError(

@@ -1,14 +1,17 @@
 """A sparse linear programme for serving queues from shared pools over several periods.
 
-The variables are the end-of-period backlog ``b`` and the lost demand ``l``. With ``p`` the previous backlog
-plus the arrivals, the service is ``s = p - b - l``. This eliminates the balance equations and the service
-variables, which makes HiGHS four times as fast.
+The variables are the end-of-period backlog ``b`` and the lost demand ``l``. The amount served is
+``s = p - b - l``, where ``p`` is the previous backlog plus the arrivals. Substituting this expression removes
+the balance equations and the service variables, which makes the HiGHS solver four times as fast.
 
-Unlike the plant, the programme may drop demand before a queue is full. Its optimum is therefore an upper
-bound, which can exceed the plant's by the holding cost of demand that is lost anyway. A linear cut tightens
-the bound: the plant loses part of the arrivals ``a`` only if the queue is full, so ``l <= a * b / limit``.
+The programme may drop demand before a queue is full, which the real system cannot do. The programme's optimum
+is therefore an upper bound on the real optimum. The two can differ by the holding cost of demand that is
+eventually lost. The extra constraint ``l <= a * b / limit`` tightens the bound, where ``a`` is the arrivals
+and ``limit`` is the maximum backlog. This constraint is valid because the real system loses arrivals only
+when the queue is full.
 
-Axes, always in this order: T periods, Q queues; P pairs of a pool and a queue that draws on it, M pools.
+Axes, always in this order: T periods, Q queues, P (pool, queue) pairs, M pools. Each pair links a queue to a
+pool that serves it.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ _ROUNDING = 1e-9
 
 @dataclass(frozen=True, slots=True)
 class QueueData:
-    """Inputs of the programme for T periods; each queue may use its own unit."""
+    """Inputs of the linear programme for T periods; each queue may measure its demand in a different unit."""
 
     arrivals: np.ndarray  # (T, Q) the first period includes the initial backlog
     worth: np.ndarray  # (T, Q) value of a served unit, less its price
@@ -88,7 +91,7 @@ class QueueProgram:
         return sparse.vstack(matrices, format="csr"), np.concatenate(rights)
 
     def _pool_usage(self, data: QueueData) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return the usage matrix (rows, cells) and the capacities (rows,) of the finite pools."""
+        """Return the usage matrix (rows, T * Q) and capacities (rows,) of the pools with finite capacity."""
         periods, queues = self._shape
         pools = data.capacity.shape[1]
         period = np.arange(periods)[:, None]
@@ -101,9 +104,11 @@ class QueueProgram:
         return load[binds], capacity[binds]
 
     def _loss_cuts(self, data: QueueData, max_loss: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return the constraints ``l <= a * b / limit`` for cells with possible losses and a limit > 0.
+        """Return the constraints ``loss <= arrivals * backlog / limit``, which tighten the upper bound.
 
-        If a limit decreases, the loss can exceed the arrivals; the maximum loss then replaces ``a``.
+        There is one constraint for each period and queue that can lose demand and has a positive backlog
+        limit. If the limit decreases between periods, the loss can exceed the arrivals. The constraint then
+        uses ``max_loss`` in place of the arrivals.
         """
         arrivals = data.arrivals.ravel()
         limit = data.backlog_limit.ravel()
@@ -116,7 +121,7 @@ class QueueProgram:
         return matrix, np.zeros(len(cells))
 
     def _upper_bounds(self, data: QueueData) -> np.ndarray:
-        """Return upper bounds (2 cells,) on the backlog and loss variables, reached if nothing is served."""
+        """Return upper bounds (2 * T * Q,) on the backlog and loss: their values if nothing is served."""
         waits = np.zeros(self._shape)
         lost = np.zeros(self._shape)
         pending = np.zeros(self._shape[1])  # (Q,)
@@ -134,7 +139,8 @@ def _minimise(
     """Minimise ``cost x`` subject to ``matrix x <= right, 0 <= x <= upper``.
 
     Returns the solution and a certified lower bound on its cost. By weak duality, any vector of multipliers
-    gives such a bound, so it holds up to rounding even if the solver is inaccurate.
+    gives a lower bound. The bound is therefore valid even if the solver is inaccurate, apart from rounding
+    errors.
     """
     free = np.flatnonzero(upper > 0.0)
     x = np.zeros(len(upper))

@@ -38,8 +38,9 @@ class CostUnit:
 class Queues(Dynamics):
     """Queues of divisible demand. Subclasses define the arrivals, prices and agent presence.
 
-    With ``leontief`` coupling, the same fraction of all of an agent's resources is served, set by the
-    scarcest one. With ``environment.patience``, queues are served oldest first and expired demand is lost.
+    With ``leontief`` coupling, an agent is served the same fraction of its demand for every resource. The
+    agent's scarcest resource determines that fraction. If ``environment.patience`` sets deadlines, queues are
+    served oldest first, and demand that misses its deadline is lost.
 
     Attributes:
         step_seconds: duration of a step; None if unknown.
@@ -47,7 +48,7 @@ class Queues(Dynamics):
         timezone: time zone of `clock`; None if the data do not specify one.
         trace_length: length in steps of the trace that episodes are taken from; None without a trace.
         cost_unit: the unit in which costs are reported.
-        assumptions: sentences for reports that state which parts of the problem are real or assumed.
+        assumptions: sentences that tell a report's reader which inputs are real data and which are assumed.
     """
 
     has_patience = True
@@ -96,7 +97,8 @@ class Queues(Dynamics):
     def offer(self, world: World, draw: Draw) -> Offer:
         """Return the step's offer: each agent may request enough to serve its pending demand.
 
-        The maximum request compensates for yield losses, and is capped at the agent's limit.
+        If only a fraction of a grant is usable (the yield), the maximum request is raised to compensate. The
+        maximum request never exceeds the agent's limit.
         """
         pending = world["waiting"] + draw.arrivals
         max_request = pending if draw.service_yield is None else pending / draw.service_yield
@@ -131,7 +133,7 @@ class Queues(Dynamics):
         return {"waiting": waiting, **after}, Outcome(draw.arrivals, served, waiting, lost, draw.leaving)
 
     def useful(self, draw: Draw, requests: np.ndarray) -> np.ndarray | None:
-        """Return the requests net of yield losses, or None if resources are coupled."""
+        """Return the demand that the requests would serve if granted; None with ``leontief`` coupling."""
         if self._leontief:
             return None
         return requests if draw.service_yield is None else requests * draw.service_yield
@@ -139,7 +141,9 @@ class Queues(Dynamics):
     def plan(
         self, weights: np.ndarray, draws: Sequence[Draw], leftover_price: np.ndarray | None = None
     ) -> Plan:
-        """Solve a sparse linear programme for the optimal plan, pooling agents if there is a price trace.
+        """Compute the optimal plan by solving a sparse linear programme.
+
+        If prices come from a trace, interchangeable agents are first merged to make the programme smaller.
 
         With a ``leftover_price`` (B, R), work that still waits at the end counts as served at that price.
         """

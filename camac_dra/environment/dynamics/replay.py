@@ -31,8 +31,10 @@ class ReplayDynamics(Queues):
 
     With ``order: random``, an episode starts at any step that leaves room for a full episode. With
     ``sequential``, the windows are consecutive and do not overlap: episode e of environment b uses window
-    ``e * B + b``. The sequence restarts after seeding and when the windows run out. The step after the end of
-    the trace is only observed; it has no arrivals and keeps the last prices and capacities.
+    ``e * B + b``. The sequence of windows restarts after seeding and when the windows run out.
+
+    An episode's final observation may fall one step past the end of the trace. That step has no arrivals, and
+    repeats the last recorded prices and capacities.
 
     Attributes:
         starts: (B,) trace steps at which the running episodes began.
@@ -172,8 +174,9 @@ class ReplayDynamics(Queues):
     ) -> np.ndarray:
         """Load a table (S + 1, R) from a file with the columns timestamp, resource_type and ``column``.
 
-        The last row is repeated. ``default`` (1, R) is used for resources missing from the file, and for all
-        resources if there is no file.
+        The table has a row for each of the S timestamps, plus a copy of the last row for the final
+        observation. ``default`` (1, R) is used for resources missing from the file, and for all resources if
+        there is no file.
 
         Raises:
             TraceError: the file is malformed, names an unknown resource, has a duplicate entry, or lacks a
@@ -202,10 +205,10 @@ class ReplayDynamics(Queues):
 def _pivot(
     trace: Trace, column: str, cell_of: Callable[[Trace], np.ndarray], width: int
 ) -> tuple[pd.Index, np.ndarray]:
-    """Pivot one column of a trace; return the S sorted timestamps and a table (S, width), NaN if missing.
+    """Pivot one column of a trace; return the S sorted timestamps and a table (S, width).
 
-    ``cell_of`` maps J trace rows to their column indices (J,) in the table. Memory use depends only on the
-    size of the table.
+    Missing entries are NaN. ``cell_of`` maps J rows of the trace to their column indices (J,) in the table.
+    The trace is read in chunks, so memory use depends only on the size of the table.
     """
     times = _timestamps(trace)
     table = np.full((len(times), width), np.nan)
@@ -231,8 +234,8 @@ def _timestamps(trace: Trace) -> pd.Index:
 def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
     """Return the sine and cosine of the time of day (S + 1, 2), including one step past the end.
 
-    A day lasts ``day_length`` steps, counted from the first timestamp. If that is None, date timestamps use
-    the local day and numeric timestamps give zeros.
+    A day lasts ``day_length`` steps, counted from the first timestamp. If ``day_length`` is None, the result
+    is based on the local time of day for date timestamps, and is zero for numeric timestamps.
     """
     steps = np.arange(len(times) + 1.0)
     if day_length is not None:

@@ -1,4 +1,7 @@
-"""Synthetic dynamics: a daily cycle with noise and bursts, time-of-use price, outages, churn."""
+"""Synthetic dynamics: daily demand cycles with noise and bursts, time-of-use prices and outages.
+
+Agents may also leave and rejoin during an episode.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,11 @@ _CHUNK_CELLS = 1 << 16
 class SyntheticDynamics(Queues):
     """Generates demand as ``load * fair_share * base * day * noise * burst / E[burst]``.
 
-    See `SyntheticConfig` for the terms. ``base`` is Dirichlet over the agents (times N), drawn per episode
-    and resource. ``day`` has one phase per episode plus one per agent. ``noise`` and ``burst`` are drawn per
-    agent and step, and apply to all of the agent's resources.
+    ``load`` sets the mean demand as a multiple of the agent's ``fair_share``. ``base`` distributes demand
+    over the N agents: it is N times a Dirichlet sample, drawn per episode and resource. ``day`` is a daily
+    sine wave, whose phase is a random value for the episode plus a random offset for each agent. ``noise``
+    and ``burst`` are drawn per agent and step, and apply to all of the agent's resources. `SyntheticConfig`
+    holds the parameters of these factors.
     """
 
     settings: SyntheticConfig

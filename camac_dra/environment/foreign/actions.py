@@ -21,7 +21,8 @@ _TOLERANCE = 1e-3  # allowed difference between an agent's bound and the common 
 def common_box(boxes: Sequence[spaces.Box]) -> spaces.Box | None:
     """Return the one-dimensional float32 Box with the same bounds as all the given spaces.
 
-    Return None if the spaces differ, or if float32 cannot span or resolve their range.
+    Return None if the spaces differ, if their range overflows float32, or if rounding to float32 would shift
+    a bound noticeably.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         if any(space != boxes[0] for space in boxes):
@@ -48,7 +49,7 @@ def _float_bounds(space: spaces.Box) -> tuple[np.ndarray, np.ndarray]:
 def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) -> list[Any]:
     """Return actions (B,) or (B, D) of the ``common`` space as B values of an agent's own ``space``.
 
-    With ``unit_scale``, continuous actions from -1 to 1 span the agent's bounds.
+    With ``unit_scale``, continuous actions are rescaled from [-1, 1] to the agent's bounds.
     """
     if isinstance(space, spaces.Discrete):
         count = int(space.n)
@@ -72,7 +73,10 @@ def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) 
 
 
 def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
-    """Rescale (B, D) from [-1, 1] to the bounds of a space, halving them first to avoid overflow."""
+    """Rescale actions (B, D) from [-1, 1] to the bounds of a space.
+
+    The calculation uses halved bounds, so that their difference cannot overflow.
+    """
     precision = np.result_type(space.dtype, np.float32)
     low = space.low.ravel().astype(precision) / 2.0
     high = space.high.ravel().astype(precision) / 2.0

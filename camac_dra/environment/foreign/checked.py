@@ -1,7 +1,7 @@
 """Validation of all results that a third-party environment returns.
 
-Output that would corrupt the results raises an error. Output that violates the PettingZoo API but is
-unambiguous logs a warning. Both messages name the agent.
+An error is raised for output that would corrupt training or evaluation. A warning is logged for output that
+violates the PettingZoo API but is still unambiguous. Errors and warnings name the affected agent.
 
 Axes: N agents.
 """
@@ -69,10 +69,10 @@ def possible_agents(env: Any) -> list[Hashable]:
 
 
 def remove_redundant_wrappers(env: Any) -> None:
-    """Remove redundant work from an AEC environment converted to parallel, such as those of mpe2.
+    """Speed up a turn-based (AEC) environment that was converted to a ``ParallelEnv``, as in mpe2.
 
-    PettingZoo's wrappers repeat checks that are made here, and the converter computes an unused observation
-    on every turn. Removing both cuts the step time to 60 %.
+    This removes PettingZoo's checking wrappers, because this module makes the same checks. It also stops the
+    converter from computing an unused observation on every turn. A step then takes 60 % of its original time.
     """
     if type(env).__name__ == "aec_to_parallel_wrapper":
         while type(env.aec_env).__name__ in _CHECKING_WRAPPERS:
@@ -92,9 +92,11 @@ class Transition:
 class CheckedEnvironment:
     """Runs one ``ParallelEnv`` and stores its observations and masks in the common spaces.
 
-    An agent is present while it is in ``env.agents``, until a step terminates or truncates it. If it remains
-    in ``env.agents`` after that, it returns only when a later step reports it as neither terminated nor
-    truncated. The episode is over when no agent is present, or after ``max_steps``.
+    An agent is present if it is in ``env.agents`` and has not been terminated or truncated. A terminated or
+    truncated agent may remain in ``env.agents``. Such an agent becomes present again only when a later step
+    reports it as neither terminated nor truncated.
+
+    The episode is over when no agent is present, or after ``max_steps``.
 
     Attributes:
         env: the wrapped environment.
@@ -257,7 +259,7 @@ class CheckedEnvironment:
         return number
 
     def _check_other_rewards(self, rewards: ByAgent) -> None:
-        """Report nonzero rewards that are dropped because their key is not an agent that acted."""
+        """Report nonzero rewards for absent or unknown agents; these rewards are dropped."""
         acted = set(self.present)
         for name, reward in rewards.items():
             if name in acted or _is_zero(reward):
@@ -275,7 +277,7 @@ class CheckedEnvironment:
     # Terminations and truncations
 
     def _read_ends(self, terminations: ByAgent, truncations: ByAgent) -> tuple[Set[Hashable], Set[Hashable]]:
-        """Return the agents that are terminated, and those that are only truncated."""
+        """Return the terminated agents, and the agents that are truncated but not terminated."""
         try:
             if not any(terminations.values()) and not any(truncations.values()):
                 return _NO_AGENTS, _NO_AGENTS
@@ -312,10 +314,11 @@ class CheckedEnvironment:
 
     @np.errstate(over="ignore")  # a number beyond float32 is rejected below
     def _read_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
-        """Update the observations and masks; agents without an observation keep their rows.
+        """Update the stored observations and masks; an agent without a new observation keeps its old one.
 
-        Training needs the observations of the agents ``acting`` next and of the truncated (``cut``) agents,
-        whose value is bootstrapped. Keys that are not agents are skipped, since PettingZoo allows them.
+        Training needs the observations of two sets of agents: the ``acting`` agents, which act next, and the
+        ``cut`` agents, which were truncated and whose values are bootstrapped. Keys that do not name an agent
+        are skipped, since PettingZoo allows extra keys.
         """
         self._check_complete(acting, cut)
         for name, observation in self.observations.items():
@@ -355,7 +358,7 @@ class CheckedEnvironment:
             self._warn("mask", f"{MASK!r} in infos has no effect with continuous actions")
 
     def _check_finite(self, participants: list[Hashable]) -> None:
-        """Raise on non-finite observations of participating agents, and zero those of absent agents."""
+        """Handle non-finite observations: raise for the ``participants``, and use zeros for other agents."""
         for name, row in zip(self._index, self.rows, strict=True):
             if all_finite(row):
                 continue
@@ -367,7 +370,10 @@ class CheckedEnvironment:
     # Messages
 
     def _report_unknown(self, label: str, key: Hashable, entries: ByAgent) -> None:
-        """Report an unknown key: raise if a present agent lacks an entry, otherwise warn."""
+        """Report a key that is not an agent's name.
+
+        Raise an error if a present agent is also missing from ``entries``. Otherwise log a warning.
+        """
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
                 f"the {label} have no entry for {self._first_missing(entries)!r}, and their key {key!r} is "

@@ -35,22 +35,24 @@ _NO_SEED = -1  # in place of an episode's seed before the first reset
 class ForeignVectorEnvironment:
     """B instances of a third-party environment, stepped sequentially in this process.
 
-    Implements `VectorMultiAgentEnvironment`. Differing agent spaces are mapped to common ones; see
-    `CommonSpaces`. Agents that have terminated, left or not yet joined are absent, and their actions are
-    ignored. An episode ends when no agent is left, or is truncated after ``max_steps``. An absent agent's row
-    keeps its last observation (zeros if it had none), so an individually truncated agent can be bootstrapped
-    from it. Rewards for absent agents are dropped with a warning. `CheckedEnvironment` validates all results.
+    Implements `VectorMultiAgentEnvironment`. `CommonSpaces` maps the agents' differing spaces to common
+    spaces, and `CheckedEnvironment` validates all results. An episode ends when no agent is left, or is
+    truncated after ``max_steps``.
 
-    Each episode gets its own seed, drawn from this environment's generator. `get_state` saves the seeds and
-    actions of the running episodes, and `set_state` replays them. This is exact for environments that are
-    deterministic given the seed, and raises an error for others.
+    An agent is absent if it has terminated, has left or has not yet joined. Its actions are ignored, and its
+    rewards are dropped with a warning. An absent agent keeps its last observation, or zeros if it never had
+    one. A learner can use that observation to bootstrap the value of an agent that was truncated early.
+
+    Each episode gets its own seed, drawn from this object's random generator. `get_state` saves the seeds and
+    actions of the running episodes, and `set_state` replays those episodes. The replay is exact if the
+    environment is deterministic given its seed. If the replay diverges, `set_state` raises an error.
 
     Attributes:
         copies: the B environments, with their latest raw observations and infos.
-        spaces: the agents' own spaces, and their conversion to and from the common ones.
-        shows_rows: whether two-dimensional observations are rows with a mask in the last column, like the
-            built-in `graph` and `field` observations, instead of grids. Read from the wrapped environment's
-            attribute of the same name.
+        spaces: the agents' own spaces, and their conversion to and from the common spaces.
+        shows_rows: how to interpret a two-dimensional observation. If true, it is a list of rows whose last
+            column marks the valid rows, as in the built-in `graph` and `field` observations. If false, it is
+            a grid. The value is copied from the wrapped environment's attribute of the same name.
     """
 
     def __init__(
@@ -111,7 +113,8 @@ class ForeignVectorEnvironment:
     def action_masks(self) -> np.ndarray | None:
         """Masks of the valid actions in the next step; None for continuous actions.
 
-        The shape is (B, N, A), or (B, N, D * W) for D components padded to W choices.
+        The shape is (B, N, A) for A discrete actions. For MultiDiscrete actions it is (B, N, D * W), where
+        each of the D components is padded to W choices.
         """
         return (
             None
@@ -309,7 +312,10 @@ class ForeignVectorEnvironment:
         }
 
     def _check_actions(self, actions: np.ndarray) -> np.ndarray:
-        """Validate the actions and substitute valid ones for absent agents, preserving float precision."""
+        """Validate the actions, and replace the actions of absent agents with valid placeholders.
+
+        Continuous actions keep their floating-point precision.
+        """
         space = self.single_action_space
         expected = (*self._present.shape, *(space.shape or ()))
         submitted = np.asarray(actions)
@@ -366,8 +372,9 @@ def draw_seed(rng: np.random.Generator) -> int:
 class ForeignFactory:
     """A picklable factory that builds vector environments from a third-party environment.
 
-    The path is imported in the process that creates the environments. It must come from the user's own
-    configuration and be importable in every sampling process, including remote env runners.
+    ``path`` is the dotted path of the callable that creates the third-party environment. It is imported in
+    the process that creates the environments, so it must be importable in every sampling process, including
+    remote env runners. The path must come from the user's own configuration.
     """
 
     path: str

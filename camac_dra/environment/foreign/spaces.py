@@ -33,25 +33,31 @@ class CommonSpaces:
     """Maps the observation and action spaces of N agents to one common pair of spaces.
 
     Observations: if all agents have the same non-scalar Box, observations are unchanged. Otherwise they are
-    flattened (discrete parts one-hot, Dict and Tuple parts concatenated) and zero-padded to the longest.
+    flattened and zero-padded to the same length. Flattening encodes discrete parts as one-hot vectors, and
+    concatenates the parts of a Dict or Tuple.
 
-    Actions: if all agents have the same space, actions are only flattened, and discrete ones are numbered
-    from 0. Otherwise they are padded to the largest space. An index beyond an agent's range maps to its first
-    action, extra components are ignored, and continuous actions are rescaled from [-1, 1] to each agent's
-    bounds. To a learner, padded actions are ordinary actions that happen to have the same effect. Bounds that
-    float32 cannot span or resolve are rescaled in the same way. Agents receive their actions rounded and
-    clipped to the dtype of their own space.
+    Actions: if all agents have the same space, actions are only flattened, and discrete actions are numbered
+    from 0. If the spaces differ, the common space is as large as the largest of them, and these rules apply:
 
-    Masks: discrete actions can be temporarily invalid. Environments report this with an ``action_mask`` in an
-    agent's infos, or in a Dict observation of ``observation`` and ``action_mask``, in which case the mask is
-    not part of the row; see `possible_actions`. An agent without a mask can take any action of its own space.
+    - A discrete action beyond an agent's range is replaced with that agent's first action.
+    - Components that an agent's own space does not have are ignored.
+    - Continuous actions are rescaled from [-1, 1] to each agent's bounds.
+
+    A learner sees the added actions as ordinary actions that duplicate the effect of another action.
+    Continuous actions are also rescaled from [-1, 1] if float32 cannot represent their range accurately.
+    Each agent receives its action rounded and clipped to the dtype of its own space.
+
+    Masks: discrete actions can be temporarily invalid. An environment reports the valid actions in an
+    ``action_mask`` entry, either in an agent's infos or in a Dict observation with the keys ``observation``
+    and ``action_mask``. The mask is not included in the common observation. An agent without a mask can take
+    any action of its own space.
 
     Attributes:
         names: the agents' names.
         observation: the common observation space, a float32 Box.
         action: the common action space: zero-based Discrete or MultiDiscrete, or a flat float32 Box.
-        masks: the default action masks, (N, A) bool, or (N, D * W) for D components padded to W choices;
-            None for continuous actions.
+        masks: the default boolean action masks, or None for continuous actions. The shape is (N, A) for A
+            discrete actions, or (N, D * W) for D MultiDiscrete components that are each padded to W choices.
         own_observations: each agent's own observation space, with its mask if it has one.
         own_actions: each agent's own action space.
     """
@@ -224,8 +230,8 @@ def possible_actions(name: Hashable, space: Space, *sources: Any) -> list[np.nda
 
     ``sources`` holds the agent's observation and info. Each may be a mapping with an ``action_mask`` in the
     format of ``space.sample(mask)``: one entry per action for Discrete, a tuple of such masks for
-    MultiDiscrete. An action is valid only if every mask allows it. An all-false mask, which agents have while
-    waiting for their turn, allows all actions.
+    MultiDiscrete. An action is valid only if every mask allows it. An all-false mask is treated as allowing
+    all actions, because agents have such a mask while they wait for their turn.
 
     Raises:
         ConfigurationError: a mask does not fit the space.
@@ -259,7 +265,7 @@ def component_masks(mask: Any) -> list[np.ndarray]:
 def _strip_masks(
     names: Sequence[Hashable], agent_spaces: Sequence[Space], actions: Sequence[Space]
 ) -> list[Space]:
-    """Strip the masks from the observation spaces, checking that every agent has one of the right size."""
+    """Return the observation spaces without their action masks, after checking each agent's mask size."""
     for name, space, action in zip(names, agent_spaces, actions, strict=True):
         parts = dict(space.spaces) if isinstance(space, spaces.Dict) else {}
         if set(parts) != {OBSERVATION, MASK}:

@@ -44,7 +44,7 @@ def describe_value(value: Any) -> str:
 
 
 def reshape_observation(agent: Hashable, shape: tuple[int, ...], observation: Any) -> np.ndarray:
-    """Return an observation as an array of this shape; only axes of length 1 may differ.
+    """Return an observation as an array of ``shape``, adding or removing only axes of length 1.
 
     Raises:
         ConfigurationError: the observation has a different shape or is not numeric.
@@ -58,7 +58,9 @@ def reshape_observation(agent: Hashable, shape: tuple[int, ...], observation: An
 
 
 def flatten_observation(agent: Hashable, space: Any, observation: Any, path: str = "") -> np.ndarray:
-    """Flatten an observation to (F,) like Gymnasium's ``flatten``; ``path`` names a nested part in errors.
+    """Flatten an observation to (F,), as Gymnasium's ``flatten`` does.
+
+    ``path`` is the location of a nested part within the whole observation, for use in error messages.
 
     Raises:
         ConfigurationError: a part is missing, has the wrong size, or is a discrete value out of range.
@@ -93,7 +95,8 @@ def flatten_observation(agent: Hashable, space: Any, observation: Any, path: str
 def ordered_characters(space: spaces.Text) -> str:
     """Return the characters of a Text space in an order that is the same in every process.
 
-    Gymnasium indexes a set of characters, including its default, in hash order, which varies by process.
+    If the characters are given as a Python set, Gymnasium numbers them in hash order, which varies between
+    processes. Gymnasium's default characters are such a set.
     """
     characters = space.character_list
     from_set = len(characters) >= _MIN_CHARSET_SIZE and characters == tuple(space.character_set)

@@ -18,7 +18,7 @@ _MAX_DENSE_AGENTS = 200  # total agents over all environments, up to which a den
 def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
     """Return each edge's message delay in steps: its weight times ``delay``, rounded up.
 
-    An edge longer than 1 takes at least one step, even if ``delay`` is 0.
+    An edge with a weight above 1 has a delay of at least one step, even if ``delay`` is 0.
     """
     return np.clip(np.ceil(weight * delay - 1e-9), weight > 1.0, NEVER).astype(np.int64)
 
@@ -26,8 +26,8 @@ def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
 class Mailbox:
     """Holds the latest message (a row of features) that each agent received from each neighbour.
 
-    Rows arrive with a delay, and a lost row leaves the previous one in place. A neighbour's row is zero until
-    the first one of the episode arrives.
+    Messages arrive with a delay. If a message is lost, the receiver keeps the previous message. The stored
+    row is zero until the neighbour's first message of the episode arrives.
 
     Attributes:
         index: (N, M) the neighbours' indices, padded with 0.
@@ -45,9 +45,10 @@ class Mailbox:
         max_neighbors: int | None = None,
         episode_length: int = NEVER,
     ) -> None:
-        """Set up rows of ``width`` numbers; ``delay`` is in steps per unit of edge weight, rounded up.
+        """Set up a mailbox for messages of ``width`` numbers.
 
-        Rows that would take longer than an episode to arrive are not stored.
+        A message's delay in steps is ``delay`` times the weight of its edge, rounded up. Messages that would
+        take longer than an episode to arrive are not stored.
         """
         self.loss = loss
         self._topology = topology
@@ -73,8 +74,9 @@ class Mailbox:
     def connect(self) -> None:
         """Update the neighbours after a change in the topology.
 
-        Rows from the remaining neighbours are kept. A row arrives once its age equals the edge's delay, even
-        if it was sent before the edge was added, unless it has already left the buffer.
+        Each agent keeps the messages from agents that are still its neighbours. A new edge with a delay of d
+        steps delivers the message that was sent d steps ago, even if the edge did not exist at that time. If
+        that message is no longer in the buffer of sent messages, nothing is delivered.
         """
         rows = self._rows
         heard = self.heard
@@ -131,16 +133,17 @@ class Mailbox:
         return np.zeros((num_envs, *self.index.shape, width)), np.zeros((num_envs, *self.index.shape), bool)
 
     def _pairs(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return a unique key (2 E,) and an (agent, slot) index (2, 2 E) for each directed edge."""
+        """Return a unique key (2 E,) for each directed edge, and the edge's position (2, 2 E) in `index`."""
         agent, column = np.nonzero(self.known)
         return agent * len(self.known) + self.index[agent, column], np.stack([agent, column])
 
 
 class NeighbourDemand:
-    """Sums the pending demand of the neighbours with a higher, equal and lower weight than the agent.
+    """Computes three sums of pending demand per agent, over its neighbours of higher, equal and lower weight.
 
-    Without delay and loss, nothing is stored per neighbour and a matrix product computes the sums. Large
-    complete graphs, whose edges are implicit, are summed by weight class.
+    If messages are neither delayed nor lost, a matrix product computes the sums, and nothing is stored per
+    neighbour. In a large complete graph, the edges are not listed at all: the sums are derived from the total
+    demand of the agents with each distinct weight.
     """
 
     def __init__(
@@ -235,7 +238,7 @@ class NeighbourDemand:
         return sums.reshape(num_envs, agents, -1)
 
     def _complete_graph_sums(self, pending: np.ndarray) -> np.ndarray:
-        """Return the sums (B, N, 3, R) for a complete graph, computed by weight class."""
+        """Return the neighbour sums (B, N, 3, R) in a complete graph, from the total demand per weight."""
         by_class = self._one_hot @ pending  # (B, V, R) ascending in weight
         below = np.cumsum(by_class, axis=1)  # (B, V, R) up to and including the class
         table = np.stack([below[:, -1:] - below, by_class, below - by_class], axis=2)  # (B, V, 3, R)

@@ -1,26 +1,28 @@
-"""Observers: they build each agent's observation from its own features and those of other agents.
+"""Observers, which build each agent's observation from its own features and those of other agents.
 
 Axes, always in this order: B environments, N agents, M neighbours, R resources, K groups, F features.
 
-An agent's own row starts with these features, each for every resource:
+An agent's own row of features starts with the following, each given for every resource:
 
-- New demand, backlog, last request and last grant, in nominal fair shares. If agents bid, the last premium
-  per served unit replaces the last request.
-- The highest last load and last overload among its groups, capped at 100.
-- The price of serving one unit, including yield losses.
-- Its share of the capacity in units of value, which is 1 for the agent with the largest share.
-- With ``partial`` only: the pending demand of the neighbours with a higher weight, then an equal weight, then
-  a lower weight, in the agent's fair shares and divided by the number of neighbours.
+- The new demand, backlog, last request and last grant, as multiples of the agent's nominal fair share. If
+  agents bid, the last request is replaced by the last premium (the market price above the base price) per
+  served unit.
+- The highest load and the highest overload among the agent's groups in the last step, capped at 100.
+- The price of serving one unit, including any part of the grant that is wasted.
+- The agent's share of the capacity, relative to the largest nominal share of any agent.
+- With ``observation_type: partial`` only: the total pending demand of the neighbours with a higher, an equal
+  and a lower weight. Each total is divided by the agent's fair share and by its number of neighbours.
 
 The row continues with:
 
 - The sine and cosine of the time of day.
-- The elapsed share of the episode, or of its last ``horizon`` steps.
+- The fraction of the episode that has elapsed. If ``horizon`` is set, this feature instead rises from 0 to 1
+  over the last ``horizon`` steps.
 - The agent's weight relative to the mean weight, and whether the agent is present.
 - The scenario's extra features.
-- If ``objective_weights`` are sampled: the weights, in the order of `OBJECTIVES`.
-- If work has deadlines: the pending work with a slack of at most 0, 1, 2, ... steps (see `slacks`), for every
-  resource.
+- If ``objective_weights`` are sampled: the objective weights, in the order of `OBJECTIVES`.
+- If work has deadlines: the pending work for each resource that can wait at most 0, 1, 2, ... more steps.
+  The function `slacks` chooses these thresholds.
 """
 
 from __future__ import annotations
@@ -69,9 +71,10 @@ _MIN_FEATURE = 1e-12
 
 
 def with_premium(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
-    """Return a copy of bidders' observations (n, F) with the premium per served unit (n or 1, R) filled in.
+    """Return a copy of bidding agents' observations (n, F) with the premium ``paid`` (n or 1, R) filled in.
 
-    Agents that clear the market by exchanging messages know this price, but the environment does not.
+    The premium is the market price per served unit, above the base price. When agents clear the market among
+    themselves by exchanging messages, the environment does not know the premium and cannot fill it in.
     """
     shown = observations.copy()
     resources = paid.shape[-1]
@@ -110,11 +113,11 @@ class OwnRow:
         bids: bool = False,
         horizon: int | None = None,
     ) -> None:
-        """Precompute the scale factors.
+        """Precompute the factors that scale the features.
 
-        Agent weights are shown relative to ``mean_weight``, and ``num_preferences`` objective weights
-        unscaled. With ``bids``, the last premium replaces the last request. The end of the episode becomes
-        visible ``horizon`` steps ahead.
+        Agent weights are divided by ``mean_weight``. The row includes ``num_preferences`` objective weights,
+        which are not scaled. With ``bids``, the row shows the last market premium instead of the last
+        request. With a ``horizon``, the elapsed-time feature stays 0 until the last ``horizon`` steps.
         """
         self._horizon = horizon
         self._bids = bids
@@ -150,8 +153,8 @@ class OwnRow:
     ) -> None:
         """Allocate rows of ``width`` columns for agents with these weights (B, N).
 
-        ``extra`` (N, Y) scales the extra columns that `rows` will be given. ``preferences`` (B, O) are shown
-        unscaled.
+        ``extra`` (N, Y) holds the scale factors for the Y extra columns that are later passed to `rows`. The
+        objective weights ``preferences`` (B, O) are written to the rows without scaling.
         """
         r = self._resources
         size = self.size
@@ -189,7 +192,10 @@ class OwnRow:
         self._factor[:, :, own : own + extra.shape[1]] = extra
 
     def rows(self, state: EnvironmentState, extra: np.ndarray | None = None) -> np.ndarray:
-        """Return a new zero-padded float32 array (B, N, width) of all rows, with ``extra`` (B, N, Y)."""
+        """Return all agents' feature rows as a new float32 array (B, N, width), padded with zeros.
+
+        ``extra`` (B, N, Y) holds the values of any extra columns.
+        """
         offer = state.offer
         groups = self._constraints.groups
         arrivals, backlog, request, grant, load, overload, price, capacity = self._columns
@@ -233,7 +239,11 @@ class OwnRow:
 
 
 class PartialObserver:
-    """Observes the agent's own row and its neighbours' pending demand by weight, padded with zeros."""
+    """Builds observations of an agent's own features and its neighbours' pending demand.
+
+    The demand is summed separately over neighbours of higher, equal and lower weight. Observations are padded
+    with zeros.
+    """
 
     def __init__(
         self, own: OwnRow, demand: NeighbourDemand, fair_share: np.ndarray, topology: Topology, min_size: int
@@ -272,11 +282,12 @@ class PartialObserver:
 
 
 class GraphObserver:
-    """Observes the agent's own row and one row per neighbour; the last column marks the valid rows.
+    """Builds observations with one row of features for the agent itself and one row per neighbour.
 
-    The shape is (1 + M, F + 1). Row 0 is the agent's own, and row m + 1 is the latest from its m-th
-    neighbour, which is valid once any row has arrived in this episode. The shape is fixed: an agent that
-    gains neighbours sees only the M nearest.
+    The shape is (1 + M, F + 1). Row 0 describes the agent. Row m + 1 is the latest message from the agent's
+    m-th neighbour. The last column marks the valid rows: a neighbour's row is valid once a message from that
+    neighbour has arrived in this episode. The shape is fixed, so an agent that later has more than M
+    neighbours sees only the M nearest.
     """
 
     def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology) -> None:

@@ -1,11 +1,14 @@
-"""Observations for agents that bid by slack: their own queue, the public prices, and the pool's backlog.
+"""Observations for agents that bid according to how long their work can wait.
 
-Slack is the number of steps that work can still wait. An observation is a table (C + S, R), flattened: a row
-for each `SlackFeature`, then the share of the queue with a slack of 0, 1, ..., S - 1. Prices and costs are
-in units of the mean agent weight. No feature depends on the episode length, so the same observation works in
-an endless deployment.
+An agent observes its own queue, the public prices and the backlog of its resource pool. The slack of work is
+the number of steps that it can still wait.
 
-Axes: B parallel environments, N agents, R resources, C columns, S slacks, D steps of a day.
+An observation is a flattened table (C + S, R). The first C rows hold the features listed in `SlackFeature`.
+The other S rows hold the fractions of the queue with a slack of 0, 1, ..., S - 1. Prices and costs are
+divided by the mean agent weight. No feature depends on the episode length, so the same observation works in a
+deployment that runs indefinitely.
+
+Axes: B parallel environments, N agents, R resources, C features, S slacks, D steps of a day.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ _LOAD_GAIN = 3.0
 
 
 class SlackFeature(IntEnum):
-    """The features of a slack observation that precede the queue; each value is a row index."""
+    """The row index of each feature in a slack observation; the rows that describe the queue come last."""
 
     PRICE_KNOWN = 0  # 0 if the plant has no current price
     PATIENCE = 1  # in steps
@@ -62,7 +65,10 @@ def day_length(dynamics: Dynamics) -> int:
 
 
 def pool_load(columns: Any) -> Any:
-    """Return the pool's daily arrivals over its capacity (...), from an array or tensor (..., C)."""
+    """Extract the pool's load (...) from an array or tensor of observed features (..., C).
+
+    The load is the daily average of the arrivals, divided by the pool's capacity.
+    """
     return columns[..., SlackFeature.POOL_LOAD] / _LOAD_GAIN + _TYPICAL_LOAD
 
 
@@ -74,7 +80,10 @@ def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
 
 
 class SlackObserver:
-    """Builds slack observations (see the module docstring), and maintains their running averages."""
+    """Builds observations of each agent's queue by time to deadline, the prices and the pool's backlog.
+
+    It also maintains the running averages of price and load that these observations include.
+    """
 
     def __init__(self, constraints: Constraints, dynamics: Dynamics) -> None:
         """Raise `ConfigurationError` if the problem has no deadlines."""
@@ -121,7 +130,10 @@ class SlackObserver:
         return self._table.reshape(*self._table.shape[:2], -1).copy()
 
     def _work_due_by_slack(self, state: EnvironmentState) -> np.ndarray:
-        """Return the work (B, N, S, R) that must run within each slack, given all of the agent's limits."""
+        """Return the work (B, N, S, R) that cannot wait more than 0, 1, ..., S - 1 steps.
+
+        This takes into account the agent's deadline, its backlog limit and its limit on usage per step.
+        """
         assert state.offer.recent is not None
         due = due_within(state.pending, state.offer.recent, self._patience, self._slacks)
         if self._problem.backlog_limit is not None:

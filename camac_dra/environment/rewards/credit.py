@@ -1,8 +1,9 @@
 """Marginal credit: the effect of an agent's request on the value of all agents.
 
-``D_i = v_i - sum over j != i of (v_j with request_i = 0, minus v_j)`` is a difference reward (Wolpert and
-Tumer 2001). Contention and allocation are recomputed under the same draws, and the agent keeps its own
-holding and loss terms.
+Agent i receives the difference reward ``D_i = v_i - sum over j != i of (v'_j - v_j)`` (Wolpert and Tumer
+2001). Here ``v_j`` is agent j's actual value, and ``v'_j`` is its value if agent i had requested nothing. To
+find ``v'_j``, contention and allocation are recomputed with the same random events. The term ``v_i`` still
+includes agent i's own costs for waiting and lost demand.
 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
@@ -34,10 +35,10 @@ RewardQuery = Callable[[np.ndarray, np.ndarray], np.ndarray]
 def others_gain(
     step: Step, step_outcome: StepOutcome, objective: Objective, values: np.ndarray
 ) -> np.ndarray:
-    """Return, for each agent (B, N), the total gain of the other agents if it requested nothing.
+    """Return, for each agent, how much the other agents would gain in total if that agent requested nothing.
 
-    ``values`` (B, N) are the step's actual values under ``objective``. If they are per resource (B, N, R), so
-    is the result.
+    ``values`` holds the step's actual values under ``objective``, either per agent (B, N) or per agent and
+    resource (B, N, R). The result has the same shape as ``values``.
     """
     requests = step_outcome.intended
     contention_model = step.contention_model
@@ -75,15 +76,16 @@ def sample_others_gain(
 ) -> np.ndarray:
     """Estimate `others_gain` (B, N) for a reward function that evaluates one agent at a time.
 
-    Agents whose grants would not change are skipped. Calls are slow and the other agents are affected
-    similarly, so if more than `_NUM_SAMPLED` are affected, only every k-th is evaluated, with weight k. The
-    sample rotates from step to step, so the mean over steps is unbiased.
+    Each agent's request is removed in turn, and the reward function is called for the other agents whose
+    grants change. If more than `_NUM_SAMPLED` agents are affected, only every k-th of them is evaluated, and
+    its gain is multiplied by k. Sampling pays off because the calls are slow and the affected agents gain
+    similar amounts. The sample rotates from step to step, so the mean over steps is unbiased.
 
     Args:
         step: the step's inputs other than the requests.
         step_outcome: the outcome of the actual requests.
         rewards: (B, N) the rewards for that outcome.
-        query: returns the rewards for other grants.
+        query: a function that returns the rewards of the given agents for hypothetical grants.
     """
     grants = step_outcome.resolution.grants
     out = np.zeros_like(rewards)
@@ -106,7 +108,10 @@ def sample_others_gain(
 
 
 def _counterfactual_requests(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Yield batches of C agents, with C copies of the requests (C * B, N, R), each omitting one agent."""
+    """Yield batches of C agent indices, each batch with C stacked copies of the requests (C * B, N, R).
+
+    In the c-th copy, the request of the batch's c-th agent is zero.
+    """
     agents = requests.shape[1]
     chunk = max(1, _CHUNK_CELLS // requests.size)
     for first in range(0, agents, chunk):
@@ -121,10 +126,12 @@ def _closed_form(
 ) -> np.ndarray:
     """Return `others_gain` in closed form, for proportional sharing, disjoint groups and linear dynamics.
 
-    Without agent i, every other member of its group is granted a larger share of its request. Values are
-    linear in that share up to the kink at which no more demand is lost. For a departing agent, the kink is at
-    a share of 1 and is never passed. The cost is O(N log N) per environment and resource. ``useful`` (B, N,
-    R) comes from `Dynamics.useful`.
+    If agent i requests nothing, every other member of its group is granted a larger fraction of its request.
+    A member's value is piecewise linear in that fraction, with a kink where the member stops losing demand.
+    A departing agent loses all unserved demand, so its kink is at a fraction of 1 and is never exceeded.
+
+    The computation takes O(N log N) time per environment and resource. ``useful`` (B, N, R) is the demand
+    that the requests would serve if granted in full.
     """
     resolution = step_outcome.resolution
     lost = step_outcome.outcome.lost
@@ -164,11 +171,12 @@ def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) ->
 
 
 def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -> np.ndarray:
-    """Return the loss (B, N) that the other agents avoid without each agent i, by comparing all pairs.
+    """Return, for each agent i, the cost of lost demand (B, N) that is saved if i requests nothing.
 
-    This is ``sum over j and r of saved_jr min(more_ir, kink_jr)``.
-
-    All arguments are (B, N, R).
+    The result is ``sum over agents j and resources r of saved_jr * min(increase_ir, kink_jr)``, computed over
+    all pairs of agents. ``increase`` is the rise in the granted fraction of each request, and ``kink`` is the
+    rise at which an agent stops losing demand. ``saved`` is the saving per unit of rise. All three arguments
+    are (B, N, R).
     """
     num_envs, agents, _ = saved.shape
     others = np.ascontiguousarray(kink.transpose(0, 2, 1))  # (B, R, N)
@@ -180,12 +188,14 @@ def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -
 def _saved_by_sorting(
     saved: np.ndarray, kink: np.ndarray, increase: np.ndarray, groups: Groups
 ) -> np.ndarray:
-    """Return the loss (B, N, R) that each agent i's group avoids without that agent, by sorting.
+    """Return, for each agent i, the cost of lost demand (B, N, R) that its group saves if i requests nothing.
 
-    This is ``sum over j of the same group of saved_j min(more_i, kink_j)``.
+    The result is ``sum over group members j of saved_j * min(increase_i, kink_j)``. ``increase`` is the rise
+    in the granted fraction of each request, and ``kink`` is the rise at which an agent stops losing demand.
+    ``saved`` is the saving per unit of rise. All three arrays are (B, N, R).
 
-    All arguments are (B, N, R). Only agents that lose something matter: their kinks are sorted once, and
-    binary search then answers all sums.
+    Only agents that lose demand contribute. Their kinks are sorted once, and each sum is then found by binary
+    search.
     """
     num_envs, agents, resources = saved.shape
     count = num_envs * groups.num_groups * resources  # rows, one per (copy, group, resource)

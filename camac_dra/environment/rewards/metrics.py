@@ -19,11 +19,10 @@ _ROUNDING = 1e-9
 def service_ratios(
     served: np.ndarray, demanded: np.ndarray, unit: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return each agent's ratio of served to demanded (B, N), and a mask (B, N) of agents with demand.
+    """Return the fraction (B, N) of each agent's demand that was served, and a mask of agents with demand.
 
-    The ratio is 1 for an agent without demand.
-
-    Resources are added in their units of value (R,), see `Constraints`.
+    The mask is (B, N). The fraction is 1 for an agent without demand. Amounts are divided by each resource's
+    reference amount ``unit`` (R,) before they are summed over resources.
     """
     total_demand = (demanded / unit).sum(axis=2)  # (B, N)
     has_demand = total_demand > 0.0
@@ -32,7 +31,7 @@ def service_ratios(
 
 
 def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
-    """Return Jain's fairness index (B,) of the ``ratios`` (B, N), over the agents that are counted.
+    """Return Jain's fairness index (B,) of the ``ratios`` (B, N), over the agents marked in ``counted``.
 
     It is 1 if all n ratios are equal, and 1/n if only one is nonzero.
 
@@ -45,7 +44,7 @@ def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
-    """Return the leave-one-out `jain_index` (B, N) of the counted ``ratios`` (B, N)."""
+    """Return, for each agent, Jain's index (B, N) of the other agents that are marked in ``counted``."""
     kept = ratios * counted
     total = kept.sum(axis=1, keepdims=True) - kept
     count = counted.sum(axis=1, keepdims=True) - counted
@@ -56,11 +55,14 @@ def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return total service times Jain's index (B,), and its leave-one-out values (B, N).
+    """Return a score (B,) that rewards both service and fairness, and the score without each agent (B, N).
 
-    Service is in units of value, averaged over resources and summed over agents. The arguments are as in
-    `service_ratios`. The result is 0 if nothing is served, and the total demand if everything is. Serving
-    half of each of two agents scores twice as much as serving only one of them in full.
+    The score is the total service times Jain's index of the agents' served / demanded ratios. To get the
+    total service, ``served`` (B, N, R) is divided by each resource's reference amount ``unit`` (R,), averaged
+    over resources and summed over agents.
+
+    The score is 0 if nothing is served, and equals the total demand if all demand is served. For two agents
+    with equal demand, serving half of each agent's demand scores twice as much as fully serving only one.
     """
     ratios, has_demand = service_ratios(served, demanded, unit)
     service = (served / unit).mean(axis=2)  # (B, N)
@@ -99,7 +101,10 @@ class Totals:
         self.efficiency += values
 
     def gave_way(self, unit: np.ndarray) -> np.ndarray:
-        """Return the share (B, N) of each agent's requests that was not granted, in ``unit`` (R,)."""
+        """Return the fraction (B, N) of each agent's requests that was not granted.
+
+        Amounts are divided by ``unit`` (R,) before they are summed over resources.
+        """
         requested = (self.requested / unit).sum(axis=2)  # (B, N)
         granted = (self.granted / unit).sum(axis=2)  # (B, N)
         return 1.0 - np.divide(granted, requested, out=np.ones_like(requested), where=requested > 0.0)
@@ -108,20 +113,25 @@ class Totals:
 def compute_episode_metrics(totals: Totals, constraints: Constraints, steps: int) -> list[dict[str, float]]:
     """Return the metrics of each environment's episode after ``steps`` steps.
 
-    - ``reward``, ``efficiency``: sums over steps and agents. Efficiency is the undiscounted team objective in
-      units of value, averaged over resources.
-    - ``success_rate``: the share of agents with demand whose served / demanded reached `SERVED`; 1 if there
-      was no demand.
-    - ``utilisation``, ``conflict_rate``: granted / capacity, and the share of group-steps over capacity. Both
-      count only the groups that bind.
-    - ``demanded``, ``served``, ``granted``, ``lost``: totals in units of value (`Constraints.unit`).
-    - ``served_share``, ``lost_share``, ``waiting_share``: shares of the demand that add up to 1. The last is
-      the demand still waiting at the end.
+    Amounts are measured in multiples of each resource's reference amount, `Constraints.unit`.
+
+    - ``reward``: the sum of the rewards over steps and agents.
+    - ``efficiency``: the undiscounted objective, summed over steps and agents and averaged over resources.
+    - ``success_rate``: the fraction of agents whose served / demanded ratio reached the threshold `SERVED`.
+      Agents without demand are left out. The rate is 1 if no agent had demand.
+    - ``utilisation``: granted / capacity, averaged over the groups with a finite capacity.
+    - ``conflict_rate``: the fraction of steps in which requests exceeded the capacity, averaged over the
+      groups with a finite capacity.
+    - ``demanded``, ``served``, ``granted``, ``lost``: total amounts.
+    - ``served_share``, ``lost_share``, ``waiting_share``: the fractions of the demand that were served, were
+      lost, or are still waiting at the end. They add up to 1.
     - ``waited``: the mean number of steps that a unit of demand waits, by Little's law.
     - ``cost``: price times granted units.
-    - ``objective_service``, ``objective_cost``, ``objective_fairness``: the objectives of `reward`, summed
-      over steps and agents, regardless of the reward function. The first two add up to ``efficiency``, and
-      the last is `fair_service`.
+    - ``objective_service``, ``objective_cost``: the two parts of ``efficiency``.
+    - ``objective_fairness``: the total service times Jain's fairness index (`fair_service`).
+
+    The three ``objective_`` metrics are totals over steps and agents, and are computed in the same way for
+    every reward function.
     """
     resources = len(constraints.unit)
     ratios, has_demand = service_ratios(totals.served, totals.demanded, constraints.unit)

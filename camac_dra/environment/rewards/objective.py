@@ -36,12 +36,17 @@ class Objective:
     def deferring(self, weights: np.ndarray, price: float) -> Objective:
         """Return a shaped objective that assumes waiting demand is served later, at ``price`` per fair share.
 
-        Serving a unit now then earns only the saving relative to that price, and losing a unit also forfeits
-        its deferred value. Without discounting, this is potential-based shaping on the queues (Ng, Harada and
-        Russell 1999): the optimal requests are unchanged, apart from the final backlog, but their value is
-        visible immediately. With a discount factor gamma below 1, waiting units also earn interest of 1 -
-        gamma times their value above the price in every step, which makes agents more patient than gamma
-        alone would. Agents whose units are worth less than the price gain nothing by deferring them.
+        Under this objective, serving a unit now earns only the saving compared with serving it later. Losing
+        a unit has an extra cost: the net value that serving it later would have earned. If an agent values a
+        unit at less than ``price``, that net value is zero, so the agent gains nothing by deferring.
+
+        Without discounting, this is potential-based shaping on the queues (Ng, Harada and Russell 1999). The
+        optimal requests are unchanged, apart from the effect of the final backlog, but the benefit of waiting
+        shows in the reward immediately.
+
+        With a discount factor gamma below 1, each waiting unit in effect earns a bonus of
+        ``(1 - gamma) * (value - price)`` per step. Agents are therefore more willing to wait than they would
+        be with the same gamma and no shaping.
         """
         due = np.maximum(weights - price, 0.0)[..., None] * self.price  # (B, N, R)
         return replace(self, served=self.served - due, lost=self.lost + due, defers=bool(due.any()))
@@ -56,7 +61,7 @@ class Objective:
         return replace(self, served=zeros, waiting=zeros, lost=zeros)
 
     def values(self, price: np.ndarray, grants: np.ndarray, outcome: Outcome) -> np.ndarray:
-        """Return each agent's value (B, N) of grants (B, N, R) at the ``price`` of `Offer`."""
+        """Return each agent's objective value (B, N) for one step's ``grants`` (B, N, R) and ``outcome``."""
         return self.total(self.by_resource(price, grants, outcome))
 
     def by_resource(self, price: np.ndarray, grants: np.ndarray, outcome: Outcome) -> np.ndarray:
@@ -93,7 +98,10 @@ class Objective:
 
     @cached_property
     def _has_costs(self) -> tuple[bool, bool]:
-        """Whether the holding and loss costs are non-zero; skipping them saves time with many resources."""
+        """Whether the holding cost and the loss cost are each non-zero.
+
+        A cost that is zero is not computed, which saves time when there are many resources.
+        """
         return bool(self.waiting.any()), bool(self.lost.any())
 
     @cached_property
