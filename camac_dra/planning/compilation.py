@@ -13,8 +13,9 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 def compiled(function: Function) -> Function:
     """Compile a function at its first call, and cache the machine code on disk if possible.
 
-    The function releases the GIL. Ctrl-C takes effect only when it returns, so keep calls short.
-    The cache only tracks the function's own file, so compiled functions must not call into other files.
+    The compiled function releases the GIL. Ctrl-C takes effect only after the function returns, so keep calls
+    short. Numba refreshes the cache only when the function's own file changes, so a compiled function must
+    not call functions in other files.
     """
     try:
         return cast(Function, numba.njit(function, cache=True, nogil=True))

@@ -77,7 +77,7 @@ class Case:
 
     @property
     def steps_a_year(self) -> float | None:
-        """Number of steps in a year; None if their length is unknown."""
+        """Number of steps in a year; None if the step length is unknown."""
         if self.step_seconds is None:
             return 12.0 if self.monthly else None
         return YEAR / self.step_seconds
@@ -112,13 +112,16 @@ class WorkloadOptions:
 
 
 def column_selection(source: Source) -> Columns:
-    """Return the column selection, including the quota column unless the quotas are in a separate file."""
+    """Return the user's choice of columns to read from the demand table.
+
+    If ``--quotas`` names a column rather than an existing file, that column is included.
+    """
     in_column = source.quotas is not None and not Path(source.quotas).exists()
     return replace(source.columns, quota=source.quotas if in_column else None)
 
 
 def deadlines_in_seconds(source: Source) -> list[float]:
-    """Return the ``--patience`` values that have a time unit, in seconds."""
+    """Return the deadlines in ``--patience`` in seconds, skipping any that have no time unit."""
     times = (in_seconds(part.rpartition("=")[2].strip()) for part in (source.patience or "").split(","))
     return [seconds for seconds in times if seconds]
 
@@ -182,7 +185,9 @@ def read_case(source: Source) -> Case:
 
 
 def load_demand(source: Source) -> Demand:
-    """Read a demand table, choosing a step that is short enough for its sessions and for the deadlines.
+    """Read a demand table, choosing the step length automatically unless the user set one.
+
+    The chosen step is short enough to resolve the deadlines and any energy sessions, such as EV charging.
 
     Raises:
         TraceError: the table cannot be read.
@@ -195,7 +200,9 @@ def load_demand(source: Source) -> Demand:
 
 
 def build_case(demand: Demand, source: Source) -> Case:
-    """Convert a demand table into simulator inputs: the workload and, for a job log, the jobs, by resource.
+    """Convert a demand table into simulator inputs for each resource.
+
+    The inputs are the workload in each step and, if the table is a job log, the individual jobs.
 
     Raises:
         TraceError: the quotas cannot be read, or do not fit the demand.
@@ -248,7 +255,10 @@ def _with_default_step(source: Source) -> Source:
 def _patience_notes(
     demand: Demand, text: str | None, deadline: np.ndarray, steps: np.ndarray
 ) -> Iterator[str]:
-    """Yield notes on how the step length affects ``--patience``; ``steps`` (N,) is ``deadline`` rounded."""
+    """Yield notes on how the step length affects the deadlines given with ``--patience``.
+
+    ``deadline`` (N,) holds the exact deadlines, and ``steps`` (N,) holds them rounded to whole steps.
+    """
     if text is None or not demand.irregular or demand.step_seconds is None:
         return
     step = format_step(demand.step_seconds)
@@ -276,7 +286,10 @@ def _reading_notes(demand: Demand) -> Iterator[str]:
 
 
 def _power_scales(demand: Demand) -> np.ndarray:
-    """Return the factors (R,) that convert energy per step to kW for sessions; otherwise ones."""
+    """Return the factors (R,) that convert each resource's energy per step to power in kW.
+
+    The factors are all 1 unless the table's rows are energy sessions, such as EV charging.
+    """
     if not demand.sessions or demand.step_seconds is None:
         return np.ones(len(demand.resources))
     return np.array([unit.level_seconds / demand.step_seconds for unit in demand.units])
@@ -342,7 +355,8 @@ def _parse_per_agent(
 ) -> np.ndarray:
     """Parse an option into one value per agent (N,); every value is 1 if the option is not given.
 
-    ``text`` holds a default, values by name, or both: ``4h``, ``large=12h,small=1h`` or ``large=12h,1h``.
+    ``text`` holds one value for all agents (``4h``), a value for each name (``large=12h,small=1h``), or
+    values for some names and a default for the other agents (``large=12h,1h``).
     """
     parsed = np.ones(len(names))
     valid_names = sorted(set.union(*names))
@@ -377,9 +391,10 @@ def _parse_positive(text: str) -> float:
 
 
 def _parse_steps(demand: Demand, text: str, *, exact: bool) -> float:
-    """Convert a duration to a whole number of steps, which must not exceed the table's length.
+    """Convert a duration to a whole number of steps, and reject a duration longer than the table.
 
-    With ``exact``, a duration with a time unit is neither rounded nor limited.
+    If ``exact`` is true and the duration has a time unit, the result may be fractional and may exceed the
+    table's length.
     """
     seconds = in_seconds(text)
     if exact and demand.step_seconds is not None and seconds is not None:

@@ -1,9 +1,14 @@
-"""Bidding for capacity, with bids learned from how much waiting work gained in hindsight.
+"""Bidding for capacity, with bids learned from simulations of the same workload.
 
-A unit of work bids its value minus its expected gain from waiting. The highest bids are served first, and all
-pay the lowest served bid. The gain of a waiting unit is therefore known in hindsight: its value minus the
-price at the first step at which its bid reached the price, or zero if it became overdue. The next round of
-bids uses the mean of these gains. An agent observes only its own queue and one broadcast signal, the load.
+Each unit of work bids its value minus its expected gain from waiting. The highest bids are served first.
+All served work pays the same price, which is the lowest bid that was served.
+
+After a simulation, the actual gain from waiting can be computed from the prices. A waiting unit is served at
+the first step at which its bid reaches the price, and it gains its value minus that price. A unit that
+becomes overdue gains nothing. The means of these gains update the expected gains for the next simulation.
+
+An agent observes only its own queue and the load, which is broadcast to all agents. Slack is the number of
+steps that work can still wait.
 
 Axes: X load levels, V distinct values of work, P slack values, T steps, B capacities, C classes.
 """
@@ -78,7 +83,7 @@ def _order_by_bid(work: Work, gains: np.ndarray) -> Order:
 def _hindsight_gains(
     values: np.ndarray, gains: np.ndarray, load: np.ndarray, prices: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Compute the mean gain from waiting that a simulation realized.
+    """Compute the mean gain that work actually obtained by waiting during a simulation.
 
     Args:
         values: (V,) the distinct values of a unit of work.
@@ -110,10 +115,10 @@ def _add_gains(
     by_deadline: np.ndarray,
     sums: np.ndarray,
 ) -> None:
-    """Add the realized gains from waiting to ``sums`` (X, P), for work whose value is ``worth``.
+    """Add the actual gains from waiting to ``sums`` (X, P), for work whose value is ``worth``.
 
-    The steps are visited in reverse. ``by_deadline`` (B, T + P) holds the gain of a unit that is still
-    waiting after the current step.
+    The steps are visited from last to first. For each capacity and deadline, ``by_deadline`` (B, T + P) holds
+    the eventual gain of a unit of work that is still waiting after the step being visited.
     """
     for step in range(len(load) - 1, -1, -1):
         for capacity in range(load.shape[1]):

@@ -30,7 +30,7 @@ _LARGE_WORKLOAD = 2_000_000  # steps times agents above which only a third of th
 
 
 def build_finding(case: Case, result: ResourcePlan, question: Question, resource_index: int = 0) -> Finding:
-    """Return the report content for one resource; ``resource_index`` names its chart file."""
+    """Return the report content for one resource; ``resource_index`` is used in the chart's file name."""
     lines, lead = headline(case, result, question)
     return Finding(
         f"{len(case.teams)} team{'s' * (len(case.teams) > 1)}, {case.period}",
@@ -123,7 +123,10 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
 
 
 def _wait_section(case: Case, result: ResourcePlan) -> PageSection:
-    """Return a section with each team's mean wait, today and in one pool, largest improvement first."""
+    """Return a report section that compares each team's mean wait today with its wait in a shared pool.
+
+    The teams whose wait improves the most are listed first.
+    """
     steps = np.stack([result.current_outcome.total_waits[0], result.pooled_outcome.total_waits[0]])  # (2, K)
     waits = steps * (1.0 if case.step_seconds is None else case.step_seconds / 3_600.0)
     order = np.argsort(waits[1] - waits[0], kind="stable")

@@ -31,7 +31,7 @@ def format_money(value: float) -> str:
 
 
 def format_capacity(units: float | None) -> str:
-    """Format a required capacity, rounding values of 100 or more up."""
+    """Format a required capacity; a value of 100 or more is rounded up to an integer."""
     return format_number(units if units is None or units < 100.0 else math.ceil(units - 1e-6))
 
 
@@ -58,7 +58,10 @@ def format_amount(case: Case, resource: str, units: float) -> str:
 
 
 def format_rate(case: Case, resource: str, units: float) -> str:
-    """Format the kW or GPUs that an amount per step equals, such as " (2 kW)"; empty for other units."""
+    """Format an amount per step as the equivalent number of kW or GPUs, such as " (2 kW)".
+
+    Returns an empty string if the resource's unit has no such equivalent.
+    """
     unit = case.units[resource]
     seconds = unit.period or case.step_seconds
     if not unit.level or seconds is None:

@@ -9,7 +9,7 @@ from camac_dra.planning.report import make_plan
 
 
 def precompile() -> None:
-    """Plan a small job log that needs every compiled loop, which fills Numba's cache."""
+    """Fill Numba's cache by computing a plan for a small job log that exercises every compiled loop."""
     jobs = [f"2025-01-{1 + n // 2:02d} 08:{n:02d},team{n % 2},{1 + n % 3},{5_000 + n % 7}" for n in range(60)]
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "jobs.csv"

@@ -39,7 +39,7 @@ class StageProgress:
 
 @dataclass(frozen=True)
 class Screen:
-    """The output streams for results and progress; None suppresses that output."""
+    """The output streams for results and for progress. Setting a stream to None suppresses its output."""
 
     results: TextIO | None = None
     progress: TextIO | None = None

@@ -1,10 +1,14 @@
-"""The compiled step loop behind `queues.simulate_queues`, for one rule at one capacity.
+"""The compiled step loop behind `queues.simulate_queues`, for one sharing rule at one capacity.
 
-Only agents with a backlog are visited, steps in which nothing waits and all arrivals fit are skipped, and a
-span of steps with constant service rates is simulated at once. Indices are unsigned where possible, so that
-Numba omits its check for negative ones.
+The loop saves time in four ways:
 
-The marginal position is the first position in the service order whose work is not fully served.
+- It visits only the agents that have a backlog.
+- It skips a step if no work is waiting and the arriving work fits within the capacity.
+- It simulates consecutive steps together if the service rates are constant during them.
+- It uses unsigned indices where possible, so that Numba omits its check for negative indices.
+
+The service order ranks the waiting work by priority. The "marginal position" is the first position in that
+order whose work is not fully served.
 
 Axes: N agents, K teams, W weeks, C classes of agents, E steps with arrivals, H steps until all work is
 done or overdue, P steps of the longest deadline, X loads, L positions in the service order.
@@ -42,7 +46,7 @@ Queue = Any  # one record of a `QUEUE` array
 
 
 class Arrivals(NamedTuple):
-    """The work of all agents, with a row for each step in which any arrives."""
+    """The arriving work of all agents, with one row for each step in which work arrives."""
 
     steps: np.ndarray  # (E + 1,) the step of each row, followed by H
     amounts: np.ndarray  # (E, N)
@@ -87,15 +91,16 @@ def simulate_steps(
     """Simulate a short batch of steps, accumulate the results, and return the cursor to resume from.
 
     Args:
-        arrivals: the work.
-        policy: the rule.
+        arrivals: the arriving work of all agents.
+        policy: the sharing rule.
         units: the capacity.
-        queues: (N,) empty at first, sorted by team.
+        queues: (N,) the agents' queues, sorted by team. They are empty before the first call.
         active: (N,) buffer for the indices of the queues with a backlog.
-        overdue: (W, K) by the week of arrival.
-        waits: (W, K).
-        margins: (H, 2) receives the load and marginal position of each simulated step; may have no rows.
-        cursor: where to begin.
+        overdue: (W, K) accumulates each team's overdue work, by the week in which the work arrived.
+        waits: (W, K) accumulates each team's waiting time, by week.
+        margins: (H, 2) receives each simulated step's load level, and the first position in the service
+            order that was not fully served. Pass an array with no rows to record nothing.
+        cursor: the state to start from.
     """
     rows = len(arrivals.totals)
     horizon = arrivals.steps[rows]
@@ -143,7 +148,10 @@ def _fits(work: float, units: float) -> bool:
 
 @inlined
 def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived: np.ndarray) -> int:
-    """Add a step's arrivals to the queues; list the non-empty queues in ``active`` and return their count."""
+    """Add a step's arrivals to the queues, and return the number of non-empty queues.
+
+    The indices of the non-empty queues are written to ``active``.
+    """
     count = 0
     for index in range(len(queues)):
         queue = queues[index]
@@ -208,9 +216,11 @@ def _serve(
 ) -> tuple[int, int]:
     """Serve waiting work in priority order, then serve overdue work from any capacity that is left.
 
-    Returns the first position in the order that is not fully served, and the number of queues with work at
-    that position. All of that work is cut by the same fraction. The position seldom moves far in a step, so
-    exponential search starts from ``guess``. ``ago[n]`` is the row of ``cumulative`` ``n`` steps ago.
+    Returns the first position in the priority order that is not fully served, and the number of queues with
+    work at that position. Each of these queues has the same fraction of its work at that position served.
+
+    The position changes little between steps, so it is found by an exponential search that starts at
+    ``guess``. ``ago[n]`` is the index of the row of ``cumulative`` that was current ``n`` steps ago.
     """
     low = 0  # this many positions fit
     high = len(newest) - 1  # this many do not
@@ -268,9 +278,10 @@ def _serve(
 def _constant_allocation_span(
     queues: np.ndarray, busy: np.ndarray, ago: np.ndarray, cumulative: np.ndarray, limit: int
 ) -> int:
-    """Return the number of steps without arrivals, up to ``limit``, for which the allocation is constant.
+    """Return the number of steps for which the current allocation stays the same, at most ``limit``.
 
-    The span ends when any queue's oldest waiting work is done or due, or when its overdue work runs out.
+    No work may arrive during these steps. The allocation changes when a queue's oldest waiting work is
+    finished or reaches its deadline. It also changes when a queue finishes all of its overdue work.
     """
     span = float(limit)
     for at in range(len(busy)):
@@ -315,9 +326,10 @@ def _advance(
     overdue: np.ndarray,
     waits: np.ndarray,
 ) -> int:
-    """Apply the allocation for ``span`` steps; keep the non-empty queues in ``busy`` and return their count.
+    """Apply the allocation for ``span`` steps, and return the number of queues that are still non-empty.
 
-    ``ago`` counts from the last of these steps.
+    The indices of these queues are moved to the front of ``busy``. ``ago[n]`` is the index of the row of
+    ``cumulative`` that was current ``n`` steps before the last step of the span.
     """
     count = 0
     for at in range(len(busy)):

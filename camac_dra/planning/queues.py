@@ -1,8 +1,9 @@
 """Simulation of queues with deadlines, at many capacities at once.
 
-Each agent's work is served oldest first, so its queue always holds the most recent arrivals. The age
-distribution follows from the backlog and the arrival history, and need not be stored. Overdue work leaves the
-queue. It is served only from idle capacity, and never displaces work that can still be on time.
+Each agent's work is served oldest first, so the work left in a queue is always the work that arrived last.
+The ages of the queued work can therefore be computed from the backlog and the arrival history, and are not
+stored. Work that misses its deadline leaves the queue. Such overdue work is served only from idle capacity,
+so it never displaces work that can still be on time.
 
 Axes: T steps, N agents, K teams, C classes of agents, W weeks, B capacities.
 """
@@ -52,7 +53,7 @@ class Work:
 
     @cached_property
     def week(self) -> np.ndarray:
-        """Week index of each step (T,); a final part of under half a week joins the previous week."""
+        """Week index of each step (T,). A last week that is under half complete joins the week before."""
         steps = np.arange(len(self.amounts))
         last = max(0, round(len(steps) / self.steps_in_week) - 1)
         return np.minimum(steps // self.steps_in_week, last)
@@ -213,10 +214,12 @@ class QueueOutcome:
         return self.waits.sum(axis=1) / np.maximum(self.demanded.sum(axis=0), TINY)
 
     def shares(self) -> dict[str, np.ndarray]:
-        """Return the share of all work (B,) in each final state; the shares sum to 1.
+        """Return the share of all work (B,) in each of four final states; the shares sum to 1.
 
-        ``served`` was done on time and ``late`` after its deadline. ``waiting`` is overdue and still unserved
-        at the end; ``lost`` is unserved work of teams that had no units and could get none.
+        - ``served``: done on time.
+        - ``late``: done after its deadline.
+        - ``waiting``: overdue and still unserved when the simulation ends.
+        - ``lost``: never served, because its team had no capacity and could not borrow any.
         """
         overdue = self.overdue.sum(axis=1)  # (B, K)
         parts = {
@@ -269,7 +272,8 @@ def _map_capacities(
 ) -> list[Result]:
     """Call ``function`` for each capacity, using a thread pool if the workload is large.
 
-    The event passed to the function is set after an error or Ctrl-C, so that the threads end soon.
+    ``function`` also receives a `threading.Event`. The event is set after an error or Ctrl-C, to tell the
+    remaining threads to stop.
     """
     stop = Event()
     if len(capacities) <= 2 or work.amounts.size < _MIN_THREADED_SIZE:
@@ -316,7 +320,11 @@ def _simulate_capacity(
 
 
 def _margins_if_all_fits(work: Work, order: Order, capacity: float) -> np.ndarray:
-    """Return the default per-step record (steps, 2), which holds for steps in which all arrivals fit."""
+    """Return the load level and marginal position of each step (steps, 2), assuming that no work waits.
+
+    The marginal position is the first position in the service order that is not fully served. The simulation
+    overwrites these defaults for every step that it does not skip.
+    """
     margins = np.zeros((work._arrivals.steps[-1], 2), int)
     margins[: len(work.totals), 0] = np.searchsorted(order.loads, work.totals / max(capacity, TINY))
     margins[:, 1] = order.newest.shape[1] - 1

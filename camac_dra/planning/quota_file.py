@@ -36,12 +36,13 @@ class _Selection:
 def read_rows(
     sheet: QuotaSheet, demand: Demand, teams: Sequence[str], remarks: list[str]
 ) -> tuple[list[QuotaRow], list[str]]:
-    """Return the file's rows, including totals, and the heading of each resource's quotas.
+    """Return the rows of a quotas file, including total rows, and the quota heading for each resource.
 
     Notes for the user are appended to ``remarks``.
 
     Raises:
-        TraceError: a team or a resource has no quota or several, or a cell is not a valid amount.
+        TraceError: the quota of a team or resource is missing or is given more than once, or a cell is not a
+            valid amount.
     """
     selections = _select_quota_cells(sheet, demand, remarks)
     labels = _labels(sheet, [selection.heading for selection in selections])
@@ -223,7 +224,10 @@ def _parse_quotas(
 
 
 def _labels(sheet: QuotaSheet, used: Sequence[str]) -> list[tuple[str, ...]]:
-    """Return the lower-case text of each row's other cells (J,), such as a department; dates are omitted."""
+    """Return each row's descriptive cells (J,), such as the team's department, in lower case.
+
+    The team's name, the quota columns in ``used`` and dates are omitted.
+    """
     columns = [
         cells
         for heading, cells in sheet.fields

@@ -85,7 +85,10 @@ def _stack_quotas(rows: Sequence[QuotaRow]) -> np.ndarray:
 
 
 def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
-    """Return a mask of the ``sums`` (..., R) that equal a total row, ignoring resources the row omits."""
+    """Return a mask that marks which of the ``sums`` (..., R) equal the quotas in the row ``total``.
+
+    Resources for which ``total`` has no value are not compared.
+    """
     return np.asarray((np.isclose(sums, total.units, _ROUNDING) | np.isnan(total.units)).all(axis=-1))
 
 
@@ -109,7 +112,7 @@ def _is_sum_of_adjacent_rows(total: QuotaRow, index: int, units: np.ndarray, min
 
 
 def _have_same_sum(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool:
-    """Whether the subtotals and the parts have the same sum, regardless of position."""
+    """Whether the subtotal rows and the ``parts`` rows have the same sum, wherever they are in the file."""
     return bool(totals) and _is_sum_of(QuotaRow("", _stack_quotas(totals).sum(axis=0)), parts)
 
 
@@ -145,7 +148,10 @@ def _check_total(
     kept: Sequence[QuotaRow],
     named: Sequence[QuotaRow],
 ) -> None:
-    """Reject a row that is named like a total or a group but does not equal the sum of its rows."""
+    """Reject a row whose name suggests a total, if it differs from the sum of the rows that it covers.
+
+    The name may be a word such as "total", or the name of a group of teams.
+    """
     members = [row for row in kept if total.name.casefold() in row.labels]
     if _is_sum_of(total, kept) or _is_sum_of(total, members) or not np.nansum(total.units):
         return
@@ -166,10 +172,13 @@ def _check_total(
 
 
 def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]) -> None:
-    """Reject the largest row if it is probably a total.
+    """Reject the row with the largest quota if that row is probably a total rather than a team.
 
-    That applies to a row that is named like a total and equals the sum of the others, and to a row without
-    demand that exceeds all others combined.
+    The row is rejected in two cases:
+
+    - Its name suggests a total, and its quota equals the sum of the other rows.
+    - Its name has no demand in the demand table, and its quota exceeds the sum of the other rows. A row for
+      unassigned units, with a name such as "spare", is allowed.
     """
     largest = max(rows, key=lambda row: np.nansum(row.units))
     others = _except(rows, [largest])

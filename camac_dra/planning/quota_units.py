@@ -48,8 +48,9 @@ class QuotaUnit:
 def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUnit:
     """Infer the unit of the quotas from their headings.
 
-    A quota for a consumable resource covers the period in its heading, or one step of the table by default. A
-    heading may name a rate instead, such as kW for kWh. Quotas for sessions and jobs are always rates.
+    A quota for a consumable resource is an amount per period, such as "kWh per day". If the heading names no
+    period, the period is one step of the demand table. The heading may instead name a rate, such as kW when
+    the demand is in kWh. If the table lists energy sessions or jobs, the quotas are always rates.
 
     Raises:
         TraceError: a heading names an unknown period, or names a period while the step length is unknown.
@@ -98,7 +99,7 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
 
 
 def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
-    """Reject a quotas file with a period column that differs from the demand's period.
+    """Reject a quotas file if one of its columns lists periods that differ from the demand's period.
 
     Only consumable resources are checked, since other quotas have no period.
     """
@@ -123,7 +124,10 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
 
 
 def _check_known_periods(source: str, headings: Sequence[str]) -> None:
-    """Reject an unknown period, as in "hours per term"; "hours per team" names no period and passes."""
+    """Reject a heading that names an unknown period, such as "hours per term".
+
+    A heading such as "hours per team" is accepted, because "team" refers to an agent and not to a period.
+    """
     for heading in headings:
         period_match = _OTHER_PERIOD.search(heading)
         if (
@@ -159,7 +163,7 @@ def _convert_demand(demand: Demand, names: list[str], scales: np.ndarray) -> Dem
 
 
 def _headings_name_rate(headings: Sequence[str], demand: Demand) -> bool:
-    """Whether the headings name the only resource's rate (such as kW) rather than its amount (kWh)."""
+    """Whether the table has a single resource, and the headings give its rate (kW), not its amount (kWh)."""
     as_level, as_amount = (
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
         for name in (demand.units[0].level, demand.resources[0])

@@ -34,9 +34,11 @@ class Quotas:
 
 
 def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
-    """Read the quotas from the file ``source`` or, if there is no such file, from that demand column.
+    """Read each team's quota from a file or from a column of the demand table.
 
-    Totals and other resources are left out, and rows are never added up.
+    ``source`` is the path of the file. If no such file exists, ``source`` is taken as the column's name.
+    Total rows are ignored, and so are quotas for resources that are not in the demand table. Several rows for
+    the same team are never added together.
 
     Raises:
         TraceError: the quotas cannot be read, are ambiguous, or do not fit the demand.

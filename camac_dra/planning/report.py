@@ -46,9 +46,10 @@ class CapacityPlan:
 
     @classmethod
     def of(cls, source: Source, question: Question, screen: Screen | None = None) -> CapacityPlan:
-        """Compute the plan for a table or a named example; see `make_plan`.
+        """Compute the plan for a table or a built-in example. `make_plan` describes the options.
 
-        If given, ``screen`` shows how the table was interpreted before simulation starts, then the progress.
+        If ``screen`` is given, it first shows how the table was interpreted. It then shows the progress of
+        the simulations.
         """
         screen = screen or Screen()
         resolved = resolve_example(source)
@@ -89,7 +90,8 @@ class CapacityPlan:
         """Return the console report: the summary, a table, the assumptions and the next steps.
 
         Args:
-            reading: whether to include the notes on the table, which a `Screen` may have shown already.
+            reading: whether to include the notes on how the input table was interpreted. A `Screen` may
+                have shown these notes already.
         """
         lines = []
         for result in self.answers:
@@ -132,12 +134,15 @@ class CapacityPlan:
         return [*self.case.notes, *assumptions(self.case, self.source, self.question)]
 
     def _next_steps(self) -> dict[str, list[str]]:
-        """Return suggested commands keyed by purpose; empty for a budget, which has no pool to simulate."""
+        """Return the commands to suggest to the user, keyed by their purpose.
+
+        The result is empty if every resource is money, because a budget has no pool of capacity to simulate.
+        """
         budget = all(is_money(self.case, resource) for resource in self.case.work)
         return {} if budget else {_NEXT_STEP: self.next_commands()}
 
     def next_commands(self) -> list[str]:
-        """Return the commands that simulate one pool in shadow mode."""
+        """Return the ``init`` and ``deploy --shadow`` commands that simulate the recommended shared pool."""
         source = self.source
         names = (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
         path = next(name for name in names if not Path(name).exists())
@@ -206,11 +211,13 @@ def make_plan(
         patience: how long work can wait, such as ``4h`` or ``large=12h,small=1h``; None allows no wait.
         worth: the relative value of work, such as ``research=1,web=4``.
         in_time: the percentage of the work that must be done on time.
-        cost: the cost per unit-hour of capacity (GPUs), or per unit of a consumable (kWh), even if unused.
+        cost: the cost of capacity, which is paid whether or not the capacity is used. It is per unit-hour for
+            a resource such as GPUs, and per unit for a consumable such as kWh.
         growth: the growth in demand, in per cent a year.
-        late_cost: the cost of late work, in the same unit; requires ``cost``.
+        late_cost: the cost of late work, in the same unit as ``cost``, which must also be given.
         columns: column names for ``time``, ``agent``, ``resource``, ``amount`` or ``kind``, if ambiguous.
-        step: the step length, such as ``15min``; None picks one short enough for sessions and deadlines.
+        step: the step length, such as ``15min``; None picks a step that is short enough to resolve the
+            deadlines and any energy sessions, such as EV charging.
 
     Raises:
         TraceError: a table cannot be read, or the quotas do not match it.

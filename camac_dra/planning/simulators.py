@@ -65,7 +65,11 @@ class PausableWork:
         return share_in_time(self.work, self.rule(rule), capacities)
 
     def standard(self, in_time: float) -> ServiceLevel:
-        """Return the service level: ``in_time`` per cent on time, and no wait much longer than today."""
+        """Return the service level that a capacity must meet.
+
+        ``in_time`` per cent of the work must be on time. A team's mean wait may exceed its wait under the
+        current quotas by at most `extra_wait`.
+        """
         return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: ServiceLevel) -> Need:
@@ -81,9 +85,10 @@ class PausableWork:
         return self.rounded(need.enough)
 
     def with_patience(self, seconds: float) -> PausableWork | None:
-        """Return a simulator with one deadline for all work, or None if the table cannot represent it.
+        """Return a simulator in which all work has a deadline of ``seconds``.
 
-        The table cannot represent a nonzero deadline under two steps, or one longer than the table itself.
+        Returns None if the table cannot represent that deadline: the step length is unknown, the deadline is
+        positive but shorter than two steps, or the deadline is longer than the table.
         """
         if self.step_seconds is None:
             return None
@@ -97,7 +102,7 @@ class PausableWork:
 
 @dataclass(frozen=True)
 class WholeJobs:
-    """Jobs that keep their units from start to end: first come, first served, with EASY backfilling."""
+    """A simulator for jobs that cannot be paused, scheduled first come, first served with EASY backfill."""
 
     jobs: Jobs
     quotas_guessed: bool  # whether the quotas are guessed, which leaves no current waits to compare with
@@ -141,7 +146,11 @@ class WholeJobs:
         return self.outcome(rule, capacities).total_in_time
 
     def standard(self, in_time: float) -> ServiceLevel:
-        """Return the service level: ``in_time`` per cent on time, and no wait much longer than today."""
+        """Return the service level that a capacity must meet.
+
+        ``in_time`` per cent of the work must be on time. A team's mean wait may exceed its wait under the
+        current quotas by at most `extra_wait`.
+        """
         return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: ServiceLevel) -> Need:
@@ -157,7 +166,10 @@ class WholeJobs:
         return round_up_until_sufficient(self.jobs, standard, need.enough or self.peak, self.rounded)
 
     def with_patience(self, seconds: float) -> WholeJobs | None:
-        """Return a simulator with one deadline for all jobs, or None if the log is too short or unitless."""
+        """Return a simulator in which all jobs have a deadline of ``seconds``.
+
+        Returns None if the log is shorter than that deadline, or if the log's times have no known unit.
+        """
         if math.isinf(self.jobs.week) or seconds > self.jobs.length:
             return None
         if (self.jobs.deadline == seconds).all():

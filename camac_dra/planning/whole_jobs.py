@@ -68,7 +68,7 @@ class Jobs:
 
     @cached_property
     def week_index(self) -> np.ndarray:
-        """The week in which each job was submitted, (J,). The weeks end with the last submission."""
+        """The week in which each job was submitted, (J,). The last week ends at the last submission."""
         return np.searchsorted(self._week_boundaries(float(self.submit[-1])), self.submit, side="right")
 
     def waits(self, capacity: float, *, fixed: bool = False) -> np.ndarray:
@@ -119,11 +119,13 @@ class Jobs:
 
 
 def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> QueueOutcome:
-    """Schedule all jobs at each capacity (B,), in one pool or, with ``fixed``, in a pool for each team.
+    """Simulate the scheduling of all jobs at each capacity (B,).
 
-    All of a job's work and wait count in the week of its submission. A job that is larger than its pool is
-    overdue and lost. Its wait counts as the length of the log, or as the longest wait of a job that does
-    start if that is longer.
+    The teams share one pool. If ``fixed`` is true, each team has its own pool instead. A job's work and
+    waiting time are attributed to the week in which the job was submitted.
+
+    A job that is larger than its pool never starts, and its work is reported as both overdue and lost. Its
+    waiting time is set to the larger of the log's length and the longest wait among the jobs that start.
     """
     demanded = jobs.by_week_and_team(jobs.work)  # (W, K)
     overdue, waits = np.zeros((2, len(capacities), *demanded.shape))
@@ -142,10 +144,12 @@ def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> QueueO
 def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = False) -> Need:
     """Return the minimum capacities at which the jobs meet the service level.
 
-    Results have three significant digits, and are integers if all job sizes are integers.
+    One capacity meets the overall target, and the other meets the weekly targets. Both have three significant
+    digits, and are integers if all job sizes are integers. Each capacity is verified by replaying the jobs at
+    that capacity and at ten capacities up to 5 % larger.
 
-    Each result is verified by a replay, as are ten capacities up to 5 % above it. A capacity below the
-    busiest week's mean usage is never enough: the queue would grow without bound if every week were as busy.
+    The capacity for the weekly targets must also cover the required share of the busiest week's mean usage.
+    With less capacity, the queue would grow without bound if every week were that busy.
     """
 
     @cache
@@ -177,7 +181,10 @@ def round_up_until_sufficient(
 
 
 def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
-    """Return ascending capacities with three significant digits, up to the point where no job waits."""
+    """Return the capacities to try, in ascending order and with three significant digits.
+
+    The largest capacity is high enough that no job waits.
+    """
     high = jobs.peak
     if fixed:
         has_quota = jobs.quotas > 0.0
@@ -195,9 +202,10 @@ def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
 
 
 def _smallest_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -> float | None:
-    """Bisect for a passing capacity such that capacities up to 5 % above it pass too; None if none does.
+    """Find the smallest candidate capacity that satisfies ``passes``, by bisection.
 
-    The candidate just below the result fails.
+    The result is raised until the capacities sampled up to 5 % above it also pass. The candidate just below
+    the result always fails. Returns None if even the largest candidate fails.
     """
     last = len(candidates) - 1
     if not passes(candidates[last]):

@@ -221,7 +221,10 @@ def _capped_demand_warning(case: Case, result: ResourcePlan) -> list[str]:
 
 
 def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
-    """Return the definition of "enough", and the effect of a capacity below peak demand."""
+    """Return the report's sentence that defines the word "enough" as the service level to be met.
+
+    If the recommended capacity is below peak demand, a second sentence describes the resulting delays.
+    """
     work = "the work" if case.step_seconds is None else "each week's work"
     verb = "starts" if case.jobs else "is"
     means = f"Enough means that {question.in_time:g} % of {work} {verb} on time"

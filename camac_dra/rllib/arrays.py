@@ -1,7 +1,8 @@
 """Variants of RLlib's PPO, APPO and IMPALA whose env runners and learners work on arrays.
 
-RLlib's episodes hold one list per agent, which its connectors iterate over. Here a single connector in each
-learner converts `ArrayEpisodes` into the train batch; the rest of RLlib is unchanged.
+RLlib normally stores an episode as one list per agent, and its connectors loop over those lists. In these
+variants, a single connector in each learner converts `ArrayEpisodes` into the train batch. The rest of RLlib
+is unchanged.
 
 Axes: T steps, B environments, N agents, n agents of a module, D finished episodes.
 """
@@ -132,7 +133,10 @@ class _Arrays(AlgorithmConfig):
 
 
 def _find_ignored_override(env: Any) -> str | None:
-    """Return the name of a method that a subclass overrides without overriding ``vectorized``, or None."""
+    """Return the name of an environment method whose override the array env runner would ignore, or None.
+
+    An override of ``__init__``, ``reset`` or ``step`` is ignored unless ``vectorized`` is overridden too.
+    """
     for cls in env.__mro__ if isinstance(env, type) else ():
         if "vectorized" in vars(cls):
             return None

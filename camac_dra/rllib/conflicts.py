@@ -20,10 +20,13 @@ class ConflictResolution(RLlibCallback):
 
         config.callbacks(partial(ConflictResolution, "weighted_random"))
 
-    ``result["env_runners"]["conflicts"]`` holds means over recent episodes: ``rate`` (fraction of steps and
-    capacities in which requests exceeded the capacity), ``fairness`` (Jain's index of the service that agents
-    received) and ``gave_way`` (per agent, the fraction of the requested amount that was not granted). Tune
-    also writes them to TensorBoard.
+    ``result["env_runners"]["conflicts"]`` holds these metrics, averaged over recent episodes:
+
+    - ``rate``: the fraction of steps in which requests exceeded a capacity, averaged over the capacities.
+    - ``fairness``: Jain's index of the service that the agents received.
+    - ``gave_way``: for each agent, the fraction of the requested amount that was not granted.
+
+    Tune also writes these metrics to TensorBoard.
     """
 
     def __init__(self, strategy: str | Callable[..., Any] | None = None) -> None:

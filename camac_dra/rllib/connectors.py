@@ -1,7 +1,8 @@
 """Conversion of RLlib's env runner connectors into checkpoint weights.
 
-A checkpoint has no connectors. `MeanStdFilter` becomes the actor's observation scaler, and unnormalised
-actions are handled by rescaling its output layer. Any other connector is rejected.
+A checkpoint cannot store connectors, so their effect is built into the actor. A `MeanStdFilter` becomes the
+actor's observation scaler. If actions are not normalised, the actor's output layer is rescaled. Any other
+non-default connector is rejected.
 """
 
 from __future__ import annotations
@@ -96,7 +97,10 @@ def _flatten_pipeline(pipeline: Any) -> list[Any]:
 def _check_pipeline(
     setting: str, connectors: list[Any], defaults: tuple[type, ...], optional: tuple[type, ...]
 ) -> None:
-    """Check that a pipeline is RLlib's default, preceded by each optional connector at most once."""
+    """Check that a pipeline contains only RLlib's default connectors and the ``optional`` connectors.
+
+    Each optional connector may occur at most once, and must come before the default connectors.
+    """
     classes = [type(connector) for connector in connectors]
     leading = classes[: -len(defaults)]
     for cls in optional:

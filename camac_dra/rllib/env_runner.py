@@ -45,8 +45,9 @@ class ArrayEnv:
 
     Attributes:
         core: the wrapped vector environment.
-        envs: one object per environment, holding ``core`` and the ``episode_measures`` and ``gave_way`` (N,)
-            of its last episode.
+        envs: one object per environment. Each object has a reference to ``core`` and two results of the
+            environment's last episode: ``episode_measures``, the episode's metrics, and ``gave_way`` (N,),
+            the fraction of each agent's requests that was not granted.
     """
 
     def __init__(self, core: VectorMultiAgentEnvironment) -> None:

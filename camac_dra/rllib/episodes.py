@@ -58,10 +58,11 @@ class ArrayEpisodes(MultiAgentEpisode):
         return sum(map(len, self.agent_episodes.values()))
 
     def slice(self, slice_: slice, **kwargs: Any) -> ArrayEpisodes:
-        """Return a slice of whole environments, indexed as if their steps were concatenated.
+        """Return the samples of the environments that ``slice_`` selects.
 
-        Each bound is rounded down to the start of an environment. RLlib slices until every learner has its
-        share, so a nonzero bound always leaves at least one environment before it.
+        The bounds of ``slice_`` count steps, as if the environments' steps were concatenated. Each bound is
+        rounded down to the start of an environment. However, a nonzero bound within the first environment is
+        rounded up, because RLlib keeps slicing until every learner has received its share of the steps.
         """
         steps = len(self.done) or 1
         first, last = (bound and max(1, bound // steps) for bound in (slice_.start, slice_.stop))

@@ -23,7 +23,10 @@ class MaskedLoss(TorchLearner):
     def compute_loss_for_module(
         self, *, module_id: str, config: Any, batch: dict[str, Any], fwd_out: dict[str, Any]
     ) -> torch.Tensor:
-        """Return the algorithm's loss or, if no row is valid, a zero that depends on the same networks."""
+        """Return the algorithm's loss, or zero if every row is masked out.
+
+        The zero is computed from the actor's and critic's outputs, so both networks still get gradients.
+        """
         if _valid_rows(batch):
             return super().compute_loss_for_module(
                 module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
@@ -100,9 +103,10 @@ class InStep(MaskedLoss):
 
 
 def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) -> Iterator[MultiAgentBatch]:
-    """Yield ``count`` minibatches with ``size`` rows of each module, in random order, epoch after epoch.
+    """Yield ``count`` shuffled minibatches, each with ``size`` rows per module, repeating epochs as needed.
 
-    RLlib's iterator does not shuffle the first epoch, and copies every row twice in the others.
+    This function replaces RLlib's minibatch iterator, which does not shuffle the first epoch and copies every
+    row twice in each later epoch.
     """
     row_indices = {}  # (count, size) for each module
     for name, rows in batch.policy_batches.items():

@@ -61,10 +61,11 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
 
     Args:
         max_seq_len: length of the sequences that a recurrent network is trained on, as in RLlib.
-        model: settings of the ``model`` section that describe a network: ``type`` (``attention``, ``gnn``,
-            ``communication``, ``choice``, a `BaseModel` of a module, script or notebook, or its dotted path;
-            fully connected layers if omitted), ``hidden_sizes``, ``recurrent_size`` and so on. Training
-            settings belong in RLlib's configuration.
+        model: network settings from the configuration's ``model`` section, such as ``type``, ``hidden_sizes``
+            and ``recurrent_size``. ``type`` is ``attention``, ``gnn``, ``communication``, ``choice``, a
+            `BaseModel` subclass, or the dotted path of such a subclass. The subclass may be defined in a
+            module, script or notebook. Without ``type``, the network is fully connected. Training settings
+            belong in RLlib's configuration instead.
 
     Raises:
         ConfigurationError: a setting is invalid, or configures learning rather than the network.

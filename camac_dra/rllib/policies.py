@@ -65,9 +65,10 @@ def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any
 def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     """Write the trained policies as a checkpoint for `evaluate`, `deploy` and `load_policy`.
 
-    The checkpoint stores the environment settings used in training, including conflict resolution, and the
-    effect of ``MeanStdFilter`` and ``normalize_actions=False``. The filter has per-agent statistics, so with
-    it each agent gets a separate copy of its policy. An existing checkpoint is replaced.
+    The checkpoint stores the environment settings used in training, including conflict resolution. It also
+    reproduces the effects of ``MeanStdFilter`` and ``normalize_actions=False``. ``MeanStdFilter`` keeps
+    separate statistics for each agent, so if the filter is used, each agent gets its own copy of its policy.
+    An existing checkpoint is replaced.
 
     Raises:
         CapabilityError: a custom network, connector, env runner or environment would make the checkpoint act
@@ -143,7 +144,10 @@ def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
 
 
 def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]:
-    """Return the mapped modules, loaded with the learners' weights. All must have the same architecture."""
+    """Return the modules named in ``mapping``, loaded with the learners' weights.
+
+    All of these modules must have the same architecture.
+    """
     modules = {name: algorithm.get_module(name) for name in dict.fromkeys(mapping)}
     for name, module in modules.items():
         if type(module) not in MODULES.values():

@@ -65,7 +65,10 @@ class _EntitiesFromRaw(_FromRaw, EntityScaler):
 
 
 def make_scaler(shape: tuple[int, ...]) -> _FromRaw:
-    """Return a scaler for `ObservationScaling`, for inputs (F,) or rows (E, F + 1) that end in a mask."""
+    """Return the scaler that `ObservationScaling` uses for observations of the given shape.
+
+    The shape is (F,) for F features. It is (E, F + 1) for E entities, each with F features and a mask value.
+    """
     return _EntitiesFromRaw(shape[1] - 1) if len(shape) == 2 else _FromRaw(shape[0])
 
 

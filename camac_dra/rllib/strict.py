@@ -1,8 +1,8 @@
 """Learners and env runners that stop a run at the first error.
 
-By default RLlib continues after most errors: it zeroes non-finite gradients, restarts a remote env runner
-that raised, and waits forever if the learner thread or all env runners have died. With these classes, a
-runner whose process was lost is still restarted.
+By default RLlib continues after most errors. It zeroes non-finite gradients and restarts a remote env runner
+that raised an exception. It also waits forever if the learner thread or all env runners have died. The
+classes here report these failures instead. An env runner whose process was lost is still restarted.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ class _StrictLearner(MaskedLoss):
         return super().postprocess_gradients(gradients_dict)
 
     def first_failure(self) -> Exception | None:
-        """Return the first update error, otherwise an error for non-finite weights, otherwise None."""
+        """Return the first error that occurred during an update.
+
+        If no update failed, return an error if any weight is not finite, and None if all weights are finite.
+        """
         try:
             for policy, module in self.module.items():
                 _check_finite(f"policy {policy!r}: weights", list(module.state_dict().values()))

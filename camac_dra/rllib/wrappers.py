@@ -1,7 +1,8 @@
 """Check that environment wrappers and subclasses do not modify observations or actions.
 
-A checkpoint stores the environment's settings, not the user's classes. Classes that only shape rewards or log
-data are harmless, so a copy of the environment is run for a few steps to distinguish them from the rest.
+A checkpoint stores the environment's settings but not the user's classes, so it cannot reproduce such
+modifications. Classes that only shape rewards or log data are harmless. To detect modifications, a copy of
+the environment is run for a few steps.
 """
 
 from __future__ import annotations
@@ -71,7 +72,10 @@ def _custom_classes(env: Any, core: Any) -> list[type]:
 
 
 class _Recording(VectorEnvironment):
-    """Environment that records the base class's observations and requests, underneath any subclass."""
+    """Environment that records observations and requests as the base class sees them.
+
+    The observations are recorded before a subclass can modify them, and the requests afterwards.
+    """
 
     recorded_observations: np.ndarray  # (B, N, ...)
     recorded_requests: np.ndarray  # (B, N, R)
@@ -115,7 +119,10 @@ def _find_modifications(env: Any, arrays: bool) -> Iterator[str]:
 
 
 def _matches_recorded(observations: Any, core: _Recording) -> bool:
-    """Return whether observations, (B, N, ...) or a per-agent dict, match the base environment's latest."""
+    """Return whether ``observations`` equal the latest observations that the base environment recorded.
+
+    ``observations`` is an array (B, N, ...) or a dict keyed by agent.
+    """
     if not isinstance(observations, dict):
         return np.array_equal(observations, core.recorded_observations)
     expected = dict(zip(core.agent_ids, core.recorded_observations[0], strict=True))

@@ -1,11 +1,13 @@
 """Readers for tables of demand and prices. `read_demand` is the entry point.
 
-Layout, from the top down. There are no import cycles: a layer imports only from itself and those below it.
+The package's layers are listed below, highest first. A layer imports only from itself and from lower layers,
+so there are no import cycles.
 
 - ``configuration``: the YAML file and the traces that ``init`` writes.
 - ``prices/``: price tables, aligned with the steps of the demand.
 - ``reading``: the pipeline from a file to a `Demand`.
-- ``row_forms``, ``step_length``, ``summary``, ``demand``: the choice of steps, the result and its summary.
+- ``row_forms``, ``step_length``, ``summary``, ``demand``: the choice of time steps, the resulting `Demand`
+  and its summary.
 - ``rows/``: selection and repair of rows.
 - ``inference/``: the rules that find the time, agent, resource and amount columns.
 - ``options``: the user's overrides of those rules.
@@ -13,7 +15,8 @@ Layout, from the top down. There are no import cycles: a layer imports only from
 - ``io/``: file formats, read into cells of text.
 - ``cells/``: parsers for headings, numbers and timestamps.
 
-``strict_csv`` stands alone: it reads the traces of scenarios, whose columns are fixed, and infers no roles.
+``strict_csv`` belongs to no layer. It reads the trace files of scenarios. These files have fixed columns, so
+the columns' roles need not be inferred.
 """
 
 from camac_dra.tables.columns import Kind

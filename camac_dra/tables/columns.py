@@ -213,8 +213,8 @@ def _blank_out(column: Column, texts: Sequence[str]) -> Column:
 def _read_numbers(column: Column, override: str | None, usual: str) -> bool:
     """Parse a column as numbers in place, and return whether that succeeded.
 
-    The decimal separator is the first available of: the user's ``override``, the column's own, and the file's
-    ``usual`` one.
+    The decimal separator is the user's ``override``, if given. Otherwise it is inferred from the column's
+    cells. If the cells do not determine the separator, the file's ``usual`` separator is used.
     """
     unclear = numbers.may_be_thousands(column.texts)
     decimal = override or (unclear and numbers.own_decimal_sign(column.texts)) or usual

@@ -1,4 +1,4 @@
-"""Generate a training configuration, and the traces that it replays, from a table's demand."""
+"""Generate a training configuration and its trace files from a demand table."""
 
 from __future__ import annotations
 
@@ -51,7 +51,8 @@ def read_interactively(
 ) -> Demand:
     """Read the demand in a table, and prompt the user whenever a column's role is ambiguous.
 
-    ``ask`` shows a question and returns the answer. Any answer but 2 keeps the best-scoring column.
+    ``ask`` shows a question and returns the answer. Each question offers two choices. The answer "2" selects
+    the runner-up column, and any other answer selects the best-scoring column.
     """
     demand = read_demand(path, columns, deadlines=deadlines)
     while demand.close:
@@ -136,7 +137,11 @@ class NewFiles:
         known: Mapping[str, Any] | None = None,
         derived: Derived | None = None,
     ) -> None:
-        """Write either all files or none. See `configuration` for ``known`` and ``derived``."""
+        """Write the configuration and its traces. If any write fails, none of the files is kept.
+
+        ``known`` holds the environment settings that need not be guessed. ``derived`` holds the settings
+        derived from deadlines and prices. Both are passed to `configuration`.
+        """
         traces = {self.trace: demand.trace()}
         price = None
         if derived is not None and derived.prices is not None:
@@ -181,7 +186,8 @@ def configuration(
         trace: the path of the demand trace, as written in the configuration.
         known: settings of ``environment`` that need not be guessed: ``resource_limits``, ``patience``,
             ``weights``, ``constraints``.
-        derived: settings derived from deadlines and prices; these weights override those in ``known``.
+        derived: settings derived from deadlines and prices. Weights in ``derived`` override the weights in
+            ``known``.
         price: the path of the price trace, as written in the configuration.
     """
     derived = derived or Derived()

@@ -76,7 +76,10 @@ class Demand:
 
     @property
     def has_gaps(self) -> bool:
-        """Whether steps without rows are rare enough to count as missing data rather than idle time."""
+        """Whether the table has steps without rows that should be treated as missing data.
+
+        Such steps are treated as missing data if they are rare, and as idle time if they are common.
+        """
         return bool(self.gaps.any() and self.gaps.mean() <= _MAX_GAP_SHARE)
 
     @property
@@ -86,7 +89,7 @@ class Demand:
 
     @property
     def period(self) -> tuple[str, str]:
-        """The times of the first and the last step, with numbered months as dates: 2024-03."""
+        """The times of the first and the last step. A month number is converted to a date such as 2024-03."""
         first = self.times[0]
         last = self.times[-1]
         if self.first_month is None:
@@ -95,7 +98,11 @@ class Demand:
 
     @property
     def episode_length(self) -> int:
-        """The episode length: a day if that is 12 to 400 steps, else 200; at most a fifth of the trace."""
+        """The number of steps in an episode.
+
+        An episode lasts one day if a day has 12 to 400 steps, and 200 steps otherwise. In both cases, the
+        length is capped at a fifth of the trace.
+        """
         length = 200
         if self.step_seconds is not None and 12 <= _DAY / self.step_seconds <= 400:
             length = round(_DAY / self.step_seconds)
@@ -105,8 +112,8 @@ class Demand:
     def first_held_out(self) -> int:
         """The index of the first step that is held out for evaluation.
 
-        A trace of two weeks or more holds out at least a week. A shorter period could be a weekend, on which
-        every baseline does well.
+        If the trace covers two weeks or more, at least one week is held out. A shorter evaluation period
+        might cover only a weekend, when every baseline does well.
         """
         steps = max(self.episode_length, int(len(self.times) * _HELD_OUT))
         week = round(_WEEK / self.step_seconds) if self.step_seconds is not None else 0

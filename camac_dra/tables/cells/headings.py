@@ -49,9 +49,10 @@ _MAX_COMPOUND_LENGTH = 30  # letters; longer words are not split
 
 @lru_cache(2**16)
 def words(name: str) -> tuple[str, ...]:
-    """Return the words of a heading in lower case, without accents, numbers and "per hour".
+    """Split a heading into lower-case words, removing accents, numbers and phrases such as "per hour".
 
-    A single letter keeps its digits: N02 is a code, and does not mean "number of".
+    Digits that follow a single letter are kept. Otherwise the code N02 would become "n", which would be read
+    as "number of".
     """
     name = re.sub(r"(?i)(?<![a-z])([kmg]?wh)(?![a-z])", lambda unit: unit[1].lower(), name)
     name = unicodedata.normalize("NFKD", _HELD.sub(r"\1", _RATE.sub("", name)))
@@ -84,7 +85,10 @@ def has_topic(name: str, topic: str) -> bool:
 
 
 def is_about(name: str, topic: str) -> bool:
-    """Return whether a heading's subject is in a topic: "Store ID" names a store, "Store type" does not."""
+    """Return whether the main noun of a heading belongs to a vocabulary topic.
+
+    For example, "Store ID" is about a store, but "Store type" is about a type.
+    """
     tokens = [
         word
         for word in words(name)
@@ -169,7 +173,10 @@ def are_metrics(names: Sequence[str]) -> bool:
 
 
 def is_grant_for(name: str, others: Iterable[str]) -> bool:
-    """Return whether a heading (AllocCPUS) is the granted counterpart of one in ``others`` (ReqCPUS)."""
+    """Return whether a heading names the granted amount for a request that is named in ``others``.
+
+    For example, AllocCPUS is the granted amount for ReqCPUS.
+    """
     rest = [word for word in words(name) if not _has_topic(word, "got")]
     return len(rest) < len(words(name)) and any(
         has_topic(other, "asked") and [word for word in words(other) if not _has_topic(word, "asked")] == rest
@@ -178,10 +185,12 @@ def is_grant_for(name: str, others: Iterable[str]) -> bool:
 
 
 def split_headings(columns: list[str]) -> tuple[list[str], list[str], list[tuple[int, int]]]:
-    """Return the agents and resources in the headings, and the (agent, resource) indices of each column.
+    """Split headings such as ``maps GPU`` into an agent name and a resource name.
 
-    Headings are split only if every agent has a column for every resource, and all resources are quantities:
-    ``maps GPU``, ``maps memory``, ``search GPU``, ``search memory``.
+    Returns the agents, the resources, and the (agent, resource) indices of each column. Headings are split
+    only if every agent has a column for every resource, and every resource name is a known quantity. An
+    example is ``maps GPU``, ``maps memory``, ``search GPU``, ``search memory``. Otherwise each heading is
+    treated as one agent.
     """
     candidates: list[tuple[list[str], list[str], list[tuple[int, int]]]] = []
     for first, _ in _two_way_splits(columns[0]):

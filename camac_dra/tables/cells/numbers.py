@@ -38,7 +38,9 @@ def numeric_share(texts: pa.Array) -> float:
 
 
 def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
-    """Return the prevailing decimal separator of a file, or "" if it could be a thousands separator.
+    """Return the decimal separator that most numbers in a file use.
+
+    Returns "" if the file's points or commas could equally be thousands separators.
 
     Args:
         columns: the texts of each numeric column, (D,) each.
@@ -71,13 +73,16 @@ def own_decimal_sign(texts: pa.Array) -> str:
 
 
 def may_be_thousands(texts: pa.Array) -> str:
-    """Return a text whose separator could mark either thousands or decimals, or "" if none does."""
+    """Return a text such as "1,234", whose separator could mark thousands or decimals; "" if none exists."""
     found = texts.filter(pc.match_substring_regex(texts, r"^\D*[1-9]\d{0,2}[.,]\d{3}\D*$"))
     return str(found[0]) if len(found) else ""
 
 
 def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
-    """Normalize the notation: 2.50- becomes -2.50, and Slurm's 4G, a power of 1024, becomes 4Gi."""
+    """Rewrite numbers that have a trailing minus sign or a Slurm memory suffix in standard notation.
+
+    For example, 2.50- becomes -2.50. Slurm's 4G becomes 4Gi, because Slurm's suffixes are powers of 1024.
+    """
     if pc.any(pc.ends_with(texts, "-")).as_py():
         texts = pc.replace_substring_regex(texts, r"^(\d[\d.,]*)-$", r"-\1")
     if not SLURM_MEMORY.search(heading):
@@ -87,9 +92,12 @@ def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
 
 
 def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | None] | None:
-    """Return the values (D,) in the most common unit, and that unit's factor (1024 for Ki, None for no unit).
+    """Parse texts as numbers, and convert the numbers to the most common unit among the texts.
 
-    Return None if the suffixes are not units, or are time units. An unknown unit among known ones gives NaN.
+    Returns the values (D,) and the factor of that unit, such as 1024 for Ki. The factor is None if the texts
+    have no unit. A text with an unknown unit becomes NaN if the other texts have known units.
+
+    Returns None instead of a pair if the texts' suffixes are not units, or are units of time.
     """
     plain = pc.match_substring_regex(texts, _PLAIN.format(decimal or "."))
     is_plain = plain.to_numpy(zero_copy_only=False)

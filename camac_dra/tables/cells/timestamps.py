@@ -173,7 +173,7 @@ def parse_durations(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
 
 
 def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> ParsedTimestamps:
-    """Parse timestamps (D,). If they have UTC offsets, all are converted to the offset of the first.
+    """Parse timestamps (D,). Timestamps with UTC offsets are converted to the first timestamp's offset.
 
     ``day_first`` decides how 01/02/2024 is read; if it is None, the order is inferred from the other dates.
     """
@@ -239,7 +239,10 @@ def _longest_gap(days: np.ndarray) -> float:
 
 
 class _Day(NamedTuple):
-    """The parts of a parsed date. If it has a separator (``sign``), month and day may be in either order."""
+    """The year, month and day of a parsed date.
+
+    If ``sign`` holds the date's separator, the order was ambiguous, so ``month`` and ``day`` may be swapped.
+    """
 
     year: int
     month: int
@@ -248,10 +251,10 @@ class _Day(NamedTuple):
 
 
 def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None) -> tuple[np.ndarray, str]:
-    """Return distinct dates (D,) in seconds since 1970, and an example of an ambiguous one, if any.
+    """Convert distinct dates (D,) to seconds since 1970, and also return an ambiguous date, or "" if none.
 
-    If no date settles the order of day and month, and the table has times of day (``has_clock``), the order
-    that gives the shorter span wins.
+    The dates may not reveal whether the day or the month comes first. If the table also has times of day
+    (``has_clock``), the order that makes the dates span the shorter period is then chosen.
     """
     written = [_read_day(text) for text in texts]
     if day_first is not None:
@@ -276,10 +279,14 @@ def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None
 
 
 def _reparse_year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock: bool) -> np.ndarray:
-    """Reparse dates (D,) such as 24-03-01 year first, if the ``usual`` reading spreads them over years.
+    """Reinterpret dates (D,) such as 24-03-01 as year-month-day, if they then span a much shorter period.
 
-    Yearly dates such as 31-12-01 to 31-12-24 would also fit, but they have neither a time of day nor a year
-    of 30 or more. Dates that have both may be unevenly spaced, as in an event log.
+    ``usual`` holds the dates read with the year last, and is returned if the dates are not reinterpreted.
+
+    Annual dates such as 31-12-01 to 31-12-24 must not be mistaken for days in December 2031. Dates are
+    therefore reinterpreted only if they have a time of day, or if the last field of some date is 30 or 31.
+    If just one of these two conditions holds, the reinterpreted dates must also be about evenly spaced. If
+    both hold, the spacing may be uneven, as in an event log.
     """
     days = [one for one in written if one is not None]
     if not days or not all(one.sign and one.month > 12 and 2000 < one.year <= 2031 for one in days):

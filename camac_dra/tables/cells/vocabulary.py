@@ -1,8 +1,10 @@
-"""The vocabulary of column headings by topic, in lower case and without accents. A * matches any letters.
+"""The words that occur in column headings, grouped by topic.
 
-Values reveal whether a column is a key, a sum, a counter or part of a date. They cannot distinguish a
-temperature from a load, so the heading is needed too. Two adjacent words also match a single entry:
-"check in" matches checkin.
+A column's values reveal whether it is a key, a sum, a counter or part of a date. However, the values cannot
+distinguish a temperature from a load, so the heading is needed too.
+
+Entries are in lower case and have no accents. In an entry, ``*`` matches any letters. An entry also matches
+two adjacent words of a heading: the entry "checkin" matches "check in".
 """
 
 # Resources that a job holds from start to end.

@@ -1,11 +1,14 @@
 """Find the agent and resource columns.
 
-The best evidence is the key: the columns that identify a row within each timestamp. Headings, and the number
-and distribution of names, decide among those columns. They also decide in an event log, which has no key:
-there, teams, users and stations take precedence over places, and places over products.
+The best candidates are the key columns, which together distinguish the rows that share a timestamp. The key
+columns are ranked by their headings, and by the number and distribution of the names in their cells.
 
-Labels that only describe current conditions, such as the weather, are not agents, and neither are a job's
-state or its list of nodes. Names that are the sum of others are removed later, in `reading`.
+An event log has no key columns, so its columns are ranked by the same criteria alone. In an event log, teams,
+users and stations are preferred to places, and places are preferred to products.
+
+A column that only describes current conditions, such as the weather, is not an agent column. Neither is a
+job's state or its list of nodes. An agent whose demand is the sum of other agents' demand is removed later,
+by the `reading` module.
 """
 
 from __future__ import annotations
@@ -152,7 +155,10 @@ class AgentColumns:
         return -_LABEL_PENALTY * self._is_label(column)
 
     def _is_label(self, column: Column) -> bool:
-        """Return whether a column only holds labels, such as the weather, a size class or a job's nodes."""
+        """Return whether a column describes rows rather than naming agents.
+
+        Examples are the weather, a size class and a job's list of nodes.
+        """
         if (
             column.kind is Kind.NAME
             and self.sample.has_durations
@@ -243,7 +249,10 @@ def _agent_score(column: Column) -> float:
 
 
 def _heading_score(column: Column) -> float:
-    """Score a heading as an agent column: "team" or "store" ranks first, then places, then products."""
+    """Score how strongly a column's heading suggests that the column names the agents.
+
+    Headings such as "team" or "store" score highest, followed by places and then by products.
+    """
     name = column.name
     agents = names_agents(column)
     score = (
@@ -318,7 +327,10 @@ def _same_grouping(one: Column, other: Column) -> bool:
 
 
 def _best(scores: Mapping[Column, float]) -> tuple[Column | None, Column | None]:
-    """Return the best column with a positive score, and a close runner-up that groups rows differently."""
+    """Return the column with the highest positive score, and a runner-up. Either may be None.
+
+    The runner-up must score nearly as well as the best column, and must group the rows differently.
+    """
     ranked = sorted((one for one in scores if scores[one] > 0), key=lambda one: (-scores[one], one.name))
     if not ranked:
         return None, None

@@ -1,19 +1,24 @@
-"""Choose the amount columns, by their ranks (`ranks`) and their relations to each other.
+"""Choose the columns that hold the amounts of demand.
 
-Quantities take precedence over money, and money over columns with an unknown heading. The following are
-ignored unless there is no other candidate:
+The choice depends on each column's rank (from the `ranks` module) and on relations between the columns.
+Physical quantities are preferred to money, and money is preferred to columns with an unrecognized heading.
+The following columns are ignored unless there is no other candidate:
 
 - identifiers, row and receipt numbers, coordinates, durations and parts of the date;
-- prices, a cost that tracks the only quantity, weather, ratios, per-capita amounts, forecasts, and
-  capacities, such as ``beds`` next to ``beds used``;
-- columns that repeat another in a different unit or as another statistic (``_avg`` and ``_sum``);
-- sums and products of other columns (`sums`);
-- a second version of every column, such as a seasonally adjusted one (always offered as an alternative);
-- tiny counts such as ``# of lines`` among agent columns (always offered as an alternative);
+- prices, weather, ratios, per-capita amounts and forecasts;
+- a cost that is strongly correlated with the table's only quantity column;
+- capacities, such as ``beds`` next to ``beds used``;
+- columns that repeat another column in a different unit or as another statistic (``_avg`` and ``_sum``);
+- sums and products of other columns, which the `sums` module detects;
 - numbers that are constant for each agent, or the same for all agents at each time.
 
-With more than six resource columns, the user is offered a choice between all of them and only the likeliest.
-The default is the single column if the headings name different quantities.
+Two more kinds of column are ignored by default, but the user is always offered the option to include them:
+
+- variants, such as seasonally adjusted values, if every column has such a variant;
+- tiny counts, such as ``# of lines``, in a table with one column per agent.
+
+If there are more than six resource columns, the user can choose all of them or only the likeliest column. The
+default is the likeliest column if the headings name different quantities, and all columns otherwise.
 
 Shapes: A columns, J rows.
 """
@@ -149,7 +154,10 @@ class Amounts:
         return [one for one in chosen if one not in aside], chosen if aside else []
 
     def _find_superset(self, chosen: Sequence[Column]) -> list[Column]:
-        """Return a column of which a chosen column is a subset, such as "total" for "total ICU"."""
+        """Find a column whose amounts include a chosen column's amounts, as "total" includes "total ICU".
+
+        Returns a list with at most one column.
+        """
         return [
             whole
             for whole in self._at_least(UNKNOWN.points)[:MAX_COMPARED]
@@ -176,7 +184,8 @@ class Amounts:
     def _compare_headings(self) -> None:
         """Adjust each column's rank according to the headings of the other columns.
 
-        Sales next to a quantity are money, and a total next to free or occupied units is their capacity.
+        For example, a "sales" column is ranked as money if another column counts the items sold. A "total"
+        column is ranked as a capacity if another column counts free or occupied units.
         """
         likely = self._at_least(LIKELY)
         pieces = any(one.has_topic("pieces") for one in likely)
@@ -216,7 +225,11 @@ class Amounts:
                 self.ranks[column] = Rank(LIKELY, "a limit, or part of another column")
 
     def _compare_factors(self) -> None:
-        """Identify quantity and price by their product, and demand and capacity by their ratio."""
+        """Adjust the ranks of columns that are related by a product or a ratio.
+
+        If two columns multiply to give a third, they are ranked as a quantity and its price. If a column is
+        the ratio of two other columns, those two are treated as demand and capacity.
+        """
         candidates = [one for one in self._at_least(CONTEXT.points) if self.ranks[one].why != DURATION.why][
             :MAX_COMPARED
         ]
@@ -236,7 +249,10 @@ class Amounts:
                     self.ranks[candidates[whole]] = CAPACITY
 
     def _compare_sums(self) -> None:
-        """Count a sum or its parts, never both: the parts if they may be agents, else the sum."""
+        """Adjust the ranks so that a sum column and the columns that add up to it are never both chosen.
+
+        The parts are preferred if each part may be an agent's column. Otherwise the sum is preferred.
+        """
         candidates = [
             one for one, rank in self.ranks.items() if one.distinct > 1 and (rank.points or rank == NEGATIVE)
         ]
@@ -330,7 +346,7 @@ class Amounts:
         return [one for one, rank in self.ranks.items() if one in known or fits(one, rank)]
 
     def _without_repeats(self, chosen: Sequence[Column]) -> list[Column]:
-        """Drop columns that repeat another one, or that hold the grants for another column's requests."""
+        """Drop duplicate columns, and drop a column of granted amounts if the requested amounts are given."""
         if len(chosen) > MAX_COMPARED:
             return list(chosen)
         names = [one.name for one in chosen]
@@ -390,12 +406,16 @@ def _are_correlated(one: Column, other: Column) -> bool:
 
 
 def _preference_key(column: Column) -> tuple[bool, bool, int]:
-    """Return a sort key that favours headings that name demand, then usage, then have the fewest words."""
+    """Return a sort key that prefers demand headings, then usage headings, then headings with fewer words."""
     return column.has_topic("core"), column.has_topic("taken"), -len(words(column.name))
 
 
 def _are_related(one: Column, other: Column) -> bool:
-    """Return whether one heading extends the other, or one names a consumed amount and the other a level."""
+    """Return whether the headings of two columns suggest that they measure the same thing.
+
+    This is true if the heading of ``one`` has all the words of the heading of ``other``, plus more words. It
+    is also true if one heading names a consumed amount and the other heading names an instantaneous level.
+    """
     own = {*words(one.name)}
     others = {*words(other.name)}
     kinds = (one.has_topic("consumed") and other.has_topic("gauge")) or (
@@ -405,7 +425,7 @@ def _are_related(one: Column, other: Column) -> bool:
 
 
 def _small_counts(columns: Sequence[Column]) -> list[Column]:
-    """Return the count columns, such as "# of lines", whose values are far below those of the agents."""
+    """Return the count columns, such as "# of lines", whose values are far below those of other columns."""
     counts = [one for one in columns if one.whole and (one.name.startswith("#") or is_count(one.name))]
     if not 0 < len(counts) < len(columns) / 2:
         return []
@@ -414,9 +434,10 @@ def _small_counts(columns: Sequence[Column]) -> list[Column]:
 
 
 def _find_variants(columns: Sequence[Column]) -> list[Column]:
-    """Return the second version of each column, such as a seasonally adjusted one, if all columns have one.
+    """Return the columns that are variants of other columns, such as their seasonally adjusted versions.
 
-    A second version has about the same mean as the first, and the same heading plus a common affix.
+    A variant has about the same mean as its original column. Its heading is the original heading plus a
+    prefix or suffix that all variants share. The result is empty unless every original column has a variant.
     """
     added = dict[str, list[Column]]()
     for one, other in permutations(columns if len(columns) <= MAX_COMPARED else (), 2):
