@@ -1,10 +1,10 @@
 """Train and deploy agents that share a scarce resource, and plan how much capacity they need.
 
-Without arguments, the program runs its main job: it trains agents on real GPU demand, then deploys them as
-Ray actors that keep learning through a simulated summer. With options but no command, it runs ``train``, as
-in ``--environment.num_agents 20``. Use ``COMMAND --help`` to see a command's options. The exit code is 0 on
-success, 1 if training diverged or a check failed, and 2 for bad input. After Ctrl-C, SIGTERM or SIGHUP, a
-checkpoint is saved and the exit code is 130, 143 or 129.
+Without arguments, the program trains agents on real GPU demand. It then deploys them as Ray actors that keep
+learning during twelve simulated weeks. If you pass options without a command, ``train`` is run. Use ``COMMAND
+--help`` to see a command's options. The exit code is 0 on success, 1 if training diverged or a check failed,
+and 2 for bad input. After Ctrl-C, SIGTERM or SIGHUP, a checkpoint is saved and the exit code is 130, 143 or
+129.
 """
 
 from __future__ import annotations

@@ -55,9 +55,9 @@ OPTIONS = {
     "--chaos": option(
         "FAULTS",
         "Inject faults to test resilience, as in kill_agents=0.1,drop=0.05,seed=3. Set kill_agents to the "
-        "fraction of agent processes killed per minute, and kill_bus and partitions to the number of bus "
-        "crashes and network partitions per minute. Set drop to the fraction of messages lost, and delay to "
-        "the mean message delay in seconds.",
+        "fraction of agent processes killed per minute. Set kill_bus to the number of message bus crashes "
+        "per minute. Set partitions to the number of network partitions per minute. Set drop to the fraction "
+        "of messages lost, and delay to the mean message delay in seconds.",
         default="",
     ),
     "--plant": option(

@@ -30,7 +30,7 @@ OPTIONS = {
     ),
     "--heuristics": option(
         "NAMES",
-        "Compare with these heuristics: a comma-separated list of names, all, or none. By default, the "
+        "Compare with these comma-separated heuristics. You can also pass 'all' or 'none'. By default, the "
         "heuristics that suit the problem are used.",
     ),
     "--record": path_option(

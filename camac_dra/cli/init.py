@@ -27,7 +27,7 @@ OPTIONS = {
         "the same as for --time.",
     ),
     "--timezone": option(
-        "ZONE", "Interpret timestamps that have no UTC offset in this time zone, such as Europe/Berlin."
+        "ZONE", "Use this time zone, such as Europe/Berlin, for timestamps without a UTC offset."
     ),
     "--output": path_option(
         "FILE", "Write the configuration to this file. The default is DEMAND.yaml in the current folder."

@@ -10,8 +10,8 @@ from camac_dra.utils.schema.model import ACTION_MODES
 CONFIG = {
     "--config": path_option(
         "FILE",
-        "Load this YAML or JSON configuration. By default, the checkpoint's configuration is used, or the "
-        "default problem if there is no checkpoint.",
+        "Load this YAML or JSON configuration. If it is omitted, the default problem is used, except that "
+        "evaluate and deploy use the configuration of their checkpoint.",
     ),
     "--scenario": path_option(
         "NAME",
@@ -131,8 +131,8 @@ DEMAND_TABLE = {
 WORKLOAD = {
     "--quotas": path_option(
         "FILE",
-        "Read each team's current quota from this table, which has the columns team and units. You can also "
-        "name a column of the demand table.",
+        "Read each team's current quota from this table, which has the columns team and units. Instead of "
+        "a file, you can pass the name of a column in the demand table.",
     ),
     "--patience": option(
         "TIMES",

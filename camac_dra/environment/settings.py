@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.utils.config.validation import settled, shown, warn_once
+from camac_dra.utils.config.validation import settled, warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
@@ -54,7 +54,7 @@ def describe_trace_costs(config: EnvironmentConfig) -> str | None:
     price = f"prices come from {trace.price}" if trace.price else f"a unit costs {trace.price_base:g}"
     weighting = "all agents count the same"
     if config.weights is not None:
-        weighting = f"agents are weighted by environment.weights ({shown(config.weights)})"
+        weighting = "agents are weighted by environment.weights"
     note = ""
     if trace.evaluation is None:
         note = (
