@@ -26,7 +26,7 @@ def test_ray_launcher_accepts_the_cluster_config(name):
 
 
 @pytest.mark.parametrize("name", ["local", "aws", "gcp"])
-def test_rsync_excludes_no_folder_of_the_package(name):
+def test_rsync_does_not_exclude_any_package_folder(name):
     patterns = yaml.safe_load((FOLDER / f"{name}.yaml").read_text())["rsync_exclude"]
     packages = [path.parent for path in (ROOT / "camac_dra").rglob("__init__.py")]
     assert [folder for folder in packages if any(folder.match(pattern) for pattern in patterns)] == []

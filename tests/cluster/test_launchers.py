@@ -31,7 +31,7 @@ def local_rewards(tmp_path_factory):
     return episode_rewards(folder / "same")
 
 
-def test_ray_submit_and_job_submit_match_a_local_run(machines, needs, local_rewards):
+def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(machines, needs, local_rewards):
     needs("rsync")
     config = yaml.safe_load((ROOT / "cluster" / "local.yaml").read_text())
     config["provider"] |= {"head_ip": "10.77.0.2", "worker_ips": ["10.77.0.3"]}
@@ -65,7 +65,7 @@ def test_ray_submit_and_job_submit_match_a_local_run(machines, needs, local_rewa
     assert episode_rewards(machines.home(2) / "runs" / "same") == local_rewards
 
 
-def test_sbatch_matches_a_local_run(machines, needs, local_rewards):
+def test_slurm_job_gives_the_same_rewards_as_a_local_run(machines, needs, local_rewards):
     for program in ("slurmctld", "munged"):
         needs(program)
     for node in (1, 2):

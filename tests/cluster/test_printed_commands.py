@@ -101,7 +101,7 @@ def test_docs_cover_every_launcher_and_quote_urls_and_json_correctly():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [URL, f"'{URL}'", "'[64, 64]'", "'[64,64]'"])
-def test_insufficient_quoting_is_detected(value):
+def test_launcher_command_with_insufficient_shell_quoting_is_detected(value):
     with pytest.raises(AssertionError, match="shell"):
         deliver_to_cluster(
             f"ray submit cluster/local.yaml experiments/train.py -- --storage {value} --num_workers 2"

@@ -140,7 +140,7 @@ def test_benchmark_runs_without_a_shared_folder(cluster):
     assert not any((cluster.home(node) / PROJECT).exists() for node in (2, 3))
 
 
-def test_deployed_agents_move_away_from_a_lost_node(cluster):
+def test_deployed_agents_restart_elsewhere_when_their_node_is_lost(cluster):
     train_to_deploy(cluster)
     (cluster.home() / PROJECT / "mine_plant.py").write_text(
         "from camac_dra.coordination.plant import SimulatedPlant as make"
@@ -185,7 +185,7 @@ def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
     assert state["accepted"].any()
 
 
-def test_agents_and_bus_survive_a_head_restart_with_redis(machines, needs):
+def test_redis_lets_agents_and_bus_survive_a_head_node_restart(machines, needs):
     shutil.copy(needs("redis-server"), machines.home(2))
     with Job(machines, "~/redis-server --bind 10.77.0.2 --port 7000 --requirepass secret", 2) as redis:
         redis.expect("Ready to accept")

@@ -155,7 +155,7 @@ def test_agents_keep_acting_after_the_bus_is_closed(env) -> None:
         assert agent.get_status()["decisions"] == 1
 
 
-def test_messages_other_than_state_updates_are_kept(env, bus) -> None:
+def test_agent_stores_messages_that_are_not_state_updates(env, bus) -> None:
     agents = team(env, bus)
     agents[0].send_message("agent_1", {"note": "hello"})
     assert agents[1].poll(timeout=1.0) == 1
@@ -205,7 +205,7 @@ def test_closing_an_old_agent_again_does_not_affect_its_replacement(env, bus, ca
     assert not caplog.messages  # no agent had to be closed automatically
 
 
-def test_agent_state_does_not_collide_with_user_topics(env, bus) -> None:
+def test_shared_agent_state_does_not_overwrite_a_user_topic_named_state(env, bus) -> None:
     agents = team(env, bus)[:2]
     elsewhere = Environment(env.config)
     agents[0].close()

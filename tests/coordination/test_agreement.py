@@ -34,17 +34,17 @@ def agreed(name, requests, weights=1.0, queues=None, capacity=np.inf, groups=Non
 class TestObjectives:
     """How each objective reduces excess requests."""
 
-    def test_proportional_scales_all_requests_equally(self) -> None:
+    def test_proportional_agreement_scales_all_requests_equally(self) -> None:
         requests = np.array([[[6.0], [3.0], [1.0]]])
         kept = agreed("proportional", requests, capacity=5.0)
         np.testing.assert_allclose(kept.ravel(), [3.0, 1.5, 0.5])
 
-    def test_weighted_favours_higher_weights(self) -> None:
+    def test_weighted_agreement_favours_agents_with_higher_weights(self) -> None:
         """At high prices, the capacity is shared in proportion to the requests' values (4, 8 and 16)."""
         kept = agreed("weighted", np.full((1, 3, 1), 4.0), weights=[1.0, 2.0, 4.0], capacity=3.5)
         np.testing.assert_allclose(kept.ravel(), [0.5, 1.0, 2.0], rtol=1e-6)
 
-    def test_max_weight_favours_longer_queues(self) -> None:
+    def test_max_weight_agreement_favours_agents_with_longer_queues(self) -> None:
         kept = agreed("max_weight", np.ones((1, 2, 1)), queues=np.array([[[4.0], [1.0]]]), capacity=1.0)
         assert kept[0, 0, 0] > 2.0 * kept[0, 1, 0]
 
@@ -76,7 +76,7 @@ class TestObjectives:
         np.testing.assert_array_equal(kept[..., 1], 7.0)
 
 
-def test_agents_in_one_process_form_one_party() -> None:
+def test_agents_in_the_same_process_negotiate_as_one_party() -> None:
     names = [f"agent_{i}" for i in range(6)]
     partners = Partners.of(
         "distributed_consensus", Topology.generate("ring", names), np.array([0, 0, 1, 1, 2, 2])

@@ -263,7 +263,7 @@ print("reader waits:", reader.is_alive())
 """
 
 
-def test_ray_shutdown_waits_for_bus_threads_to_leave_ray_calls(ray_cluster: Any) -> None:
+def test_ray_shutdown_waits_until_bus_threads_return_from_ray_calls(ray_cluster: Any) -> None:
     """A thread still inside a Ray call would wake up in freed memory, and then hang or crash."""
     completed = in_another_process(ray_cluster, SHUTS_DOWN)
     assert (completed.returncode, completed.stdout) == (0, "inside Ray: []\nreader waits: False\n"), (

@@ -113,7 +113,7 @@ def test_recovery_tolerates_processes_that_are_starting_or_exiting(
     assert starting.exists()
 
 
-def test_settling_one_stream_keeps_the_messages_of_other_streams(tmp_path: Path) -> None:
+def test_acknowledging_one_stream_does_not_drop_the_messages_of_other_streams(tmp_path: Path) -> None:
     """Each stream keeps its unsettled messages, however much is written and settled in between."""
     journal = Journal(tmp_path)
     journal.recover()
@@ -278,7 +278,7 @@ def test_sync_after_close_raises(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_accepted_messages_survive_a_killed_process(root: Path, tmp_path: Path) -> None:
+def test_journaled_messages_are_recovered_after_the_sender_is_killed(root: Path, tmp_path: Path) -> None:
     result = subprocess.run(
         [sys.executable, "-c", SENDER, str(tmp_path)], cwd=root, capture_output=True, text=True, timeout=60
     )

@@ -167,7 +167,7 @@ def test_unacknowledged_messages_survive_repeated_sender_crashes() -> None:
     world.check()
 
 
-def test_latest_value_follows_arrival_order_across_sender_restarts() -> None:
+def test_value_from_a_restarted_sender_replaces_an_older_value_with_a_higher_version() -> None:
     """A restarted agent's value is visible at once, even with a lower version (from a slow clock, say)."""
     world = World("ab", 1, 100)
     for sender_session, version in enumerate([1000, 1]):

@@ -113,7 +113,7 @@ def test_undelivered_messages_are_rejected_when_the_recipient_unregisters(shard:
     assert shard.recipients() == []
 
 
-def test_messages_wait_for_an_agent_that_reregistered_and_then_crashed(shard: Shard) -> None:
+def test_messages_to_a_reregistered_agent_are_not_rejected_when_its_host_crashes(shard: Shard) -> None:
     shard.unregister("three", "r", NO_OFFSETS)
     assert shard.register(1.0, "three", 1, "r") == "ok"
     shard.forget("three")
@@ -145,7 +145,7 @@ def test_restarted_shard_rejects_no_messages_during_its_grace_period() -> None:
     assert shard.register(1.5, "two", 1, "r") == "wait", "the current host is pinged first"
 
 
-def test_only_an_agents_host_can_publish_for_it(shard: Shard) -> None:
+def test_other_hosts_cannot_publish_values_for_a_registered_agent(shard: Shard) -> None:
     push(shard, "three", values=[TopicValue("r", "state", 1, b"new", "three")])
     old = TopicValue("r", "state", 9, b"old", "two")
     free = TopicValue("s", "state", 2, b"free", "two")
@@ -155,7 +155,7 @@ def test_only_an_agents_host_can_publish_for_it(shard: Shard) -> None:
     assert shard.topics.read([("r", "state")]) == [None]
 
 
-def test_uploads_of_an_older_session_are_ignored(shard: Shard) -> None:
+def test_uploads_from_before_a_client_restart_are_ignored(shard: Shard) -> None:
     assert not shard.push(0.0, Upload("one", 0, segments=[run(1)]))
     assert arrived(shard, "three") == []
 

@@ -29,7 +29,7 @@ def test_each_strategy_gives_the_expected_shares(strategy, expected):
 
 
 @pytest.mark.slow
-def test_weighted_random_picks_one_winner_if_no_capacity_is_set():
+def test_weighted_random_strategy_picks_one_winner_if_no_capacity_is_set():
     resolver = ConflictResolver(seed=3)
     claims = [("a", "slot", 1.0, 1.0), ("b", "slot", 1.0, 3.0)]
     wins = [resolver.resolve(claims) for _ in range(2000)]
@@ -47,7 +47,7 @@ def test_same_seed_gives_the_same_draws():
     assert draws(1) != draws(2)
 
 
-def test_capacity_may_be_given_by_resource():
+def test_each_resource_can_have_its_own_capacity():
     resolver = ConflictResolver("proportional", {"cpu": 10, "memory": 4})
     assert resolver.resolve([("a", "cpu", 8.0, 1.0), ("b", "cpu", 8.0, 1.0)]) == {"a": 5.0, "b": 5.0}
     assert resolver.resolve([("a", "memory", 1.0, 1.0)]) == {"a": 1.0}

@@ -95,7 +95,9 @@ class Parties:
 
 @both_protocols
 @pytest.mark.parametrize(("kind", "count"), [("ring", 6), ("fully_connected", 5), ("star", 7), ("ring", 1)])
-def test_all_parties_learn_the_total_demand_within_the_predicted_message_cost(protocol, kind, count) -> None:
+def test_all_parties_learn_the_total_demand_within_the_predicted_rounds_and_messages(
+    protocol, kind, count
+) -> None:
     environment = {"num_agents": count, "topology": kind}
     agreement = make_agreement({"environment": environment, "coordination": {"protocol": protocol}})
     assert agreement is not None
@@ -169,7 +171,7 @@ def test_lost_and_late_messages_cause_little_delay(protocol, count) -> None:
 
 
 @both_protocols
-def test_each_side_of_a_network_partition_agrees_separately(protocol) -> None:
+def test_each_side_of_a_network_partition_reaches_its_own_agreement(protocol) -> None:
     parties = Parties(protocol, "fully_connected", 6)
     late, *others = [parties.decide(cut=[0, 1, 2]) for _ in range(4)]
     assert late.seconds < SECONDS / 4

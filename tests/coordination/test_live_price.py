@@ -42,12 +42,12 @@ def test_invalid_price_falls_back_to_the_last_valid_price_with_one_warning(
     assert advice in warning
 
 
-def test_price_defaults_to_the_mean_agent_weight_until_a_valid_reading(tmp_path: Path) -> None:
+def test_price_defaults_to_the_mean_agent_weight_until_a_valid_price_is_read(tmp_path: Path) -> None:
     assert Service(traced(tmp_path), price=[210.0]).shown_price == (0.5, False)
     assert Service(traced(tmp_path, slack=True)).shown_price == (0.5, False)
 
 
-def test_missing_price_is_zero_for_agents_that_do_not_bid_by_slack(tmp_path: Path) -> None:
+def test_missing_price_defaults_to_zero_without_slack_bidding(tmp_path: Path) -> None:
     for section in (traced(tmp_path), problem(gpu=10.0)):
         plant = Service(section)
         plant.step()

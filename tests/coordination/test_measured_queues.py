@@ -37,7 +37,7 @@ def hour_shown(plant: Service, ahead: int = 0) -> float:
     return round(math.atan2(sine, cosine) / math.tau * 24.0 % 24.0, 6)
 
 
-def test_overdue_work_stays_most_urgent_and_counts_as_late_once(tmp_path: Path) -> None:
+def test_overdue_work_stays_most_urgent_and_is_counted_as_late_only_once(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=4.0)
     seen = [(timeliness(plant.step()), due(plant)) for _ in range(9)]  # beyond two episodes
     assert seen[:3] == [((0, 0), [0, 4, 4]), ((0, 0), [4, 4, 4]), ((0, 4), [4, 4, 4])]
@@ -48,7 +48,7 @@ def test_overdue_work_stays_most_urgent_and_counts_as_late_once(tmp_path: Path) 
     assert due(plant) == [0, 2, 2]
 
 
-def test_withdrawn_demand_is_removed_from_the_newest_work(tmp_path: Path) -> None:
+def test_drop_in_measured_demand_removes_the_newest_queued_work_first(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=4.0)
     plant.step(then=7.0)
     assert due(plant) == [0, 4, 7]
@@ -75,7 +75,7 @@ def test_backlog_limit_does_not_extend_deadlines(tmp_path: Path) -> None:
         (True, 0.0, 4.0, 4.0, (4, 0)),  # running pods outlast their grant
     ],
 )
-def test_measured_usage_decides_which_work_was_done(tmp_path, includes_usage, grant, used, then, expected):
+def test_completed_work_is_derived_from_measured_usage(tmp_path, includes_usage, grant, used, then, expected):
     plant = Service(traced(tmp_path, patience=1), pending=4.0)
     plant.demand_includes_usage = includes_usage
     plant.used = used

@@ -281,7 +281,9 @@ def test_unregistering_turns_undelivered_messages_into_dead_letters(make_bus: Ma
 
 
 @pytest.mark.slow
-def test_manual_mode_keeps_messages_outstanding_until_acknowledged(make_bus: MakeBus) -> None:
+def test_messages_stay_outstanding_until_acknowledged_in_manual_acknowledgement_mode(
+    make_bus: MakeBus,
+) -> None:
     bus = make_bus("a", timeout=6.0)
     bus.register("m", acknowledge="manual")
     for number in range(3):
@@ -422,7 +424,7 @@ def test_forked_process_cannot_use_its_parents_bus(make_bus: MakeBus, tmp_path: 
 
 
 @pytest.mark.slow
-def test_byte_limit_for_one_recipient_does_not_block_others(make_bus: MakeBus) -> None:
+def test_reaching_the_byte_limit_for_one_recipient_does_not_block_other_recipients(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=20.0)
     large = {"x": b"z" * (2**24 - 100)}
     admitted = [bus.send("a", "b", large, timeout=0) for _ in range(8)]
@@ -465,7 +467,9 @@ def test_unregistering_drops_an_agents_topics(make_bus: MakeBus) -> None:
     assert wait_until(lambda: bus.stats()["shards"][0]["topics"] == 0)
 
 
-def test_oldest_topics_are_dropped_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_least_recently_published_topic_is_dropped_when_the_topic_limit_is_exceeded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("camac_dra.coordination.bus.wire.MAX_TOPICS", 3)
     with MessageBus(backend="local") as bus:
         for topic in "xyzxu":
@@ -486,7 +490,7 @@ def test_infinite_timeout_waits_until_data_arrives(make_bus: MakeBus) -> None:
 
 
 @pytest.mark.slow
-def test_latest_many_waits_for_the_minimum_version(make_bus: MakeBus) -> None:
+def test_latest_many_waits_until_values_reach_the_requested_version(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     bus.publish("a", "s", {"round": 1}, version=1)
     bus.publish("b", "s", {"round": 1}, version=1)

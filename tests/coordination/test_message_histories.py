@@ -20,7 +20,7 @@ def values(entries: list[tuple[str, str, int]]) -> list[int]:
 
 
 @given(st.lists(st.sampled_from(["received", "dead", "refused"]), max_size=30), st.data())
-def test_valid_histories_pass_in_any_interleaving(fates: list[str], data: st.DataObject) -> None:
+def test_valid_histories_pass_the_check_in_any_interleaving(fates: list[str], data: st.DataObject) -> None:
     sends = [("refused" if fate == "refused" else "sent", value) for value, fate in enumerate(fates)]
     ends = [(fate, value) for value, fate in enumerate(fates) if fate == "received"]
     letters = data.draw(
@@ -55,7 +55,7 @@ def test_a_refused_message_must_not_arrive() -> None:
     assert values(history(("refused", 1), ("received", 1)).check().never_sent) == [1]
 
 
-def test_send_with_unknown_outcome_may_or_may_not_arrive() -> None:
+def test_check_accepts_both_delivery_and_loss_if_the_outcome_of_a_send_is_unknown() -> None:
     assert history(("maybe", 1), ("sent", 2), ("received", 2)).check().ok
     assert history(("maybe", 1), ("sent", 2), ("received", 1), ("received", 2)).check().ok
 

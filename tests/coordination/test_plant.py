@@ -59,7 +59,7 @@ def test_allocate_respects_capacity_and_has_no_side_effects() -> None:
         plant.allocate(np.full_like(state.askable, np.nan))
 
 
-def test_custom_grants_are_applied_without_contention_loss() -> None:
+def test_caller_supplied_grants_are_applied_without_loss_to_contention() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
     plant.allocate(state.askable * 100.0)

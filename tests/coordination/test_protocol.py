@@ -194,7 +194,7 @@ def test_agents_without_a_turn_before_the_timeout_are_reported(
     assert "3 agents failed to act and fall back to their fair share" in caplog.text
 
 
-def test_messages_unread_at_the_time_limit_wait_for_the_next_step(bus, monkeypatch) -> None:
+def test_messages_still_unread_at_the_time_limit_are_read_in_a_later_step(bus, monkeypatch) -> None:
     clock = Clock(monkeypatch)
     env = make_env()
     agents = team(env, bus)

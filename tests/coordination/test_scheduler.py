@@ -16,7 +16,7 @@ def names(turns):
     return [agent for turn in turns for agent in turn]
 
 
-def test_simultaneous_puts_all_agents_in_one_turn():
+def test_simultaneous_scheduler_puts_all_agents_in_one_turn():
     assert Scheduler().schedule(ABC) == [("a", "b", "c")]
     assert Scheduler().schedule([]) == []
 
@@ -26,7 +26,7 @@ def test_round_robin_cycles_through_the_agents():
     assert [names(scheduler.schedule(ABC)) for _ in range(3)] == [["a", "b"], ["c", "a"], ["b", "c"]]
 
 
-def test_round_robin_rotates_the_first_agent_if_all_have_a_turn():
+def test_round_robin_rotates_the_starting_agent_when_every_agent_is_scheduled():
     scheduler = Scheduler("round_robin")
     assert [names(scheduler.schedule(ABC)) for _ in range(4)] == [
         ["a", "b", "c"],

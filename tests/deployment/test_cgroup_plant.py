@@ -148,7 +148,7 @@ def test_memory_still_in_use_is_not_given_to_another_group(groups: Path) -> None
 
 
 @pytest.mark.slow
-def test_first_limits_leave_room_for_memory_in_use(groups: Path) -> None:
+def test_initial_limits_account_for_memory_already_in_use(groups: Path) -> None:
     write_files(groups / "search", memory_current=3 * GIB)
     plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
     plant.actuate(np.array([[2.0], [2.0]]))
@@ -212,7 +212,7 @@ def test_limits_are_restored_even_after_the_guard_is_killed(
 
 
 @pytest.mark.slow
-def test_later_run_takes_over_the_groups(groups: Path) -> None:
+def test_newer_deployment_takes_over_the_cgroups_of_an_older_deployment(groups: Path) -> None:
     first, second = (CgroupPlant(str(groups), problem(cpu=2.0), 0.01) for _ in range(2))
     first.actuate(np.full((2, 1), 0.5))
     second.actuate(np.ones((2, 1)))
@@ -253,7 +253,7 @@ def test_no_limit_is_set_if_any_limit_file_is_read_only(groups: Path, monkeypatc
         ("http://127.0.0.1", "must be cgroups:FOLDER or kubernetes:CONTEXT"),
     ],
 )
-def test_clean_rejects_an_invalid_plant(plant: str, message: str, capsys) -> None:
+def test_clean_command_rejects_an_invalid_plant(plant: str, message: str, capsys) -> None:
     assert run.main(["clean", "--plant", plant]) == 2
     assert message in capsys.readouterr().err
 

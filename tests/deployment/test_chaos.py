@@ -46,7 +46,7 @@ def test_kills_occur_at_the_configured_rates() -> None:
     assert (set(agents), set(actors)) == (set(range(20)), {0, 1})
 
 
-def test_partitions_split_the_agents_in_half_and_heal() -> None:
+def test_injected_partitions_split_the_agents_into_two_halves_and_heal_on_schedule() -> None:
     chaos = Chaos(ChaosSpec(partitions=6.0, partition_seconds=4.0, seed=2), AGENTS, 1, 1)
     open_since = None
     cuts = 0

@@ -69,7 +69,9 @@ def test_interval_defaults_to_the_training_step_length_for_slack_bidding(tmp_pat
     )
 
 
-def test_interval_that_differs_from_training_warns_that_deadlines_scale(tmp_path, price, caplog) -> None:
+def test_interval_other_than_the_training_step_length_logs_a_warning_about_rescaled_deadlines(
+    tmp_path, price, caplog
+) -> None:
     plant = open_plant(OWN, traced(tmp_path, slack=True), 0, 900.0, shadow=False, price_file=price)
     assert plant.env.dynamics.patience.tolist() == [3, 3]
     (warning,) = caplog.messages

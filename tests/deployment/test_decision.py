@@ -70,7 +70,7 @@ def test_dead_and_late_agents_fall_back_to_their_fair_share() -> None:
     assert decision.fallbacks == {"dead": 1, "late": 1}
 
 
-def test_answers_may_be_at_most_one_step_old() -> None:
+def test_answers_more_than_one_step_old_are_not_used() -> None:
     before = AgentAnswer(6, np.full((1, R), 1.0))
     older = AgentAnswer(5, np.full((1, R), 1.0))
     decision = merge({0: answer([1.0, 1.0]), 1: before, 2: older})

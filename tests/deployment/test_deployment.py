@@ -190,7 +190,7 @@ def test_slow_process_is_not_replaced_before_the_minimum_hang_timeout() -> None:
 
 
 @pytest.mark.slow
-def test_pause_waits_for_the_interval_unless_stopped() -> None:
+def test_pause_lasts_the_full_interval_unless_a_stop_is_requested() -> None:
     begun = time.monotonic()
     Deployment._pause(begun + 0.3, lambda: False)
     assert time.monotonic() >= begun + 0.3
@@ -198,7 +198,7 @@ def test_pause_waits_for_the_interval_unless_stopped() -> None:
 
 
 @pytest.mark.slow
-def test_shadow_mode_records_proposed_and_actual_grants_without_writing() -> None:
+def test_shadow_mode_records_proposed_and_actual_grants_without_writing_to_the_plant() -> None:
     config = make_config()
     reported = []
     plant = ReadOnlyPlant(config.environment, 0.0)

@@ -149,7 +149,9 @@ def test_rotating_service_account_token_is_used_inside_a_pod(
     assert Api("").url == "http://127.0.0.1:8001", "the default of kubectl proxy; no request is sent"
 
 
-def test_the_first_of_several_kubeconfigs_wins(kubernetes: ControlPlane, tmp_path: Path, monkeypatch) -> None:
+def test_first_kubeconfig_takes_precedence_when_several_are_listed(
+    kubernetes: ControlPlane, tmp_path: Path, monkeypatch
+) -> None:
     (tmp_path / "token").write_text(kubernetes.token)
     good = kubeconfig(kubernetes, tmp_path / "good", {"tokenFile": "token"})
     bad = kubeconfig(kubernetes, tmp_path / "bad", {"token": "expired"})
@@ -281,7 +283,9 @@ def test_plant_retries_transient_errors_and_cleans_up_after_an_outage(
 
 
 @pytest.mark.slow
-def test_missing_permission_to_patch_controller_status_only_warns(kubernetes, monkeypatch, caplog) -> None:
+def test_missing_permission_to_patch_controller_status_causes_only_a_warning(
+    kubernetes, monkeypatch, caplog
+) -> None:
     def respond(request: Request) -> None:
         if request.path.endswith("/status"):
             request.headers.replace_header("Authorization", "")  # anonymous: the server's own 403

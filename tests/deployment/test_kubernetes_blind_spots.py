@@ -28,7 +28,7 @@ CLAIM = {"resourceClaims": [{"name": "gpus", "resourceClaimName": "eight"}]}
     ],
     ids=["claim", "gate", "priority"],
 )
-def test_warning_about_pods_that_quotas_mishandle_is_logged_once_per_namespace(
+def test_pods_that_quotas_cannot_handle_trigger_one_warning_per_namespace(
     teams, start: Start, caplog, extra_spec, warning
 ) -> None:
     search, ads = teams

@@ -82,7 +82,7 @@ def test_excess_pod_is_evicted_without_waiting_for_a_decision(teams, start: Star
 
 
 @pytest.mark.slow
-def test_pod_above_its_quota_stays_if_capacity_is_spare(teams, start: Start, caplog) -> None:
+def test_pod_above_its_quota_is_not_evicted_if_there_is_spare_capacity(teams, start: Start, caplog) -> None:
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
     create_excess_pod(search, "fits")
@@ -240,7 +240,9 @@ def test_only_the_run_that_owns_the_quota_evicts(teams, start: Start, caplog) ->
 
 
 @pytest.mark.slow
-def test_excess_pod_shrinks_other_quotas_if_eviction_is_off(kubernetes, teams, caplog) -> None:
+def test_pod_above_its_quota_reduces_the_quotas_of_other_namespaces_if_eviction_is_off(
+    kubernetes, teams, caplog
+) -> None:
     search, ads = teams
     config = problem([search.name, ads.name], cpu=3.0)
     for team in teams:

@@ -38,7 +38,7 @@ from tests.real_kubernetes import eventually
 
 
 @pytest.mark.slow
-def test_demand_is_existing_pods_plus_the_controllers_missing_pods(
+def test_demand_includes_existing_pods_and_pods_that_controllers_have_yet_to_create(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
     search, ads = teams
@@ -61,7 +61,7 @@ def test_demand_is_existing_pods_plus_the_controllers_missing_pods(
 
 
 @pytest.mark.slow
-def test_daemon_set_demand_on_undersized_nodes_is_measured_with_a_warning(
+def test_undersized_nodes_trigger_a_warning_and_daemon_set_demand_is_still_measured(
     kubernetes, teams, start: Start, caplog
 ) -> None:
     status = {"allocatable": {"cpu": "16"}, "capacity": {"cpu": "16"}}
@@ -210,7 +210,9 @@ def test_rounding_error_in_a_grant_does_not_shrink_the_quota(teams: list[Team], 
 
 
 @pytest.mark.slow
-def test_idle_controller_gets_at_most_an_equal_share_of_headroom(teams, start: Start) -> None:
+def test_namespace_with_an_idle_controller_gets_at_most_an_equal_share_of_spare_capacity(
+    teams, start: Start
+) -> None:
     for team in teams:
         team.run("replicasets", "web", 1, replicas=0)
     decide_until(start(cpu=8.0), lambda: all(team.quota() for team in teams))
@@ -218,7 +220,7 @@ def test_idle_controller_gets_at_most_an_equal_share_of_headroom(teams, start: S
 
 
 @pytest.mark.slow
-def test_standalone_pods_are_admitted_one_at_a_time_despite_a_greedy_team(
+def test_standalone_pods_are_admitted_one_at_a_time_while_another_team_competes_for_capacity(
     teams: list[Team], start: Start
 ) -> None:
     search, ads = teams
@@ -249,7 +251,7 @@ def test_tighter_external_quota_caps_demand(teams: list[Team], start: Start, cap
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wrong", ["0", "2"])
-def test_miscounted_quota_is_recounted(teams: list[Team], start: Start, wrong: str) -> None:
+def test_quota_with_a_wrong_usage_count_is_recounted(teams: list[Team], start: Start, wrong: str) -> None:
     def used() -> str:
         return search.get("resourcequotas/camac-dra")["status"]["used"]["requests.cpu"]
 
@@ -266,7 +268,7 @@ def test_miscounted_quota_is_recounted(teams: list[Team], start: Start, wrong: s
 
 
 @pytest.mark.slow
-def test_controllers_are_not_woken_while_the_quota_undercounts_usage(
+def test_controllers_are_not_prompted_to_retry_while_the_quota_undercounts_usage(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
     def is_woken() -> bool:
@@ -402,7 +404,9 @@ def test_leftover_quota_is_reused_when_no_new_quota_is_allowed(teams, start: Sta
 
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["clean", "deploy"])
-def test_quotas_left_by_the_first_release_are_removed(teams: list[Team], start: Start, then: str) -> None:
+def test_quotas_left_by_the_first_package_version_are_removed(
+    teams: list[Team], start: Start, then: str
+) -> None:
     search, ads = teams
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0m"}})
     ads.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0m", "pods": "9"}})
@@ -437,7 +441,7 @@ def test_no_quota_is_written_if_one_namespace_refuses_it(teams: list[Team], tmp_
 
 
 @pytest.mark.slow
-def test_command_in_the_manifest_sends_only_list_requests_in_shadow_mode(
+def test_deploy_command_in_the_manifest_sends_only_list_requests_in_shadow_mode(
     kubernetes, teams, tmp_path: Path, monkeypatch
 ) -> None:
     parts = {item["kind"]: item for item in yaml.safe_load_all(MANIFEST.read_text())}
@@ -500,7 +504,9 @@ def test_auditor_detects_violations() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("evict", [False, True], ids=["by default", "with eviction"])
-def test_quotas_stay_safe_when_deploy_is_killed_three_times(kubernetes, tmp_path: Path, evict: bool) -> None:
+def test_quotas_never_overcommit_capacity_when_the_deploy_process_is_killed_three_times(
+    kubernetes, tmp_path: Path, evict: bool
+) -> None:
     findings = kubernetes_day(kubernetes, tmp_path, seed=0, decisions=6, evict=evict)
     assert bool(findings.eviction_requests) == evict
     assert findings.wronged == 0

@@ -54,7 +54,9 @@ def test_plant_does_not_loosen_admission_policies_or_scoped_quotas(with_policy, 
 
 
 @pytest.mark.slow
-def test_pods_without_requests_warn_and_are_admitted_unchanged(teams, start: Start, caplog) -> None:
+def test_pods_without_resource_requests_trigger_a_warning_and_are_admitted_unchanged(
+    teams, start: Start, caplog
+) -> None:
     search = teams[0]
     assert search.try_pod("before", {})
     plant = start(cpu=4.0, memory=4.0)
@@ -116,7 +118,7 @@ def test_workloads_that_a_quota_would_refuse_fail_before_the_first_write(
 
 
 @pytest.mark.slow
-def test_incomplete_requests_added_after_startup_only_warn_even_on_restart(
+def test_incomplete_requests_added_after_startup_cause_a_warning_but_do_not_block_a_restart(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]
@@ -133,7 +135,9 @@ def test_incomplete_requests_added_after_startup_only_warn_even_on_restart(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["clean", "deploy"])
-def test_default_requests_of_an_earlier_release_are_removed(with_policy, start: Start, then) -> None:
+def test_default_pod_requests_left_by_an_earlier_package_version_are_removed(
+    with_policy, start: Start, then
+) -> None:
     search = with_policy
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "1", f"requests.{GPU}": "1"}})
     search.create("limitranges", "camac-dra", ZERO_DEFAULTS)
@@ -151,7 +155,9 @@ def test_default_requests_of_an_earlier_release_are_removed(with_policy, start: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("left_behind", [False, True], ids=["stopped", "crashed"])
-def test_workloads_that_relied_on_old_default_requests_fail_the_check(teams, start, left_behind) -> None:
+def test_workloads_that_relied_on_old_default_requests_fail_the_startup_check(
+    teams, start, left_behind
+) -> None:
     search = teams[0]
     search.create("limitranges", "camac-dra", ZERO_DEFAULTS)
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.memory": "1Gi"}})
@@ -189,7 +195,7 @@ def test_limit_on_the_number_of_quotas_is_detected_before_the_first_write(teams,
 
 
 @pytest.mark.slow
-def test_namespace_without_quota_or_permissions_does_not_block_the_others(
+def test_namespace_whose_quota_cannot_be_recreated_does_not_block_other_namespaces(
     teams, start: Start, caplog
 ) -> None:
     search, ads = teams
@@ -232,7 +238,7 @@ def test_missing_pod_level_request_triggers_a_warning(teams, start: Start, caplo
 
 
 @pytest.mark.slow
-def test_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
+def test_extra_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]

@@ -164,7 +164,7 @@ def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_store_rejects_a_folder_that_is_locked_or_from_another_checkpoint(
+def test_store_rejects_a_folder_that_is_locked_or_was_started_from_another_checkpoint(
     trained: Path, tmp_path: Path
 ) -> None:
     with open_store(trained, tmp_path), pytest.raises(CheckpointError, match="another process"):

@@ -137,7 +137,7 @@ def values(received: ReceivedMessages) -> list[float | None]:
     return [float(m[0]) if ok else None for m, ok in zip(received.messages[0], received.mask[0], strict=True)]
 
 
-def test_silent_sender_is_awaited_once_and_its_last_message_is_reused() -> None:
+def test_host_waits_only_once_for_a_silent_sender_and_reuses_the_last_message() -> None:
     ring = Ring()
     _, first = ring.decide()
     assert values(first[0]) == [1.0, 2.0]
@@ -170,7 +170,7 @@ def test_messages_arrive_after_the_configured_delay() -> None:
     ]
 
 
-def test_consistently_slow_sender_is_still_awaited() -> None:
+def test_no_messages_are_missed_from_a_consistently_slow_sender() -> None:
     """With a configured delay, older messages suffice, so the sender does not count as silent."""
     ring = Ring(message_delay=1.0)
     ring.bus.late["agent_2"] = 0.02

@@ -58,7 +58,7 @@ def test_all_plant_calls_run_on_one_background_thread(thread: PlantThread) -> No
     assert threading.get_ident() not in callers
 
 
-def test_number_of_distinct_problems_is_bounded(thread: PlantThread, monkeypatch) -> None:
+def test_number_of_distinct_error_messages_recorded_is_bounded(thread: PlantThread, monkeypatch) -> None:
     monkeypatch.setattr("camac_dra.deployment.runtime.plant_thread._RETRY_SECONDS", 0.0)
     failures = iter(range(1000))
 

@@ -155,7 +155,7 @@ def test_busy_service_is_retried_after_the_requested_delay(monkeypatch: pytest.M
 
 @pytest.mark.slow
 @pytest.mark.parametrize("as_date", [False, True])
-def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> None:
+def test_client_sends_no_requests_during_a_long_retry_after_period(as_date: bool) -> None:
     seen = []
     later = formatdate(time.time() + 100.0, usegmt=True) if as_date else "100"
     with serving(lambda request: (seen.append(1), request.reply({}, 429, Retry_After=later))) as url:
@@ -200,7 +200,9 @@ def test_only_transient_error_statuses_are_retried(monkeypatch, status: int, exp
 
 
 @pytest.mark.parametrize(("pooled", "expected_posts"), [(False, 1), (True, 2)])
-def test_unanswered_post_is_repeated_only_on_a_pooled_connection(pooled: bool, expected_posts: int) -> None:
+def test_unanswered_post_request_is_retried_only_if_the_connection_was_reused(
+    pooled: bool, expected_posts: int
+) -> None:
     posts = []
 
     def respond(request: Request) -> None:
@@ -321,7 +323,7 @@ def test_proxy_is_chosen_from_the_environment_variables(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("price", "shown"), [(0.5, [0.5, 0.5]), ({"gpu": -2}, [0.0, -2.0])])
-def test_price_can_be_one_number_or_per_resource(price: Any, shown: list[float]) -> None:
+def test_price_can_be_a_single_number_or_one_number_per_resource(price: Any, shown: list[float]) -> None:
     with serving(lambda request: request.reply({**IDLE, "price": price})) as url:
         assert WebPlant(url, problem(cpu=8.0, gpu=4.0), 0.0).env.state.price.ravel().tolist() == shown
 

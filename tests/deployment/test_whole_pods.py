@@ -58,7 +58,7 @@ def test_spare_capacity_rotates_among_idle_namespaces() -> None:
     assert seen.max(axis=0).tolist() == [50, 30, 30]
 
 
-def test_controllers_cannot_take_all_spare_capacity_without_a_grant() -> None:
+def test_namespaces_with_controllers_cannot_take_all_spare_capacity_without_a_grant() -> None:
     namespaces = make_namespace(20), make_namespace(0), make_namespace(0)
     for item in namespaces:
         item.has_controllers = True

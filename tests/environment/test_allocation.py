@@ -90,13 +90,13 @@ class TestHandComputed:
         assert granted("first_come", [3, 3, 3], [5], order=[2, 1, 0]) == pytest.approx([0, 2, 3])
         assert granted("first_come", [3, 3, 3], [5], order=[1, 1, 0]) == pytest.approx([1, 1, 3])
 
-    def test_whole_mechanism_grants_all_or_nothing(self) -> None:
+    def test_mechanism_named_whole_grants_each_request_fully_or_not_at_all(self) -> None:
         assert granted("whole", [3, 3, 2], [5]) == pytest.approx([3, 0, 2])
         assert granted("whole", [3, 3, 2], [5], order=[2, 1, 0]) == pytest.approx([0, 3, 2])
         both = allocate([[1, 9], [1, 1], [1, 1]], [2, 2], "whole")  # agent 0's second request does not fit
         assert both.tolist() == [[0, 0], [1, 1], [1, 1]]
 
-    def test_all_or_nothing_mechanism_matches_sequential_service(self) -> None:
+    def test_all_or_nothing_mechanism_matches_serving_agents_one_by_one(self) -> None:
         rng = np.random.default_rng(0)
         requests = rng.uniform(1.0, 9.0, 50)
         order = rng.permutation(50)

@@ -209,7 +209,7 @@ LARGE = [random_membership(700, 30, 3, 0), random_membership(700, 30, 1, 1), np.
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
 @pytest.mark.parametrize("strategy", ["max_min", "weighted_max_min"])
-def test_large_max_min_gives_every_unsatisfied_agent_a_bottleneck(
+def test_max_min_limits_every_unsatisfied_agent_by_a_bottleneck_on_large_problems(
     strategy: str, membership: np.ndarray
 ) -> None:
     # Bertsekas and Gallager: fair iff each unsatisfied agent has the highest level in some full group.
@@ -226,7 +226,7 @@ def test_large_max_min_gives_every_unsatisfied_agent_a_bottleneck(
 
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
-def test_large_drf_gives_every_unsatisfied_agent_a_bottleneck(membership: np.ndarray) -> None:
+def test_drf_limits_every_unsatisfied_agent_by_a_bottleneck_on_large_problems(membership: np.ndarray) -> None:
     rng = np.random.default_rng(2)
     requests = rng.lognormal(0, 1, (700, 3)) * (rng.random((700, 3)) < 0.6)  # (N, R)
     capacity = membership @ requests * rng.uniform(0.2, 1.1, (len(membership), 3))  # (K, R)
@@ -280,7 +280,7 @@ def served_one_rank_at_a_time(
 @pytest.mark.slow
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(instance=instances(max_resources=3), data=st.data())
-def test_first_come_matches_serving_one_rank_at_a_time(
+def test_first_come_mechanism_matches_serving_agents_in_arrival_order(
     instance: tuple[np.ndarray, ...], data: st.DataObject
 ) -> None:
     requests, capacity, membership, _ = instance
@@ -292,7 +292,9 @@ def test_first_come_matches_serving_one_rank_at_a_time(
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
 @pytest.mark.parametrize("ranks", [700, 20])
-def test_large_queues_are_served_one_rank_at_a_time(membership: np.ndarray, ranks: int) -> None:
+def test_first_come_mechanism_serves_agents_in_arrival_order_on_large_problems(
+    membership: np.ndarray, ranks: int
+) -> None:
     rng = np.random.default_rng(3)
     requests = rng.lognormal(0, 1, (700, 2))  # (N, R)
     capacity = membership @ requests * rng.uniform(0.2, 1.1, (len(membership), 2))  # (K, R)

@@ -325,7 +325,9 @@ COUNTEREXAMPLES: dict[tuple[str, str], Problem] = {
 
 
 @pytest.mark.parametrize(("strategy", "name"), COUNTEREXAMPLES)
-def test_counterexample_violates_its_property(strategy: str, name: str) -> None:
+def test_each_counterexample_violates_the_mechanism_property_it_is_listed_for(
+    strategy: str, name: str
+) -> None:
     problem = COUNTEREXAMPLES[strategy, name]
     assert CHECKS[name](strategy, problem) > 0.02 * problem.size
     one_group = len(problem.membership) == 1

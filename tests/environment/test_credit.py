@@ -274,7 +274,7 @@ def test_custom_reward_gets_marginal_credit() -> None:
     np.testing.assert_allclose(collect_rewards("marginal", 2), [[3.0 - (2.0 - 1.0), 1.0 - (6.0 - 3.0)]])
 
 
-def test_sampled_custom_reward_credit_is_unbiased_over_steps(
+def test_sampled_credit_for_a_custom_reward_averages_to_the_exact_credit_over_steps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[str] = []

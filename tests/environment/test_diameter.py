@@ -47,7 +47,9 @@ def test_diameter_matches_networkx_on_rings_with_a_chord_or_tail(size: int, end:
     ],
     ids=["ring", "path", "star", "tree", "grid", "dense"],
 )
-def test_large_graphs_need_few_searches(monkeypatch, graph: nx.Graph, expected: int) -> None:
+def test_diameter_of_a_large_graph_is_found_with_few_graph_searches(
+    monkeypatch, graph: nx.Graph, expected: int
+) -> None:
     searches = []
 
     def counted(*arguments: object) -> int:

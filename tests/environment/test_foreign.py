@@ -431,7 +431,7 @@ def test_exception_in_step_is_reported_with_the_environment_name() -> None:
         env.step(np.zeros((1, 3), int))
 
 
-def test_observation_masks_are_required_for_all_agents_or_none() -> None:
+def test_observations_must_include_an_action_mask_for_all_agents_or_for_none() -> None:
     class SomeMasked(Walk):
         def observation_space(self, agent: str) -> spaces.Space:
             mask = {"observation": self._view, "action_mask": spaces.MultiBinary(3)}

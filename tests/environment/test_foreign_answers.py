@@ -262,7 +262,9 @@ def test_harmless_deviations_do_not_warn(
         ({"terminations": {"__all__": True}, "truncations": {"b": True}}, [True, False]),
     ],
 )
-def test_rllib_style_all_key_ends_the_episode(changes: dict[str, Any], terminated: list[bool]) -> None:
+def test_episode_ends_when_the_rllib_key_for_all_agents_is_set(
+    changes: dict[str, Any], terminated: list[bool]
+) -> None:
     (result,) = run_episode({1: changes})
     assert result.terminated[0].tolist() == terminated
     assert result.truncated[0] == (not all(terminated))

@@ -84,7 +84,9 @@ def test_fair_share_counts_only_present_agents_with_access() -> None:
     np.testing.assert_allclose(groups.equal_share(capacity, np.zeros((1, 3))), [[[6, 6]]])
 
 
-def test_restricted_groups_match_groups_built_from_the_subset(membership: np.ndarray) -> None:
+def test_restricting_groups_to_some_agents_matches_building_groups_from_those_agents(
+    membership: np.ndarray,
+) -> None:
     kept = np.arange(0, membership.shape[1], 2)
     restricted = Groups.from_membership(membership).among(kept)
     rebuilt = Groups.from_membership(membership[:, kept])

@@ -83,7 +83,7 @@ def test_nested_groups_have_separate_prices() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_agent_in_two_groups_pays_both_prices(seed: int) -> None:
+def test_agent_in_two_groups_pays_the_prices_of_both_groups(seed: int) -> None:
     rng = np.random.default_rng(seed)
     members = np.zeros((3, 30))
     members[0, :14] = 1
@@ -149,7 +149,7 @@ def test_bids_above_pending_demand_are_rejected() -> None:
         env.step(np.full((1, 10, *env.single_action_space.shape), 1.5))
 
 
-def test_half_yield_doubles_the_price_per_served_unit() -> None:
+def test_service_yield_of_one_half_doubles_the_price_per_served_unit() -> None:
     shares = np.exp(-PRICES)  # share of pending demand, by the price per served unit
     demand = demand_curves(shares[None, None, :, None], np.array([[[8.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand[0, 0, :, 0], 8.0 * np.interp(2.0 * PRICES, PRICES, shares))

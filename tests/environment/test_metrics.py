@@ -139,7 +139,7 @@ def test_agents_without_demand_do_not_count_as_successes(tmp_path: Path) -> None
     assert result.episodes[0]["success_rate"] == 0.0
 
 
-def test_episode_without_demand_has_neutral_metrics() -> None:
+def test_episode_without_demand_reports_full_success_and_fairness_and_zero_usage() -> None:
     env = VectorEnvironment(problem(CONSTANT | {"load": 0.0}), 2)
     env.reset()
     for _ in range(12):
@@ -218,7 +218,7 @@ def test_occasional_get_state_does_not_change_metrics() -> None:
     ],
     ids=", ".join,
 )
-def test_earned_metric_does_not_depend_on_credit_assignment(rewarded: dict[str, Any]) -> None:
+def test_metric_named_earned_does_not_depend_on_credit_assignment(rewarded: dict[str, Any]) -> None:
     episodes = {}
     for credit in ("individual", "team", "marginal"):
         env = VectorEnvironment(problem(EVENTFUL, credit=credit, **rewarded), 2)

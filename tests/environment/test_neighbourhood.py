@@ -46,7 +46,9 @@ PATHS = [
 
 
 @pytest.mark.parametrize(("kind", "size"), PATHS)
-def test_neighbour_demand_is_split_by_higher_equal_and_lower_weight(kind: str, size: int) -> None:
+def test_neighbour_demand_is_summed_separately_for_neighbours_of_higher_equal_and_lower_weight(
+    kind: str, size: int
+) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=0.0, loss=0.0)
     rng = np.random.default_rng(size)
@@ -72,7 +74,9 @@ def test_large_complete_graph_is_summed_without_listing_edges() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fully_connected", "grid"])
 @pytest.mark.parametrize("size", [7, 70])
-def test_neighbour_demand_lags_by_the_delay_rounded_up(kind: str, size: int) -> None:
+def test_neighbour_demand_arrives_after_the_message_delay_rounded_up_to_whole_steps(
+    kind: str, size: int
+) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=1.5, loss=0.0)  # 2 steps
     rng = np.random.default_rng(size)
@@ -103,7 +107,7 @@ def test_every_edge_has_its_own_delay() -> None:
     assert shown[3] == [[30, 200], [3, 400], [2, 40]]
 
 
-def test_long_edges_take_at_least_one_step() -> None:
+def test_edges_with_weight_above_one_delay_messages_by_at_least_one_step() -> None:
     weights = np.array([0.0, 0.5, 1.0, 1.5, 300.0])
     assert edge_delays(weights, 0.0).tolist() == [0, 0, 0, 1, 1]
     assert edge_delays(weights, 0.01).tolist() == [0, 1, 1, 1, 3]

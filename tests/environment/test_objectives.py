@@ -75,7 +75,9 @@ def test_weighted_components_add_up_to_the_reward(section: Any, credit: str, wei
         ),
     ],
 )
-def test_other_reward_functions_equal_fixed_objective_weights(credit: str, reward: Any, weights: Any) -> None:
+def test_weighted_objectives_can_reproduce_the_other_reward_functions(
+    credit: str, reward: Any, weights: Any
+) -> None:
     known = rollout(problem(EVENTFUL, credit=credit, **reward))
     weighted = {"reward_function": "weighted", "objective_weights": weights}
     for one, other in zip(known, rollout(problem(EVENTFUL, credit=credit, **weighted)), strict=True):

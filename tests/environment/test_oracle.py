@@ -91,7 +91,9 @@ def test_oracle_grants_are_feasible_at_every_step(solved: Solved) -> None:
 
 
 @pytest.mark.slow
-def test_solving_in_parts_gives_the_same_bound(solved: Solved, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_solving_the_problem_in_parts_gives_the_same_upper_bound(
+    solved: Solved, monkeypatch: pytest.MonkeyPatch
+) -> None:
     _, episodes, solution, _ = solved
     monkeypatch.setattr(queue_plan, "CALL_CELLS", 1)
     apart = solve_oracle(episodes)
@@ -101,7 +103,7 @@ def test_solving_in_parts_gives_the_same_bound(solved: Solved, monkeypatch: pyte
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_random_requests_never_beat_the_bound(section: dict[str, Any], seed: int) -> None:
+def test_random_requests_never_beat_the_oracle_upper_bound(section: dict[str, Any], seed: int) -> None:
     section = section | {"credit": "individual"}
     if section["coupling"] == "leontief":
         section["backlog_limit"] = None

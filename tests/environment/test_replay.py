@@ -88,7 +88,7 @@ def test_episode_replays_the_trace(demand: str) -> None:
     ]
 
 
-def test_nothing_arrives_after_the_last_step(demand: str) -> None:
+def test_no_demand_arrives_after_the_last_step(demand: str) -> None:
     env = VectorEnvironment(problem(demand, 5), autoreset=False)
     env.reset()
     for _ in range(5):
@@ -179,7 +179,7 @@ def test_start_and_end_select_a_range_of_the_trace(demand: str) -> None:
     ) == {0, 1}
 
 
-def test_evaluation_replays_its_own_range(demand: str) -> None:
+def test_evaluation_replays_the_held_out_range_of_the_trace(demand: str) -> None:
     section = problem(demand, 2, {"end": 20, "order": "random", "evaluation": {"start": 30}})
     config = EnvironmentConfig.model_validate(section)
     env = VectorEnvironment(config.held_out())

@@ -116,7 +116,7 @@ def test_unseeded_environments_differ_in_rllib() -> None:
     assert len(starts) == 6
 
 
-def test_only_rllib_workers_derive_their_own_seeds() -> None:
+def test_rllib_workers_get_distinct_seeds_and_standalone_environments_use_the_configured_seed() -> None:
     def start(config: Any) -> list[float]:
         env = RLlibEnvironment(config)
         check_multiagent_environments(env)

@@ -99,7 +99,7 @@ def choice_problem(folder: Path) -> dict[str, Any]:
     return problem(folder, sessions={"plan": plan}, action_size=2)
 
 
-def test_actions_choose_the_assumed_stay_probability(tmp_path: Path) -> None:
+def test_action_selects_the_stay_probability_that_the_charging_plan_assumes(tmp_path: Path) -> None:
     env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)
     asked = [env.requests_from_actions(np.full((1, 2), level))[0, :, 0].tolist() for level in (0, 1)]
@@ -113,7 +113,9 @@ def test_actions_choose_the_assumed_stay_probability(tmp_path: Path) -> None:
     assert VectorEnvironment(problem(tmp_path)).single_action_space.n == 10  # type: ignore[attr-defined]
 
 
-def test_subset_of_agents_gets_the_same_requests_from_its_plan_choices(tmp_path: Path) -> None:
+def test_plan_choices_give_the_same_requests_for_a_subset_of_agents_as_for_the_full_batch(
+    tmp_path: Path,
+) -> None:
     env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)
     menu = env.state.offer.menu

@@ -185,7 +185,7 @@ def test_amounts_are_read_in_unit_hours(sessions: str) -> None:
     assert table.last.tolist() == [9, 16, 16, 2]
 
 
-def test_several_resources_have_a_column_each(tmp_path: Path) -> None:
+def test_each_resource_is_read_from_its_own_amount_column(tmp_path: Path) -> None:
     header = "station_id,arrival,departure,amount_cpu,amount_memory"
     rows = [f"m{i},{DAY}00:00Z,{DAY}02:00Z,{i + 1},{2 * i}" for i in range(2)]
     config = problem(write(tmp_path / "jobs.csv", rows, header))
@@ -215,7 +215,7 @@ def week(tmp_path: Path) -> str:
     return write(tmp_path / "week.csv", rows, "station_id,arrival,departure,amount")
 
 
-def test_sequential_days_cycle_across_environments(week: str) -> None:
+def test_sequential_order_assigns_days_to_environments_round_robin(week: str) -> None:
     config = problem(week, max_episode_length=24)
     assert episode_days(config, 3, 3) == [[0, 1, 2], [3, 4, 5], [6, 0, 1]]
 
@@ -408,7 +408,7 @@ def seen(dynamics: SessionsDynamics, draw: Any) -> np.ndarray:
     return features
 
 
-def test_price_is_the_latest_known_at_the_beginning_of_a_slot(
+def test_each_slot_uses_the_latest_price_known_at_its_start(
     tmp_path: Path, sessions: str, half_hours: list[str]
 ) -> None:
     dynamics = priced_dynamics(tmp_path, sessions, half_hours, FORECASTS, price_scale=2.0, price_base=1.0)
@@ -643,7 +643,7 @@ def test_builtin_sessions_have_the_expected_totals(
 
 
 @pytest.mark.slow
-def test_smart_grid_trains_on_one_year_and_is_tested_on_the_other(root: Path) -> None:
+def test_smart_grid_config_trains_on_2019_and_evaluates_on_2021(root: Path) -> None:
     config = build_config(root / "rllib_configs" / "smart_grid.yaml").environment
     trained, tested = (
         VectorEnvironment(section, num_envs=4, seed=0) for section in (config, config.held_out())

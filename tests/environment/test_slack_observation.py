@@ -35,7 +35,7 @@ def test_queue_is_observed_in_bins_of_slack(tmp_path: Path) -> None:
     assert observation_after(tmp_path, 4)[NUM_COLUMNS:] == pytest.approx(np.array([2, 3, 4, 5]) / 14)
 
 
-def test_work_above_the_backlog_limit_is_due_now(tmp_path: Path) -> None:
+def test_work_above_the_backlog_limit_is_observed_as_due_immediately(tmp_path: Path) -> None:
     seen = observation_after(tmp_path, 2, backlog_limit=0.4)  # 4 of the 6 units may wait
     assert seen[NUM_COLUMNS:] == pytest.approx(np.array([2, 0, 1, 3]) / 6)
 

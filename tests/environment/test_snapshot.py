@@ -67,7 +67,7 @@ def test_dynamics_resume_exactly(events: dict[str, Any], num_envs: int) -> None:
     assert_resumes_exactly(problem(events), num_envs)
 
 
-def test_dynamics_resume_exactly_across_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dynamics_resume_exactly_across_sampling_chunk_boundaries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(synthetic, "_CHUNK_CELLS", NUM_ENVS * 4 * 3)
     assert_resumes_exactly(problem(EVENTFUL))
 

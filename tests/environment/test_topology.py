@@ -205,7 +205,7 @@ def write_graphml(path: Path, graph: nx.Graph) -> TopologyOptions:
     return options(file=str(path))
 
 
-def test_graphml_nodes_are_names_labels_or_numbers(tmp_path: Path) -> None:
+def test_graphml_nodes_are_matched_to_agents_by_name_label_or_number(tmp_path: Path) -> None:
     path = nx.path_graph(4)
     path.edges[1, 2]["weight"] = 2.5
     by_name = nx.relabel_nodes(path, {0: "agent_3", 1: "agent_1", 2: "agent_0", 3: "agent_2"})

@@ -182,7 +182,7 @@ def test_grants_are_feasible_for_any_requests(section: Any, seed: int) -> None:
             assert not grants[~result.active].any()
 
 
-def test_unit_value_and_price_are_the_same_in_every_group() -> None:
+def test_value_and_price_per_unit_are_the_same_in_every_group() -> None:
     feeder = {"name": "feeder", "agents": [0, 1], "limits": {"cpu": 2.0, "memory": 1.0}}
     free_to_wait = {"holding_cost": 0.0, "loss_cost": 0.0}
     config = problem(CONSTANT, weights=[3.0] * 4, constraints={"groups": [feeder]}, **free_to_wait)
@@ -193,7 +193,7 @@ def test_unit_value_and_price_are_the_same_in_every_group() -> None:
     np.testing.assert_allclose(values, [(3.0 - 1.0) * (0.2 / 10.0 + 0.2 / 2.0) / 2] * 4)
 
 
-def test_agents_with_yield_losses_may_request_more_than_is_pending() -> None:
+def test_agents_with_yield_losses_may_request_more_than_their_pending_demand() -> None:
     env = VectorEnvironment(problem({"load": 0.1, "yield_low": 0.3}), 3, 0)
     env.reset()
     assert (env.state.draw.service_yield < 1.0).all()

@@ -79,7 +79,7 @@ def test_front_and_hypervolume_match_known_values() -> None:
     ("objectives", "least", "size", "divisions"),
     [(2, 5, 5, 4), (3, 1, 3, 1), (3, 3, 3, 1), (3, 4, 6, 2), (3, 10, 10, 3), (3, 11, 15, 4), (4, 9, 10, 2)],
 )
-def test_weight_grid_is_the_smallest_with_enough_points(
+def test_weight_grid_is_the_smallest_with_at_least_the_requested_number_of_points(
     objectives: int, least: int, size: int, divisions: int
 ) -> None:
     weights = simplex_lattice(objectives, least)

@@ -108,7 +108,7 @@ def test_default_resource_limit_expands_to_each_resource() -> None:
     assert capacities == {"cpu": 8.0, "resource_1": 5.0, "resource_2": 5.0}
 
 
-def test_redundant_weight_distributions_are_accepted() -> None:
+def test_retired_weight_distribution_settings_are_accepted_only_if_they_have_no_effect() -> None:
     alike = {"weight_values": [1.0], "weight_probabilities": [1.0]}
     trace = {"kind": "replay", "replay": {"demand": __file__}}
     assert build_config({"environment": {**alike, "dynamics": trace}}).environment.weights is None

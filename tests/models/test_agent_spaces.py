@@ -237,7 +237,7 @@ def test_observation_outside_the_space_is_rejected(observation, agent, message):
         policy.act(observation, agent)
 
 
-def test_raw_action_is_returned_without_agent_id_or_stored_spaces(caplog):
+def test_act_returns_the_unconverted_action_if_the_agent_id_or_stored_spaces_are_missing(caplog):
     own_actions = [spaces.Discrete(2, start=10), spaces.Discrete(5)]
     policy, _ = policy_and_environment([UNIT] * 2, own_actions)
     old, _ = policy_and_environment([UNIT] * 2, own_actions, own_spaces=None)

@@ -31,7 +31,7 @@ def test_masked_actions_are_never_chosen_and_do_not_affect_other_scores() -> Non
     torch.testing.assert_close(scores[:, :4], network(x[:, :4]))
 
 
-def test_single_output_gives_one_value_for_the_action_set() -> None:
+def test_network_with_one_output_gives_one_value_for_the_whole_action_set() -> None:
     network = ChoiceNetwork(4, 1, seed=1)
     x = rows(6, 4)
     assert network(x).shape == (3, 1)

@@ -128,6 +128,6 @@ def test_explicit_message_passing_matches_the_joint_policy() -> None:
     np.testing.assert_allclose(actual, expected, rtol=1e-4, atol=1e-5)
 
 
-def test_heads_must_divide_the_width() -> None:
+def test_number_of_attention_heads_must_divide_the_layer_width() -> None:
     with pytest.raises(ConfigurationError, match="num_heads must divide the width 8, got 3"):
         network(num_heads=3)

@@ -26,7 +26,7 @@ class ModelWithPlainTensors(BaseModel):
         return self.last.scores
 
 
-def test_constants_move_with_their_network(cuda: SimulatedCuda) -> None:
+def test_constant_tensors_move_to_the_same_device_as_their_network(cuda: SimulatedCuda) -> None:
     network = torch.nn.Sequential(ModelWithPlainTensors(3, 2))
     assert cuda.holds(move_to(network, "cuda")(torch.ones(3, device="cuda")))
     assert not cuda.holds(move_to(network, "cpu")(torch.ones(3)))

@@ -189,7 +189,7 @@ def test_aimd_windows_grow_additively_and_shrink_multiplicatively(kind: type[AIM
 # Price --------------------------------------------------------------------------------------------
 
 
-def test_congestion_price_requests_depend_on_load_and_agent_value() -> None:
+def test_requests_of_the_congestion_price_heuristic_depend_on_load_and_agent_weight() -> None:
     config = problem(
         CONSTANT | {"load": 4.0}, weights=[1.5, 2.0, 2.5, 4.0], holding_cost=0.0, backlog_limit=None
     )

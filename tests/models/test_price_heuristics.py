@@ -100,7 +100,7 @@ def test_grid_search_score_matches_the_environment_objective(tmp_path: Path, var
 
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_planner_scores_between_immediate_service_and_the_optimum(tmp_path: Path, variant: str) -> None:
+def test_planner_beats_serving_work_immediately_but_not_the_optimum(tmp_path: Path, variant: str) -> None:
     config = daily_config(tmp_path, **VARIANTS[variant])
     names = ("greedy_agreed", "receding_horizon")
     results = [evaluate(make_heuristic(name, config), config.held_out(), 2, 0) for name in names]

@@ -118,7 +118,7 @@ def test_binary_feature_with_a_large_offset_is_preserved(offset: float) -> None:
     assert normalized[1] - normalized[0] >= 1.0
 
 
-def test_robust_moments_resume_from_running_moments() -> None:
+def test_robust_moments_can_be_initialised_from_running_moments() -> None:
     values = np.random.default_rng(0).normal(5.0, 2.0, 2000)
     earlier = RobustMoments.from_running_moments(RunningMoments.of(column(values[:1000])))
     assert_moments_of(values, earlier.add(column(np.append(values[1000:], 1e9))).without_outliers())

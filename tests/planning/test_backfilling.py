@@ -93,7 +93,7 @@ def test_tiny_runtimes_and_infinite_limits_are_scheduled():
     assert waits == pytest.approx([0, 0, 0], abs=1e-5)
 
 
-def test_a_large_job_array_runs_in_waves():
+def test_large_job_array_runs_in_successive_batches_that_fill_the_capacity():
     ones = np.ones(200_000)
     waits = EasyScheduler(0 * ones, 60 * ones, 100 * ones, ones).waits(5_000)
     np.testing.assert_array_equal(waits, 60 * (np.arange(len(ones)) // 5_000))

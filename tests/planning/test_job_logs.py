@@ -57,7 +57,9 @@ def report_text(plan) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("patience", "units"), [(None, 16), ("2h", 16), ("179min", 8), ("4h", 8), ("1d", 8)])
-def test_jobs_can_share_units_only_if_one_may_wait_for_the_other(tmp_path, patience, units):
+def test_overlapping_jobs_need_less_capacity_only_if_one_job_may_wait_for_the_other(
+    tmp_path, patience, units
+):
     result = plan_results(write(tmp_path, overlapping_jobs()), patience=patience)
     assert result["needed"]["whole_jobs"] == result["enough"] == units
     assert result["needed"]["whole_jobs_fixed_quotas"] == 16
@@ -76,7 +78,7 @@ def test_job_log_report_also_lists_the_lower_capacity_for_pausable_work(tmp_path
     assert "whole jobs, one pool" in page
 
 
-def test_with_quotas_no_team_waits_longer_than_today(tmp_path):
+def test_recommended_capacity_makes_no_team_wait_longer_than_under_its_current_quota(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpus": [8, 8]}), "quotas.csv")
     result = plan_results(write(tmp_path, overlapping_jobs()), patience="4h", quotas=quotas)
     assert (result["needed"]["whole_jobs"], result["enough"]) == (8, 16)
@@ -105,7 +107,7 @@ def test_shifting_all_submission_times_does_not_change_the_capacity(tmp_path, pa
     assert result["enough"] >= result["needed"]["whole_jobs"] > result["needed"]["least_slack"]
 
 
-def test_jobs_that_are_too_large_are_counted(tmp_path):
+def test_report_counts_jobs_that_are_larger_than_the_pool_or_their_quota(tmp_path):
     log = overlapping_jobs()
     log.loc[len(log)] = (START + pd.Timedelta("10D 12h"), "maps", 64, 30)
     plan = make_plan(write(tmp_path, log), patience="4h")
@@ -179,7 +181,7 @@ def test_log_without_end_or_duration_gets_a_warning(tmp_path):
     assert any("No end or duration was found" in note for note in demand.notes)
 
 
-def test_each_short_call_occupies_one_unit(tmp_path):
+def test_short_phone_calls_that_never_overlap_need_only_one_unit_of_capacity(tmp_path):
     rng = np.random.default_rng(0)
     starts = START + pd.to_timedelta(900 * np.arange(500) + rng.integers(0, 500, 500), unit="s")
     calls = pd.DataFrame({"time": starts, "queue": rng.choice(["sales", "help"], 500)})
@@ -245,7 +247,7 @@ def test_cells_truncated_by_sacct_are_reported(tmp_path):
 
 
 @pytest.mark.slow
-def test_deadline_shorter_than_a_step_is_kept_exactly_for_jobs(tmp_path):
+def test_job_deadline_shorter_than_a_step_is_not_rounded(tmp_path):
     plan = make_plan(write(tmp_path, random_log()), patience="10s")
     assert plan.case.step_seconds == 900
     assert set(plan.case.jobs["gpus"].deadline.round(6)) == {10.0}
@@ -260,7 +262,7 @@ def test_init_rejects_a_deadline_shorter_than_a_step(tmp_path, capsys):
     assert "patience: 4" in (tmp_path / "my.yaml").read_text()
 
 
-def test_report_explains_that_a_unitless_deadline_counts_steps(tmp_path):
+def test_report_explains_that_a_deadline_without_a_unit_is_a_number_of_steps(tmp_path):
     assert "is a number of steps. There is one step every day" in report_text(
         make_plan(write(tmp_path, random_log()), patience="4")
     )
@@ -272,7 +274,7 @@ def test_long_jobs_at_a_constant_rate_show_no_demand_trend(tmp_path):
     )
 
 
-def test_capacity_still_fits_the_jobs_under_negative_growth(tmp_path):
+def test_recommended_capacity_still_fits_the_jobs_when_demand_is_projected_to_shrink(tmp_path):
     assert (
         plan_results(write(tmp_path, overlapping_jobs()), patience="1d", growth=-50.0)["with_more_work"][
             "enough"

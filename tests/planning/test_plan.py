@@ -388,7 +388,7 @@ def test_negative_or_missing_quotas_are_rejected(
         make_plan(alternating_demand, quotas=str(tmp_path / "quotas.csv"))
 
 
-def test_quotas_with_several_numeric_columns_need_one_named_after_the_resource(
+def test_quota_file_with_several_numeric_columns_needs_a_column_named_after_the_resource(
     tmp_path: Path, alternating_demand: str
 ) -> None:
     path = tmp_path / "quotas.csv"
@@ -399,7 +399,7 @@ def test_quotas_with_several_numeric_columns_need_one_named_after_the_resource(
         make_plan(alternating_demand, quotas=str(path))
 
 
-def test_report_names_the_team_that_would_wait_with_fewer_units(tmp_path: Path) -> None:
+def test_report_names_the_team_that_would_wait_if_capacity_were_lower(tmp_path: Path) -> None:
     """A few bad hours at the end barely affect the average over all weeks."""
     demand = {"steady": [8.0] * len(HOURS), "rare": [0.1] * (len(HOURS) - 3) + [6.0] * 3}
     report = " ".join(make_plan(table(tmp_path, demand, HOURS)).text().split())
@@ -408,7 +408,7 @@ def test_report_names_the_team_that_would_wait_with_fewer_units(tmp_path: Path) 
     )
 
 
-def test_report_names_the_week_that_would_be_late_with_fewer_units(tmp_path: Path) -> None:
+def test_report_names_the_week_in_which_work_would_be_late_if_capacity_were_lower(tmp_path: Path) -> None:
     """Late work is done in the next hour, but the second week has all the peaks."""
     day = [4.0, 0.0] * 12
     busy = day * 7 + [8.0, *day[1:]] * 7

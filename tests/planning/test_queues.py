@@ -107,7 +107,7 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     assert [required_capacity(*case, standard) for case in cases] == bisected
 
 
-def test_non_monotonic_search_returns_a_capacity_above_the_last_failure() -> None:
+def test_non_monotonic_search_returns_a_capacity_above_the_largest_failing_capacity() -> None:
     assert not SHARING_RULES["learned"].rule(work_of(0)).static
     assert (
         capacity._index_after_last_failure(
@@ -119,7 +119,7 @@ def test_non_monotonic_search_returns_a_capacity_above_the_last_failure() -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("share", [0.99, 1.0])
-def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None:
+def test_service_level_that_is_met_exactly_is_accepted_despite_rounding_errors(share: float) -> None:
     for amounts in np.random.default_rng(0).integers(1, 30, (20, 3)) / 10.0:
         work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
         for rule in SIMPLE:
@@ -129,7 +129,9 @@ def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None
             assert not simulate_queues(work, sharing_rule, np.array([work.today])).waits.any()
 
 
-def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent_of_the_value_served(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     work = replace(work_of(0, steps=3_000), patience=np.array([1, 200, 200, 30, 30]))
     units = work.mean_demand * np.array([0.7, 0.9, 1.0])
     exact = SHARING_RULES["learned"].rule(work)
@@ -153,7 +155,7 @@ def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", SIMPLE)
-def test_gpu_teams_capacity_is_accurate_to_one_per_cent(rule: str) -> None:
+def test_required_capacity_for_the_gpu_teams_example_is_accurate_to_one_per_cent(rule: str) -> None:
     work = read_case(EXAMPLES["gpu_teams"]).work["gpus"]
     needed = required_capacity(
         work, SHARING_RULES[rule].rule(work), ServiceLevel(0.99, np.array(np.inf))

@@ -183,7 +183,7 @@ def test_notes_summarize_the_parsed_quotas() -> None:
     ]
 
 
-def test_the_notes_list_the_largest_teams_and_the_dropped_lines() -> None:
+def test_notes_list_the_largest_teams_and_the_lines_dropped_from_the_quota_file() -> None:
     lines = [f"{team},{units}" for units, team in enumerate("abcdefgh", 1)]
     first, dropped = read("|".join(["team,gpus", *lines, "idle,4,new"]), "abcdefgh").notes
     assert first.endswith(": h 8, g 7, f 6, e 5, d 4 and 3 more; 36 in total")

@@ -159,7 +159,7 @@ def test_forecast_headings_are_case_insensitive_and_malformed_ones_warn(
     assert "'forecast_1h' must be named like forecast_60min" in caplog.text
 
 
-def test_agent_name_with_the_wrong_case_gets_warnings(
+def test_agent_names_that_differ_only_in_case_trigger_warnings(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     demand = write_file(tmp_path, "timestamp,agent_id,resource_type,amount\n0,oak,saw,1\n")
@@ -168,7 +168,7 @@ def test_agent_name_with_the_wrong_case_gets_warnings(
     assert "agent_names: 'oak' and 'Oak' differ only in case" in caplog.text
 
 
-def test_manufacturing_reports_duplicate_or_unused_order_and_instance_names(
+def test_manufacturing_scenario_reports_duplicate_names_and_an_unused_instances_option(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     orders = write_file(tmp_path, "instance;order;machine;time\nmay;B7;saw;1,5\nmay;b7;saw;2\n")

@@ -270,7 +270,7 @@ def test_only_applicable_heuristics_are_listed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_july_2019_at_20_kw_matches_the_reference_results(tmp_path: Path) -> None:
+def test_energy_delivered_in_july_2019_under_a_20_kw_limit_matches_the_reference(tmp_path: Path) -> None:
     """Energy delivered at Caltech's stations matches an independent computation with true departures."""
     data = Path(camac_dra.environment.__file__).parent / "data" / "ev_acn" / "sessions_2019.csv.gz"
     known = pd.read_csv(data)

@@ -70,7 +70,7 @@ def test_bursts_have_the_configured_frequency_and_size() -> None:
     assert burst.mean() == pytest.approx(0.03, rel=0.1)
 
 
-def test_daily_cycle_has_a_phase_per_environment_and_agent() -> None:
+def test_phase_of_the_daily_demand_cycle_varies_by_environment_and_agent() -> None:
     day = CONSTANT | {"load": 1.0, "day_amplitude": 0.6, "day_length": 50.0}
     demand = arrivals(dynamics(20, 100, **day | {"phase_spread": 0.0}))[..., 0]  # (T + 1, B, N)
     np.testing.assert_allclose(demand[:50], demand[50:100])

@@ -130,7 +130,7 @@ def test_baselines_include_the_standard_schedulers() -> None:
 # Worked examples --------------------------------------------------------------------------------------
 
 
-def test_pod_is_placed_whole_on_the_fullest_card_with_room(files: Any) -> None:
+def test_pod_is_placed_unsplit_on_the_fullest_gpu_that_has_room(files: Any) -> None:
     options = files("4000,8192,2,T4\n", f"{PODS}\n1000,1024,1,600\n1000,1024,1,600\n1000,1024,1,400\n")
     env = VectorEnvironment(problem(options, num_agents=1, max_episode_length=4), seed=0)
     env.reset()
@@ -168,7 +168,7 @@ def test_pods_may_be_listed_in_any_order(files: Any) -> None:
     assert workload.stay.tolist() == [3, 1, 1, 1]
 
 
-def test_trace_pods_leave_at_their_recorded_times(files: Any) -> None:
+def test_pods_from_a_trace_are_deleted_at_their_recorded_times(files: Any) -> None:
     times = [(0, 25), (10, 15), (20, 25), (30, 99), (40, 99)]
     rows = "".join(f"1000,1024,1,1000,{came},{left}\n" for came, left in times)
     options = {**files("9000,9216,5,T4\n", f"{PODS},creation_time,deletion_time\n{rows}"), "stay": "trace"}

@@ -80,7 +80,7 @@ def test_closed_form_credit_matches_counterfactual_replay(monkeypatch: pytest.Mo
     np.testing.assert_allclose(*rewards, atol=1e-12)
 
 
-def test_plan_matches_min_cost_flow() -> None:
+def test_best_split_of_demand_among_servers_matches_the_min_cost_flow_solution() -> None:
     rng = np.random.default_rng(0)
     server = np.array([[0, 1], [1, 2], [2, 0], [0, 1]])
     for _ in range(5):

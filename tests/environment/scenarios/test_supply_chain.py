@@ -176,7 +176,7 @@ def test_optimum_matches_brute_force(lost_sales: bool, transport: int) -> None:
 
 
 @pytest.mark.slow
-def test_optimal_plan_attains_a_bound_that_no_baseline_exceeds() -> None:
+def test_optimal_plan_attains_the_upper_bound_and_beats_every_baseline() -> None:
     config = problem()
     solution = solve_oracle(record_episodes(config, 4, seed=2))
     np.testing.assert_allclose(solution.attained, solution.efficiency, atol=1e-6)
