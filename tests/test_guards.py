@@ -52,7 +52,9 @@ def run_pytest(root: Path, folder: Path, source: str, *arguments: str) -> subpro
 
 
 @pytest.mark.slow
-def test_default_run_fails_on_warnings_or_leaked_ray_and_skips_benchmarks(root: Path, tmp_path: Path) -> None:
+def test_default_run_skips_benchmarks_and_fails_on_warnings_or_a_leaked_ray_instance(
+    root: Path, tmp_path: Path
+) -> None:
     result = run_pytest(root, tmp_path, FAULTS)
     assert result.returncode == 1, result.stdout
     assert "1 failed, 2 passed, 1 skipped, 1 error" in result.stdout

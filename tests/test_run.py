@@ -141,7 +141,7 @@ def test_tilde_expands_to_the_home_folder(
 
 
 @pytest.mark.slow
-def test_record_escapes_slashes_in_agent_names(root: Path, tmp_path: Path) -> None:
+def test_record_option_escapes_slashes_in_agent_names(root: Path, tmp_path: Path) -> None:
     target = tmp_path / "trajectories.hdf5"
     names = ("--environment.agent_names", "[ml, ml/train, <b>web</b>]")
     arguments = ["--config", str(root / "rllib_configs" / "test.yaml"), "--training.name", "run", "--quiet"]
@@ -152,7 +152,7 @@ def test_record_escapes_slashes_in_agent_names(root: Path, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_record_saves_observations_and_actions(finished: Path, tmp_path: Path) -> None:
+def test_record_option_saves_observations_and_actions(finished: Path, tmp_path: Path) -> None:
     target = tmp_path / "trajectories.hdf5"
     arguments = ["evaluate", "--checkpoint", str(finished), "--episodes", "3", "--heuristics", "none"]
     assert main([*arguments, "--record", str(target), "--action_mode", "most_likely"]) == 0

@@ -170,7 +170,9 @@ def test_signals_save_a_checkpoint_and_end_cleanly(
 
 @pytest.mark.slow
 @pytest.mark.exclusive
-def test_default_command_is_the_main_job_unless_settings_are_passed(root: Path, tmp_path: Path) -> None:
+def test_default_command_runs_the_full_pipeline_unless_settings_are_passed(
+    root: Path, tmp_path: Path
+) -> None:
     def out(*arguments: str) -> str:
         done = subprocess.run(
             [sys.executable, "-m", "camac_dra.run", *arguments],

@@ -132,7 +132,7 @@ def test_example_model_passes_its_unit_test(blocks: list[Block], monkeypatch: py
     run_unit_tests(namespace)
 
 
-def test_printed_signatures_match(blocks: list[Block]) -> None:
+def test_signatures_in_the_specification_match_the_code(blocks: list[Block]) -> None:
     text = "".join(block.code for block in blocks if block.is_signature)
     _, *parts = re.split(r"^class (\w+)", text, flags=re.MULTILINE)
     signatures = [
@@ -145,7 +145,7 @@ def test_printed_signatures_match(blocks: list[Block]) -> None:
         check_signature(class_name, definition)
 
 
-def test_printed_configurations_load_unchanged(
+def test_configurations_in_the_specification_load_unchanged(
     blocks: list[Block], root: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     default, *guide = [block.code for block in blocks if block.language == "yaml"]

@@ -101,7 +101,7 @@ def test_sessions_may_have_a_duration_instead_of_an_end(tmp_path):
     assert make_plan(write(tmp_path, table), in_time=100.0).text().startswith("200 kW are enough")
 
 
-def test_session_energy_stays_in_kwh_if_amounts_are_summed(tmp_path):
+def test_charging_energy_is_planned_in_kwh_if_the_amount_option_requests_a_sum(tmp_path):
     path = write(tmp_path, sessions())
     assert read_demand(path).amounts.max() == 50.0
     assert "kWh" in make_plan(path, columns={"amount": "sum:kWh"}).headline()
@@ -271,7 +271,7 @@ def test_quotas_are_scaled_when_steps_are_merged(tmp_path):
     )
 
 
-def test_merging_steps_of_an_unknown_unit_is_rejected(tmp_path):
+def test_merging_steps_is_rejected_if_the_demand_unit_is_unknown(tmp_path):
     with pytest.raises(TraceError, match="cannot merge steps of 'demand'"):
         make_plan(alternating_demand(tmp_path, "demand", "D"), step="2d")
 
@@ -360,13 +360,13 @@ def test_merging_steps_preserves_the_total_when_many_rows_are_missing(tmp_path):
         ("team,kWh,period\na,9,week\nb,9,week", "periods in a separate column"),
     ],
 )
-def test_unknown_quota_period_or_a_period_column_is_rejected(tmp_path, text, message):
+def test_quota_file_with_an_unknown_period_or_a_period_column_is_rejected(tmp_path, text, message):
     (tmp_path / "quotas.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
         make_plan(alternating_demand(tmp_path, "kWh", "h"), quotas=str(tmp_path / "quotas.csv"))
 
 
-def test_steps_that_hide_the_peak_of_sessions_get_a_warning(tmp_path):
+def test_plan_warns_if_steps_are_longer_than_many_charging_sessions(tmp_path):
     assert "Steps are longer than many sessions" in make_plan(write(tmp_path, sessions()), step="1d").text()
 
 
@@ -381,7 +381,7 @@ def test_steps_that_hide_the_peak_of_sessions_get_a_warning(tmp_path):
     ],
 )
 @pytest.mark.parametrize("every", ["D", "7D"])
-def test_quotas_are_converted_to_the_period_of_a_rate(tmp_path, demand, quota, each, every):
+def test_quotas_are_converted_to_the_time_unit_of_the_demand_rate(tmp_path, demand, quota, each, every):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], quota: each}), "quotas.csv")
     assert make_plan(alternating_demand(tmp_path, demand, every), quotas=quotas).answers[
         0

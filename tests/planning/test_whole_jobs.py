@@ -39,7 +39,7 @@ def test_jobs_are_attributed_to_the_week_of_their_submission():
 
 
 @pytest.mark.parametrize(("deadline", "on_time"), [(0.0, 0.5), (0.29, 0.5), (0.7 - 0.4, 1.0)])
-def test_a_wait_of_exactly_the_deadline_is_on_time(deadline, on_time):
+def test_job_that_waits_exactly_as_long_as_its_deadline_is_on_time(deadline, on_time):
     jobs = jobs_of((0, 0.3, 1, 0), (0, 0.3, 1, 0), deadline=deadline)
     assert replay(jobs, np.array([1.0])).total_in_time.tolist() == [on_time]
 
@@ -84,7 +84,7 @@ def test_recommended_capacity_covers_the_busiest_week_despite_long_deadlines():
     assert required_job_capacity(jobs, ANY_WAIT) == Need(1, 10)
 
 
-def test_fixed_quotas_are_scaled_up_until_every_team_has_enough():
+def test_fixed_quotas_are_scaled_up_until_every_team_can_run_its_jobs():
     jobs = jobs_of((0, 10, 4, 0), (10, 10, 4, 1), quotas=(1.0, 2.0))
     assert required_job_capacity(jobs, ANY_WAIT) == Need(4, 4)
     assert required_job_capacity(jobs, ANY_WAIT, fixed=True) == Need(12, 12)
@@ -99,7 +99,7 @@ def test_fixed_shares_are_infeasible_if_a_team_has_no_quota(quotas):
 @pytest.mark.slow
 @pytest.mark.parametrize("fixed", [False, True])
 @pytest.mark.parametrize("seed", range(10))
-def test_capacities_up_to_five_per_cent_above_the_result_meet_the_target(seed, fixed):
+def test_capacities_up_to_five_percent_above_the_required_capacity_also_meet_the_target(seed, fixed):
     jobs = random_jobs(seed)
     standard = ServiceLevel(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
     need = required_job_capacity(jobs, standard, fixed=fixed)

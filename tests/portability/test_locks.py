@@ -24,7 +24,7 @@ sys.stdin.read()
 
 
 @pytest.mark.slow
-def test_lock_held_by_an_older_release_blocks_until_its_process_is_killed(tmp_path: Path) -> None:
+def test_lock_held_by_an_older_package_version_blocks_until_its_process_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-c", RELEASED, tmp_path / LOCK]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as released:
         assert released.stdout.readline()
@@ -34,7 +34,7 @@ def test_lock_held_by_an_older_release_blocks_until_its_process_is_killed(tmp_pa
     lock_directory(tmp_path).close()
 
 
-def test_lock_blocks_older_releases_and_can_be_closed_from_another_thread(tmp_path: Path) -> None:
+def test_lock_blocks_older_package_versions_and_can_be_closed_from_another_thread(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as pool:
         lock = pool.submit(lock_directory, tmp_path).result()
     with (tmp_path / LOCK).open("w") as file:

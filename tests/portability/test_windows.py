@@ -92,7 +92,7 @@ def test_writes_wait_for_a_reader_to_close(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.usefixtures("windows")
-def test_overwriting_a_file_open_in_another_program_fails_and_keeps_it_intact(
+def test_overwrite_fails_and_leaves_the_file_intact_if_another_program_has_it_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     atomic_write_text(tmp_path / "file", "old")
@@ -154,7 +154,9 @@ def test_control_groups_are_rejected_outside_linux(
 
 
 @pytest.mark.slow
-def test_guard_process_starts_without_a_shell_under_a_distinct_name(root: Path, tmp_path: Path) -> None:
+def test_guard_process_starts_without_a_shell_and_has_its_own_process_name(
+    root: Path, tmp_path: Path
+) -> None:
     limits = writable_directory(tmp_path / "limits")
     done = subprocess.run([sys.executable, "-c", GUARDED, limits], cwd=root, capture_output=True, text=True)
     assert done.stdout.strip() == "limits-guard", done.stderr
@@ -174,7 +176,7 @@ def test_printed_commands_stay_on_one_line() -> None:
 
 
 @pytest.mark.parametrize("zone", [None, "UTC", "Europe/Berlin", "America/St_Johns", "+05:30"])
-def test_parquet_timestamps_are_read_without_arrows_time_zone_database(
+def test_parquet_timestamps_are_read_without_the_pyarrow_time_zone_database(
     zone: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     times = pa.array([1_735_689_600_000_001_000, 1_751_328_000_000_000_000, None], pa.timestamp("ns", zone))

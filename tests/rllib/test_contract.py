@@ -108,7 +108,7 @@ def test_environments_are_sharded_evenly_across_learners(fragments: int) -> None
             assert all(e.done.sum() == len(e.finals) for shard in shards for e in shard)
 
 
-def test_impala_shards_by_whole_fragment() -> None:
+def test_impala_never_splits_a_fragment_across_learners() -> None:
     """This is why an IMPALA batch needs at least one fragment per learner."""
     shards = TrainingData(episodes_refs=["first", "second"]).shard(num_shards=3)
     # Before 2.61, each shard comes in a pair with options. Only RLlib itself unpacks them.

@@ -238,7 +238,7 @@ def test_array_config_accepts_callback_factories() -> None:
     small("PPOArrays").callbacks(lambda: ConflictResolution("max_min")).validate()
 
 
-def test_conflict_resolution_rejects_other_environments() -> None:
+def test_conflict_resolution_requires_the_built_in_allocation_environment() -> None:
     """Uses a custom environment with RLlib's default env runner."""
 
     class Other(MultiAgentEnv):

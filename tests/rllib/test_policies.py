@@ -179,7 +179,9 @@ def test_checkpoint_actions_match_the_algorithm(case: str, build: Build, tmp_pat
 
 
 @pytest.mark.slow
-def test_unnormalised_actions_keep_their_standard_deviation(build: Build, tmp_path: Path) -> None:
+def test_saved_policy_rescales_the_standard_deviation_of_unnormalised_actions(
+    build: Build, tmp_path: Path
+) -> None:
     algorithm = build(raw_actions(continuous()))
     save_policies(algorithm, tmp_path / "saved")
     saved = load_policy(tmp_path / "saved").actors[0].log_std.exp()

@@ -82,7 +82,7 @@ def test_non_finite_gradients_stop_the_run(algorithm: str) -> None:
 # RLlib's DQN turns NaN targets into zeros, so its loss stays finite.
 @pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "spoiled"), [("DQN", "weights"), ("SAC", "the loss")])
-def test_non_finite_targets_stop_the_run(algorithm: str, spoiled: str) -> None:
+def test_non_finite_target_network_weights_stop_the_run(algorithm: str, spoiled: str) -> None:
     def spoil_targets(learner: Any) -> None:
         for _, target in learner.module["shared"].get_target_network_pairs():
             for weight in target.parameters():

@@ -46,7 +46,7 @@ def random_layout(rng: np.random.Generator, amounts: np.ndarray, agents: list[st
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
-def test_known_demand_is_read_back(tmp_path: Path, seed: int) -> None:
+def test_demand_written_in_a_random_table_layout_is_read_back_correctly(tmp_path: Path, seed: int) -> None:
     rng = np.random.default_rng(seed)
     agents = sorted(rng.choice(AGENTS, rng.integers(2, 5), replace=False).tolist(), key=str.casefold)
     amounts = np.round(rng.gamma(2.0, 3.0, (rng.integers(60, 200), len(agents))), 2) + 0.01

@@ -59,13 +59,13 @@ def test_required_date_is_not_an_end_time(tmp_path: Path) -> None:
     assert demand_of(tmp_path, orders(required_date=9)).amounts.sum() == 400
 
 
-def test_orders_are_events_unless_an_end_is_named(tmp_path: Path) -> None:
+def test_orders_have_no_duration_unless_the_time_option_names_an_end_column(tmp_path: Path) -> None:
     table = orders(paid_on=9).rename(columns={"placed": "order_date"})
     assert demand_of(tmp_path, table).amounts.sum() == 400
     assert demand_of(tmp_path, table, time="order_date,paid_on").amounts.sum() > 800
 
 
-def test_counting_rows_is_offered_if_the_end_heading_is_unknown(tmp_path: Path) -> None:
+def test_row_count_is_offered_as_an_amount_if_the_end_time_heading_is_unrecognized(tmp_path: Path) -> None:
     assert demand_of(tmp_path, orders(seen=9)).close == {"amount": ("held:rows", "rows")}
     assert not demand_of(tmp_path, orders(closed=9)).close
 
@@ -76,7 +76,7 @@ def test_identifier_is_not_mistaken_for_money(tmp_path: Path, name: str) -> None
     assert (demand.amounts.sum(), demand.close.get("amount")) == (400, None)
 
 
-def test_only_one_column_is_used_among_statistics_of_the_same_metric(tmp_path: Path) -> None:
+def test_only_one_of_several_columns_that_summarize_the_same_metric_is_used(tmp_path: Path) -> None:
     table = sites("beds_used_avg", "beds_used_sum", "beds_used_coverage", "beds_avg")
     table["beds_avg"] += table["beds_used_avg"]
     assert demand_of(tmp_path, table).resources == ["beds_used_avg"]
@@ -122,7 +122,7 @@ def test_hospital_is_preferred_to_condition_group_as_the_agent(tmp_path: Path) -
     assert demand_of(tmp_path, table).agents[0] == "H1"
 
 
-def test_foreign_consumption_heading_outranks_unknown_columns(tmp_path: Path) -> None:
+def test_non_english_heading_for_consumption_is_preferred_to_unknown_headings(tmp_path: Path) -> None:
     table = pd.DataFrame({"aeg": HOURS, "Tarbimine": counts(), "Tootmine": counts(seed=1)})
     assert demand_of(tmp_path, table).agents == ["Tarbimine"]
 

@@ -107,7 +107,7 @@ def test_plain_json_records_are_not_mistaken_for_a_prometheus_response(tmp_path:
 
 
 @pytest.mark.parametrize("lines", [False, True], ids=["a list", "a line each"])
-def test_json_charging_sessions_count_their_energy_at_the_start(tmp_path: Path, lines: bool) -> None:
+def test_energy_of_a_json_charging_session_is_counted_at_its_start_time(tmp_path: Path, lines: bool) -> None:
     begins = HOURS[::2]
     records = [
         {

@@ -82,13 +82,13 @@ def test_rows_are_read_as_jobs_if_every_job_id_contains_a_dot(tmp_path: Path) ->
     np.testing.assert_array_equal(demand.amounts, expected.amounts)
 
 
-def test_steps_indistinguishable_from_jobs_are_rejected(tmp_path: Path) -> None:
+def test_log_is_rejected_if_job_steps_cannot_be_distinguished_from_jobs(tmp_path: Path) -> None:
     rows = sacct_rows(IDS["array cut before the dot"], STEPS)
     with pytest.raises(TraceError, match=r"JobID is truncated.*--allocations"):
         read_sacct(tmp_path, rows, ("JobID", "Account", "Start", "End", "AllocCPUS"))
 
 
-def test_steps_without_any_job_are_rejected(tmp_path: Path) -> None:
+def test_log_with_job_steps_but_no_jobs_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(TraceError, match="only job steps"):
         read_sacct(tmp_path, [row for row in sacct_rows(IDS["short"], STEPS) if not row["User"]])
 
@@ -154,7 +154,7 @@ def test_swf_log_without_a_header_is_recognized(tmp_path) -> None:
     assert sizes_in(tmp_path, [swf_line(n) for n in range(60)]) == [2, 3, 4] * 20
 
 
-def test_steps_without_job_ids_are_left_out_or_rejected(tmp_path) -> None:
+def test_job_steps_in_a_log_without_job_ids_are_left_out_or_cause_an_error(tmp_path) -> None:
     def log(field, of_step):
         names = [(n, name) for n in range(60) for name in (f"u{n % 3}", of_step)]
         rows = [f"{name}|t{n % 2}|{1_740_000_000 + 3_700 * n}|02:00:00|4" for n, name in names]

@@ -54,14 +54,14 @@ def test_seasonally_adjusted_columns_are_left_out_by_default(tmp_path: Path) -> 
     assert "2019-03 to 2023-02, 48 steps" in demand.notes[0]
 
 
-def test_occupied_units_outrank_another_count(tmp_path: Path) -> None:
+def test_occupancy_count_column_is_preferred_to_another_count_column(tmp_path: Path) -> None:
     table = {"datum": HOURS.repeat(2), "klinik": [*"ab"] * 400, "anzahl_melder": counts(800, 30)}
     demand = demand_of(tmp_path, table | {"plaetze_belegt": counts(800, seed=1)})
     assert demand.resources == ["plaetze_belegt"]
     assert "amount" in demand.close
 
 
-def test_readings_are_averaged_although_they_were_fetched_later(tmp_path: Path) -> None:
+def test_readings_with_a_later_fetch_time_column_are_still_averaged(tmp_path: Path) -> None:
     read = event_times(3000, days=10)
     table = {"time": read, "garage": np.array([*"ab"])[counts(3000) % 2], "occupied": 100 + counts(3000)}
     demand = demand_of(tmp_path, table | {"fetched": read + pd.to_timedelta(counts(3000, seed=3), unit="s")})
@@ -69,7 +69,7 @@ def test_readings_are_averaged_although_they_were_fetched_later(tmp_path: Path) 
     assert demand.amounts.mean() == pytest.approx(550, rel=0.05)
 
 
-def test_gauge_in_an_event_log_offers_both_sum_and_mean(tmp_path: Path) -> None:
+def test_both_sum_and_mean_are_offered_for_a_gauge_column_in_an_event_log(tmp_path: Path) -> None:
     table = {"time": event_times(), "record": [f"r{n}" for n in range(400)], "occupied": counts()}
     assert demand_of(tmp_path, table).close == {"amount": ("sum:occupied", "mean:occupied")}
 
@@ -142,7 +142,7 @@ def test_energy_is_spread_until_the_selected_end_column(tmp_path: Path) -> None:
     assert "Rows without a usable end in 'plugout' (1) are counted at their start time." in demand.notes
 
 
-def test_unused_time_option_column_is_reported(tmp_path: Path) -> None:
+def test_column_named_by_the_time_option_is_reported_if_unused(tmp_path: Path) -> None:
     table = {"time": HOURS, "end": "open", "kWh": counts()}
     assert "--time: 'end' is not used: it is neither a time of day" in notes_of(
         demand_of(tmp_path, table, time="time,end")
@@ -150,7 +150,7 @@ def test_unused_time_option_column_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("cell", "mebibytes"), [("4G", 4096), ("4Gn", 8192), ("500Mc", 4000), ("0n", 0)])
-def test_slurm_memory_is_binary_and_may_be_per_node_or_core(
+def test_slurm_memory_uses_binary_units_and_may_be_per_node_or_per_core(
     tmp_path: Path, cell: str, mebibytes: int
 ) -> None:
     memory = [cell, *(f"{n}M" for n in counts(399))]
@@ -190,7 +190,7 @@ def test_commands_suggested_by_init_keep_the_original_options(
     assert all(way in shown for way in ("mean:COLUMN", "sum:COLUMN", "--amount rows"))
 
 
-def test_empty_cells_are_counted_and_estimated_unless_they_mean_zero(tmp_path: Path) -> None:
+def test_empty_cells_are_reported_and_treated_as_missing_readings_or_zero_demand(tmp_path: Path) -> None:
     flow = 50.5 + np.arange(400) % 24
     rare = np.where(np.arange(400) % 2, counts(), np.nan)
     broken = np.where((np.arange(400) >= 100) & (np.arange(400) < 150), np.nan, flow)
@@ -223,7 +223,7 @@ def test_total_and_overlapping_category_are_not_resources(tmp_path: Path) -> Non
     assert "'regulated' seems to be included in the other parts of 'Total'" in notes_of(demand)
 
 
-def test_column_next_to_a_capacity_can_be_read_as_free_units(tmp_path: Path) -> None:
+def test_column_next_to_a_capacity_column_can_be_read_as_unused_capacity(tmp_path: Path) -> None:
     table = {"time": HOURS.repeat(2), "garage": ["a", "b"] * 400, "geometry.y": [47.61, 47.65] * 400}
     spaces = table | {"fs": counts(800)}
     limited = spaces | {"capacity": [900, 950] * 400}
@@ -309,13 +309,13 @@ def test_job_demand_lasts_as_long_as_its_runtime(tmp_path: Path) -> None:
     assert not demand.close
 
 
-def test_date_column_that_is_usually_earlier_is_the_start(tmp_path: Path) -> None:
+def test_start_time_is_taken_from_the_date_column_that_is_usually_earlier(tmp_path: Path) -> None:
     came = event_times(days=200).normalize()
     left = came + pd.to_timedelta(np.where(np.arange(400) % 10, counts(most=30), -9), unit="D")
     assert notes_of(demand_of(tmp_path, {"D.O.D": left, "D.O.A": came})).split()[1] == "D.O.A"
 
 
-def test_date_parts_and_converted_columns_are_ignored_in_any_language(tmp_path: Path) -> None:
+def test_columns_derived_from_the_date_or_another_column_are_ignored_in_any_language(tmp_path: Path) -> None:
     hours = pd.date_range("2024-11-25", periods=1000, freq="h")
     energy = counts(1000) / 50
     table = {"Ura": hours, "Leto": hours.year, "Mesec": hours.month, "Energija": energy}
@@ -370,7 +370,7 @@ def test_sales_at_slowly_changing_prices_are_added_up(tmp_path: Path) -> None:
     assert demand.amounts.sum() == pytest.approx(prices.sum())
 
 
-def test_consecutive_bills_are_not_jobs(tmp_path: Path) -> None:
+def test_consecutive_billing_periods_are_not_mistaken_for_jobs(tmp_path: Path) -> None:
     ends = HOURS[0] + pd.to_timedelta(np.cumsum(20 + counts(61, 30)), unit="D")
     bands = {f"P{n}": counts(60, seed=n) for n in range(1, 5)}
     demand = demand_of(tmp_path, {"start": ends[:-1], "end": ends[1:]} | bands)
@@ -378,7 +378,7 @@ def test_consecutive_bills_are_not_jobs(tmp_path: Path) -> None:
     assert demand.close == {"amount": ("P1,P2,P3,P4", "P1")}
 
 
-def test_small_quantity_is_not_counted_as_part_of_a_sum() -> None:
+def test_column_of_small_values_is_not_mistaken_for_a_term_of_a_total_column() -> None:
     cost = 900 * counts(seed=1)
     profit = 700 * counts(seed=2)
     assert sums_among(np.array([counts(most=9), cost, profit, cost + profit], float)) == {3: [1, 2]}
@@ -415,7 +415,7 @@ def test_time_unit_is_suggested_for_numbers_and_rejected_for_dates(tmp_path: Pat
         demand_of(tmp_path, {"at": HOURS, "tokens": counts()}, time="days:at")
 
 
-def test_readings_in_bursts_come_with_a_note_about_the_gaps(tmp_path: Path) -> None:
+def test_gaps_between_bursts_of_readings_are_reported(tmp_path: Path) -> None:
     seconds = np.cumsum(50 + counts(most=20)) + 86_400 * (np.arange(400) // 100)
     demand = demand_of(tmp_path, {"time": HOURS[0] + pd.to_timedelta(seconds, "s"), "load": counts(seed=1)})
     assert "steps have no row" in notes_of(demand)
@@ -430,7 +430,9 @@ def test_stopped_container_has_no_demand(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["num_occupied_beds", "num_rooms_sold"])
-def test_count_in_use_next_to_an_occupancy_rate_is_not_a_capacity(tmp_path: Path, name: str) -> None:
+def test_occupied_count_next_to_an_occupancy_rate_is_not_mistaken_for_a_capacity(
+    tmp_path: Path, name: str
+) -> None:
     table = {"date": pd.date_range("2024-01-01", periods=400), "occupancy rate": counts(seed=1) / 900}
     assert demand_of(tmp_path, table | {name: counts()}).amounts.ravel().tolist() == counts().tolist()
 

@@ -45,7 +45,9 @@ def test_invalid_decimal_separator_is_rejected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("order", [1, -1])
 @pytest.mark.parametrize(("cpu", "meant"), [("250m", 0.25), ("40%", 40.0)])
-def test_cpus_are_not_counted_in_mebibytes(tmp_path: Path, cpu: str, meant: float, order: int) -> None:
+def test_cpu_and_memory_values_in_one_column_keep_their_own_units(
+    tmp_path: Path, cpu: str, meant: float, order: int
+) -> None:
     cells = {"resource": ["cpu", "memory"][::order] * 48, "value": [cpu, "345Mi"][::order] * 48}
     demand = demand_of(tmp_path, {"time": HOURS.repeat(2), "pod": "web", **cells})
     assert demand.amounts[0, 0].tolist() == [meant, 345 * 2**20]

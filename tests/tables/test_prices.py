@@ -139,7 +139,7 @@ def test_step_price_is_the_time_weighted_mean(seed: int) -> None:
     assert found == pytest.approx(minutes.reshape(40, step).mean(axis=1), abs=1e-6)
 
 
-def test_prices_from_another_year_are_used_if_none_overlap() -> None:
+def test_prices_from_another_year_are_used_if_no_prices_cover_the_demand_period() -> None:
     prices = aligned(dated(range(120), "2021-02-28"))
     assert values(prices) == list(range(24, 120))
     assert "the prices for the same dates in 2021 are used" in notes_of(prices)
@@ -156,7 +156,9 @@ def test_short_gaps_and_edges_are_filled() -> None:
 @pytest.mark.parametrize(
     ("gap", "steps", "filled"), [(24, 480, True), (25, 480, False), (10, 100, True), (11, 100, False)]
 )
-def test_gaps_are_filled_up_to_one_day_and_ten_percent(gap: int, steps: int, filled: bool) -> None:
+def test_price_gaps_are_filled_only_up_to_one_day_and_ten_percent_of_the_steps(
+    gap: int, steps: int, filled: bool
+) -> None:
     lines = dated(range(steps))
     del lines[30 : 30 + gap]
     if filled:

@@ -225,7 +225,7 @@ def year_of_demand(zone: str, minutes: int) -> pd.DataFrame:
 @pytest.mark.parametrize("long", [False, True], ids=["wide", "long"])
 @pytest.mark.parametrize("minutes", [60, 30, 15])
 @pytest.mark.parametrize("zone", ZONES)
-def test_repeated_and_skipped_hours_get_normal_demand(
+def test_hours_repeated_or_skipped_by_daylight_saving_get_typical_demand(
     tmp_path: Path, zone: str, minutes: int, long: bool
 ) -> None:
     rows = year_of_demand(zone, minutes)
@@ -289,7 +289,9 @@ def test_times_with_an_offset_need_no_clock_correction(tmp_path: Path, form: Any
 @EXACT
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York"])
 @pytest.mark.parametrize("every", ["D", "W", "6h"])
-def test_long_steps_stay_even_when_clocks_change(tmp_path: Path, every: str, zone: str, form: Any) -> None:
+def test_long_steps_stay_evenly_spaced_across_daylight_saving_changes(
+    tmp_path: Path, every: str, zone: str, form: Any
+) -> None:
     local = pd.Series(pd.date_range("2024-01-08", "2025-02-10", freq=every).tz_localize(zone))
     amounts = 1.0 + np.arange(len(local)) % 7
     demand = demand_of(tmp_path, pd.DataFrame({"time": form(local), "a": amounts}).to_csv(index=False))
@@ -300,7 +302,9 @@ def test_long_steps_stay_even_when_clocks_change(tmp_path: Path, every: str, zon
 @pytest.mark.slow
 @pytest.mark.parametrize("every", ["1h", "2h", "3h", "12h"])
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Australia/Lord_Howe"])  # there, by half an hour
-def test_local_steps_keep_their_length_after_a_clock_change(tmp_path: Path, zone: str, every: str) -> None:
+def test_steps_in_local_time_keep_their_length_across_daylight_saving_changes(
+    tmp_path: Path, zone: str, every: str
+) -> None:
     times = pd.date_range("2024-02-10", "2025-02-09", freq=every, tz="UTC").tz_convert(zone)
     amounts = 1.0 + np.arange(len(times)) % 5
     table = pd.DataFrame({"time": times.strftime("%Y-%m-%d %H:%M"), "a": amounts})
@@ -533,7 +537,7 @@ def test_file_name_cannot_inject_yaml(tmp_path: Path, monkeypatch: pytest.Monkey
     assert build_config("a.yaml").model.type == "market"
 
 
-def test_jobs_with_slowly_changing_sizes_are_not_readings(tmp_path: Path) -> None:
+def test_jobs_with_slowly_changing_sizes_are_not_mistaken_for_gauge_readings(tmp_path: Path) -> None:
     """Consecutive jobs have nearly the same size, like the readings of a gauge."""
     rng = np.random.default_rng(0)
     start = pd.Timestamp("2024-03-01") + pd.to_timedelta(

@@ -31,14 +31,14 @@ def test_column_that_identifies_each_series_is_the_agent_under_any_heading(tmp_p
     assert (demand.agents, demand.resources) == (["4", "7", "9"], ["maara"])
 
 
-def test_persistent_labels_in_a_single_series_are_not_agents(tmp_path: Path) -> None:
+def test_slowly_changing_labels_in_a_single_time_series_are_not_agents(tmp_path: Path) -> None:
     table = pd.DataFrame(
         {"time": HOURS, "saa": np.array([*"abc"])[counts(80) % 3].repeat(5), "kWh": counts()}
     )
     assert demand_of(tmp_path, table).agents == ["kWh"]
 
 
-def test_counts_with_an_agent_heading_are_amounts(tmp_path: Path) -> None:
+def test_column_of_counts_is_an_amount_even_if_its_heading_suggests_an_agent(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS, "user": counts(most=40), "kernel": counts(most=20, seed=1)})
     assert demand_of(tmp_path, table).agents == ["user", "kernel"]
 
@@ -82,7 +82,7 @@ def test_unknown_column_next_to_the_demand_is_reported_as_ambiguous(tmp_path: Pa
     assert demand.close == {"amount": ("load,xa,xb,xc", "load")}
 
 
-def test_task_count_is_demanded_for_the_whole_wall_time(tmp_path: Path) -> None:
+def test_job_demands_one_unit_per_task_for_its_whole_wall_time(tmp_path: Path) -> None:
     table = pd.DataFrame({"submit": event_times(), "wall_time": 7200, "n_tasks": counts(600, 9)})
     assert demand_of(tmp_path, table).amounts.sum() == pytest.approx(2 * table["n_tasks"].sum())
 
@@ -107,7 +107,7 @@ def test_capacity_is_identified_from_a_ratio_column(tmp_path: Path) -> None:
     assert demand.agents == ["b"]
 
 
-def test_a_daily_total_next_to_hours_is_left_out(tmp_path: Path) -> None:
+def test_daily_total_column_next_to_hourly_usage_is_left_out(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS, "Hourly usage": counts()})
     table["Daily usage"] = table.groupby(HOURS.date)["Hourly usage"].transform("sum")
     assert demand_of(tmp_path, table).amounts.sum() == counts().sum()
@@ -152,7 +152,7 @@ def test_counter_dropouts_and_corrections_are_tolerated(tmp_path: Path) -> None:
     assert demand.amounts.sum() == pytest.approx(readings[-1] - readings[0], abs=1)
 
 
-def test_options_name_several_columns_or_none(tmp_path: Path) -> None:
+def test_column_options_accept_several_columns_or_no_column(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS, "team": [*"ab"] * 200, "x, y": 1, "temp": 2, "cpus": counts()})
     demand = demand_of(tmp_path, table, amount="x, y,4")
     assert (demand.resources, demand.amounts.sum()) == (["x, y", "temp"], 1200)

@@ -37,7 +37,7 @@ def test_daily_counter_resets_at_midnight(tmp_path: Path) -> None:
     np.testing.assert_allclose(demand.amounts[:, 0, 0], used.ravel()[1:])
 
 
-def test_sawtooth_level_is_not_a_counter(tmp_path: Path) -> None:
+def test_gauge_with_a_sawtooth_pattern_is_not_mistaken_for_a_counter(tmp_path: Path) -> None:
     """Memory leaks until the program restarts, and then drops to a baseline well above zero."""
     leaked = 50 + np.random.default_rng(0).integers(0, 3, 400).cumsum() % 190
     assert demand_of(tmp_path, pd.DataFrame({"time": HOURS, "memory": leaked})).amounts.sum() == leaked.sum()
@@ -217,7 +217,7 @@ def test_summary_row_is_left_out(tmp_path: Path) -> None:
     np.testing.assert_allclose(demand.amounts[:, :, 0], used)
 
 
-def test_meter_reading_and_its_consumption_count_once(tmp_path: Path) -> None:
+def test_consumption_is_counted_once_if_the_table_also_has_cumulative_meter_readings(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(0, 9, 400)
     table = pd.DataFrame({"time": HOURS, "meter reading": 700 + used.cumsum() - used, "used kWh": used})
     demand = demand_of(tmp_path, table)
@@ -260,7 +260,7 @@ def test_single_typo_creates_no_agent_or_resource(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_omitted_idle_nights_are_not_gaps(tmp_path: Path) -> None:
+def test_omitted_night_hours_are_read_as_zero_demand_rather_than_gaps(tmp_path: Path) -> None:
     """Night-time demand is low, and hours without calls have no row instead of a 0."""
     by_day = (HOURS.hour > 6) & (HOURS.hour < 22)
     calls = np.random.default_rng(0).poisson(np.where(by_day, 12.0, 0.9))
@@ -337,7 +337,9 @@ def free_spaces(kept: float) -> pd.DataFrame:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kept", [1.0, 0.2], ids=["all", "changes"])
-def test_slowly_changing_values_at_uneven_times_are_levels(tmp_path: Path, kept: float) -> None:
+def test_slowly_changing_values_at_irregular_times_are_averaged_as_gauge_readings(
+    tmp_path: Path, kept: float
+) -> None:
     demand = demand_of(tmp_path, free_spaces(kept))
     assert {"Port", "Post"} < set(demand.agents)
     assert any("the mean of each" in note for note in demand.notes)
@@ -363,7 +365,7 @@ def test_percentages_next_to_their_counts_are_ignored(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == ["Trains: Total Riders", "Buses: Total Riders"]
 
 
-def test_meters_with_widely_separated_levels_are_agents(tmp_path: Path) -> None:
+def test_meter_names_with_widely_separated_value_ranges_are_agents(tmp_path: Path) -> None:
     """Each name has its own range of values, like a size class, but the ranges are far apart."""
     rng = np.random.default_rng(0)
     names = np.tile(["pump", "oven", "car"], 300)
@@ -389,7 +391,7 @@ def test_year_headings_with_month_rows_are_unpivoted(tmp_path: Path) -> None:
     assert demand.amounts[:, 0, 0].tolist() == births.iloc[:12, 1:].to_numpy().T.ravel().tolist()
 
 
-def test_month_names_and_first_days_give_monthly_steps(tmp_path: Path) -> None:
+def test_month_names_and_first_of_month_dates_give_monthly_steps(tmp_path: Path) -> None:
     """01/02/2024, 01/03/2024 and so on are consecutive months, not days in January."""
     months = pd.date_range("2020-01-01", periods=40, freq="MS")
     for form in ("%b %Y", "%B-%Y", "%d/%m/%Y"):
@@ -457,7 +459,7 @@ def test_a_customer_may_be_called_total(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == ["Esso", "Shell", "Total"]
 
 
-def test_store_1_and_store_1_point_0_are_one_agent(tmp_path: Path) -> None:
+def test_store_ids_written_as_integer_and_as_float_are_the_same_agent(tmp_path: Path) -> None:
     """This happens in concatenated exports, if an empty cell caused one of them to write IDs as floats."""
     stores = ["1", "2"] * 200 + ["1.0", "2.0"] * 200
     table = pd.DataFrame({"time": HOURS.repeat(2), "store": stores, "jobs": "small", "sales": 3})

@@ -85,7 +85,9 @@ def test_subsecond_readings_get_one_second_steps(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("every", ["YE", "ME"])
-def test_two_digit_year_is_read_last_in_yearly_and_monthly_dates(tmp_path: Path, every: str) -> None:
+def test_last_field_is_read_as_the_two_digit_year_in_yearly_and_monthly_dates(
+    tmp_path: Path, every: str
+) -> None:
     dates = pd.date_range("2001", "2025", freq=every).strftime("%d/%m/%y")
     demand = demand_of(tmp_path, date=dates, load=np.resize(AMOUNTS, len(dates)))
     assert (len(demand.times), demand.step_seconds) == (len(dates), None)

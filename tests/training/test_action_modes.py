@@ -198,7 +198,7 @@ def test_trainer_evaluates_with_sampled_actions_on_request():
     assert trainer.evaluate(2, action_mode="sampled") == sampled != trainer.evaluate(2)
 
 
-def test_trainer_score_uses_the_better_mode():
+def test_trainer_score_uses_the_higher_scoring_action_mode():
     model = PolicyNetwork(64, 10, hidden_sizes=(8,), seed=0)
     with torch.no_grad():
         model.actor.output.bias[0] = 0.5  # the most likely action is to request nothing

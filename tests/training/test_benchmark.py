@@ -284,7 +284,9 @@ def test_third_party_environment_can_be_benchmarked(
     assert "signals: no optimum is known, so 100 % is the best training run." in page
 
 
-def test_report_needs_both_baselines_and_a_finished_run(finished_runs: list[Run]) -> None:
+def test_report_requires_a_scenario_with_baseline_results_and_a_finished_run(
+    finished_runs: list[Run],
+) -> None:
     for left in ([run for run in finished_runs if run.algorithm == RULES], finished_runs[1:2]):
         with pytest.raises(OutputError, match="no scenario of the benchmark has both a finished run"):
             BenchmarkResults.of(left)

@@ -36,7 +36,7 @@ def agreed(small: Any) -> Config:
     return small(**{name.replace(".", "__"): value for name, value in CONSENSUS.items()})
 
 
-def test_training_samples_under_the_protocol(agreed: Config) -> None:
+def test_training_environments_apply_the_coordination_protocol(agreed: Config) -> None:
     factory = vector_factory(agreed)
     env = pickle.loads(pickle.dumps(factory))(3, SEED)
     assert isinstance(env.agreement, ProtocolAgreement)
@@ -120,7 +120,7 @@ def test_evaluation_uses_the_protocol_when_given_a_full_config(agreed: Config) -
     assert (alone.rounds, alone.messages, alone.bytes) == (0, 0, 0)
 
 
-def test_non_bidding_policy_uses_the_protocol_in_a_market_config(agreed: Config) -> None:
+def test_non_bidding_policy_uses_the_coordination_protocol_in_a_market_config(agreed: Config) -> None:
     greedy = HEURISTICS["greedy"]()
     market = agreed.with_value("environment.action_type", "bids")
     beside = evaluate(greedy, market, 2, SEED)
@@ -144,7 +144,9 @@ def test_reference_optimum_is_independent_of_the_protocol(agreed: Config) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["centralized", "distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", ["proportional", "weighted", "max_weight"])
-def test_greedy_nearly_matches_perfect_agreement_under_every_protocol(protocol: str, objective: str) -> None:
+def test_greedy_under_every_protocol_is_nearly_as_efficient_as_with_perfect_agreement(
+    protocol: str, objective: str
+) -> None:
     config = build_config(
         None,
         {

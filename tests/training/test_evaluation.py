@@ -263,7 +263,9 @@ def test_table_reports_whether_training_beat_the_best_rule(
 @pytest.mark.parametrize(
     ("served", "guess"), [(1.0, "because it was a weekend."), (0.0, "that no policy can do better.")]
 )
-def test_table_suggests_real_capacities_when_a_rule_is_optimal(served: float, guess: str) -> None:
+def test_table_suggests_using_real_capacities_when_a_heuristic_is_already_optimal(
+    served: float, guess: str
+) -> None:
     result = evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)
     idle = {
         **result.episodes,
@@ -310,6 +312,6 @@ def test_empty_policy_list_and_zero_episodes_are_rejected() -> None:
 
 
 @pytest.mark.slow
-def test_stepwise_scenario_optimum_is_solved_within_the_time_limit() -> None:
+def test_optimum_of_the_edge_scenario_is_computed_within_the_time_limit() -> None:
     with time_limit(20.0):
         assert reference_points(build_config("edge").environment, 1, 0).optimum is not None

@@ -40,7 +40,7 @@ def test_observation_shape_and_done_flag_are_preserved() -> None:
     assert (state.shape, next_state.shape, done) == ((3, 4), (3, 4), True)
 
 
-def test_buffer_is_ready_with_enough_transitions_until_cleared() -> None:
+def test_buffer_is_ready_if_it_has_enough_transitions_and_not_after_clearing() -> None:
     buffer = filled(5)
     assert (len(buffer), buffer.is_ready(5), buffer.is_ready(6)) == (5, True, False)
     buffer.clear()

@@ -131,7 +131,9 @@ def test_seed_determines_the_run(small: Any, finished: Path) -> None:
 
 
 @pytest.mark.slow
-def test_early_stopping_waits_for_its_patience(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_early_stopping_triggers_only_after_the_configured_period_without_improvement(
+    small: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     scores = iter([1.0, 3.0, 2.0, 3.0, 2.5, 9.0])
 
     def scripted(config: Config, policy: Any) -> dict[str, Any]:
@@ -156,7 +158,7 @@ def test_early_stopping_waits_for_its_patience(small: Any, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-def test_time_limit_applies_across_sessions(small: Any) -> None:
+def test_time_limit_includes_the_time_spent_before_a_resume(small: Any) -> None:
     status, run = train(small(training__time_limit=1e-6))
     assert status is Status.OUT_OF_TIME
     assert json.loads((run / "metrics.json").read_text())["timing"]["seconds"] == 0.0

@@ -147,7 +147,7 @@ def test_a_trainer_learns_on_the_gpu_and_leaves_the_model_on_the_cpu(
     assert set(cuda.optimizer_steps) == {True}
 
 
-def test_a_trainer_on_the_cpu_returns_a_model_to_its_gpu(cuda: SimulatedCuda) -> None:
+def test_model_is_moved_back_to_its_gpu_after_training_on_the_cpu(cuda: SimulatedCuda) -> None:
     model = MODELS["policy"]().to("cuda")
     Trainer(Environment(PROBLEM), model, {}).train(1)
     assert set(cuda.optimizer_steps) == {False}

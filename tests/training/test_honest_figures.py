@@ -53,7 +53,7 @@ def test_held_out_period_is_one_episode_and_demand_shares_sum_to_one(
         assert sum(int(part.removesuffix(" %")) for part in shares) == 100, name
 
 
-def test_waiting_share_matches_the_final_backlog(tmp_path: Path) -> None:
+def test_share_of_demand_still_waiting_matches_the_final_backlog(tmp_path: Path) -> None:
     env = VectorEnvironment({"max_episode_length": 30}, autoreset=False)
     env.reset(3)
     while not (result := env.step_requests(env.state.fair_share + env.state.pending * 0.0)).episodes:

@@ -197,7 +197,7 @@ def test_leontief_coupling_is_rejected() -> None:
 
 
 @pytest.mark.slow
-def test_trained_agents_beat_the_greedy_baseline_with_agreement() -> None:
+def test_trained_agents_beat_greedy_agents_that_coordinate_their_requests() -> None:
     config = build_config(
         None,
         {

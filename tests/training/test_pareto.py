@@ -134,7 +134,7 @@ def test_heuristic_results_are_reproducible_and_within_the_hypervolume_bounds(
     assert box.ideal[1] == 0.0
 
 
-def test_study_folder_rejects_a_different_config(root: Path, tmp_path: Path) -> None:
+def test_reopening_a_study_folder_with_a_different_config_is_rejected(root: Path, tmp_path: Path) -> None:
     ParetoStudy(config(root), tmp_path)
     ParetoStudy(config(root, **{"training.seed": 7}), tmp_path)  # seeds are given to each run
     with pytest.raises(ConfigurationError, match=r"different values for model.gamma. Use the original"):

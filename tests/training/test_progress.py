@@ -151,7 +151,7 @@ def steps(folder: Path) -> dict[str, list[tuple[int, float]]]:
     }
 
 
-def test_purge_step_removes_duplicate_steps(tmp_path: Path) -> None:
+def test_event_writer_discards_old_events_from_the_purge_step_onward(tmp_path: Path) -> None:
     first = EventWriter(tmp_path)
     for step in (10, 20, 30):
         first.add_scalars({"loss": float(step), "early": 0.0}, step)

@@ -109,7 +109,7 @@ def test_table_reports_when_a_baseline_beats_the_agents(config: Config) -> None:
 
 
 @pytest.mark.slow
-def test_headline_is_qualified_if_some_baselines_were_not_run(config: Config) -> None:
+def test_headline_mentions_only_the_rules_tried_if_some_baselines_were_not_run(config: Config) -> None:
     page = build_comparison_page(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
     assert page.findings[0].title == ["Trained agents: 37.5 % less cost.", "No rule tried here does as well."]
 

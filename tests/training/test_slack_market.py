@@ -53,7 +53,7 @@ def bids_at(tariff: float, *costs: float, **others: Any) -> np.ndarray:
     return network_of(3, *costs)(observation).detach().numpy()[0]
 
 
-def test_shifted_clock_equals_the_clock_at_a_later_time() -> None:
+def test_shifted_clock_features_equal_the_features_at_the_shifted_time() -> None:
     def columns_at(angles: torch.Tensor) -> torch.Tensor:
         columns = make_columns([1.0, 2.0])
         clock = [angles.sin(), angles.cos(), (2 * angles).sin(), (2 * angles).cos()]
@@ -65,7 +65,7 @@ def test_shifted_clock_equals_the_clock_at_a_later_time() -> None:
     torch.testing.assert_close(shift_clock(columns_at(now), shift), columns_at(now + shift))
 
 
-def test_bid_equals_the_waiting_cost_for_the_time_left() -> None:
+def test_bid_equals_the_cost_of_waiting_given_the_time_until_the_deadline() -> None:
     expected = 0.5 * (PRICES < 9.0) + 0.25 * (PRICES < 2.0)  # the last quarter waits for a tariff of 0.5
     assert bids_at(1.0, 3.0, 0.5) == pytest.approx(expected, abs=1e-3)
 
@@ -103,7 +103,7 @@ def test_holding_costs_accumulate_while_work_waits() -> None:
 
 
 @pytest.mark.parametrize("fault", [{"TARIFF": np.nan}, {"TARIFF": -1e6}, {"PRICE_KNOWN": 0.0}])
-def test_targets_do_not_use_faulty_steps(fault: dict[str, float]) -> None:
+def test_hindsight_targets_ignore_steps_with_faulty_observations(fault: dict[str, float]) -> None:
     observed = make_columns([5.0, 5.0, 1.0, 5.0, 5.0, 5.0])
     for name, value in fault.items():
         observed[2, SlackFeature[name]] = value

@@ -48,7 +48,7 @@ def test_only_an_identical_command_resumes_a_stored_run(train, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_named_run_at_a_url_resumes_without_its_working_copy(train, tmp_path):
+def test_named_run_stored_at_a_url_resumes_without_its_local_working_copy(train, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
     train(*place)
     shutil.rmtree(tmp_path / "runs")
@@ -225,7 +225,7 @@ def test_a_damaged_checkpoint_is_ignored_and_repaired_from_a_good_copy(store, tm
     assert store.read(weights) == b"model_weights.pt 2"
 
 
-def test_pruning_is_mirrored_but_deleting_the_working_copy_is_not(store, tmp_path):
+def test_checkpoint_pruning_is_mirrored_to_the_store_but_deleting_the_local_copy_is_not(store, tmp_path):
     with mirror.mirrored(lambda: store, tmp_path / "here", "url"):
         for iteration in (1, 2):
             save(tmp_path / "here", iteration)

@@ -175,7 +175,7 @@ def test_credit_assignment_still_applies_when_a_custom_step_only_logs(protocol: 
 
 
 @pytest.mark.slow
-def test_logging_subclass_matches_its_parent_on_held_out_data() -> None:
+def test_subclass_that_only_logs_gives_the_same_held_out_results_as_its_parent() -> None:
     config = build_config("cloud", {"environment.max_episode_length": STEPS, "model.type": "actor_critic"})
     assert config.held_out() != config
     env = Logging(config.environment)
@@ -261,7 +261,9 @@ CHANGES: dict[str, Callable[[Environment], Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CHANGES)
-def test_later_changes_to_env_give_the_same_result_as_a_manual_loop(name: str, tmp_path: Path) -> None:
+def test_evaluation_matches_a_manual_loop_if_the_env_changes_after_trainer_creation(
+    name: str, tmp_path: Path
+) -> None:
     env = Environment({**PROBLEM, "max_episode_length": 30, "constraints": {"agent_limits": {"cpu": 1e6}}})
     agent = dqn()
     with torch.no_grad():
@@ -292,7 +294,9 @@ def test_added_methods_and_plain_wrappers_do_not_affect_training(caplog: pytest.
     assert not caplog.text
 
 
-def test_ineffective_changes_cause_warnings(caplog: pytest.LogCaptureFixture) -> None:
+def test_environment_customizations_that_training_ignores_cause_warnings(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     class Requesting(Environment):
         def step_requests(self, requests: Any) -> Any:
             return penalized(super().step_requests(requests))

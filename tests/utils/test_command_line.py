@@ -126,7 +126,7 @@ def test_bad_tokens_are_rejected(tokens: list[str], message: str) -> None:
         parse_overrides(tokens)
 
 
-def test_overriding_an_entry_merges_and_overriding_a_mapping_replaces() -> None:
+def test_overriding_one_entry_keeps_the_others_but_overriding_a_whole_mapping_replaces_it() -> None:
     one = build_config(None, {"environment.resource_limits.cpu": 5})
     assert one.environment.resource_limits == {"cpu": 5.0, "memory": 500.0, "bandwidth": 10000.0}
     other = build_config(
@@ -148,7 +148,7 @@ def test_apply_overrides_does_not_mutate_its_input() -> None:
     assert data == {"environment": {"resource_limits": {"cpu": 1}}}
 
 
-def test_override_below_a_scalar_is_rejected() -> None:
+def test_override_of_a_key_nested_under_a_scalar_is_rejected() -> None:
     with pytest.raises(
         ConfigurationError, match=r"--environment\.num_agents: environment must be a mapping, got 3"
     ):

@@ -48,7 +48,7 @@ def test_every_configuration_loads_to_a_dict_that_is_valid(root: Path, name: str
     assert ConfigLoader.validate_config(config) is True
 
 
-def test_test_configuration_is_small(root: Path) -> None:
+def test_configuration_used_for_tests_is_small(root: Path) -> None:
     environment = ConfigLoader.load_config(root / "rllib_configs" / "test.yaml")["environment"]
     steps = environment["num_agents"] * environment["max_episode_length"]
     assert steps <= 1000, "integration tests take a configuration that runs in seconds"
@@ -103,7 +103,7 @@ def test_merging_is_associative_and_idempotent_with_an_identity(
     assert (one, two, three) == before
 
 
-def test_merged_configuration_shares_nothing_with_its_parts() -> None:
+def test_merged_configuration_shares_no_mutable_values_with_its_inputs() -> None:
     base = {"a": {"limits": [1]}}
     merged = ConfigLoader.merge_configs(base, {"b": {"limits": [2]}})
     merged["a"]["limits"].append(3)
@@ -123,7 +123,7 @@ def test_saved_configuration_loads_to_an_equal_one() -> None:
     assert build_config(as_dict(config)) == config
 
 
-def test_agreement_without_a_protocol_survives_saving_and_overrides() -> None:
+def test_agreement_setting_without_a_protocol_setting_survives_saving_and_overrides() -> None:
     """This occurs when a file holds only the environment section of a loaded configuration."""
     config = build_config({"environment": {"agreement": "weighted"}})
     for kept in (parse_yaml(as_yaml(config), "saved"), as_dict(config)):
@@ -280,7 +280,7 @@ def test_class_given_instead_of_a_path_is_rejected_with_advice() -> None:
         build_config({"environment": {"dynamics": {"kind": Outer}}})
 
 
-def test_unserializable_option_is_reported_by_path() -> None:
+def test_error_for_an_unserializable_option_names_its_path() -> None:
     config = build_config({"environment": {"dynamics": {"kind": "my.Field", "options": {"rules": [len]}}}})
     with pytest.raises(
         ConfigurationError, match=r"environment\.dynamics\.options\.rules\.0: must be a number"

@@ -83,7 +83,7 @@ def test_state_size_matches_the_observation(config: dict[str, Any], changes: dic
     assert Environment(environment).reset()["agent_0"].size == seen
 
 
-def test_contradictory_settings_pause_updates_and_raise_on_use(
+def test_contradictory_settings_freeze_derived_values_and_raise_an_error_when_used(
     config: dict[str, Any],
 ) -> None:
     config["environment"]["num_resources"] = 2
@@ -112,7 +112,9 @@ def test_inactive_settings_keep_their_values(
     assert (config["training"]["epsilon_start"], config["environment"]["observation_type"]) == (0.5, "full")
 
 
-def test_removed_settings_reset_but_removed_sections_stay_removed(config: dict[str, Any]) -> None:
+def test_removed_settings_revert_to_defaults_but_removed_sections_stay_removed(
+    config: dict[str, Any],
+) -> None:
     assert config["training"].pop("batch_size") == 32
     assert config["training"]["batch_size"] == 2048
     del config["environment"]
@@ -280,7 +282,9 @@ def test_state_size_is_unchanged_by_an_invalid_edit(resized: dict[str, Any]) -> 
     assert resized["model"]["state_size"] == FULL_SIZE
 
 
-def test_assigning_the_current_observation_size_does_not_pin_it(resized: dict[str, Any]) -> None:
+def test_observation_size_keeps_updating_after_being_assigned_its_current_value(
+    resized: dict[str, Any],
+) -> None:
     resized["model"]["state_size"] = FULL_SIZE
     resized["environment"]["observation_type"] = "partial"
     assert resized["model"]["state_size"] == 64

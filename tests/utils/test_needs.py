@@ -86,7 +86,9 @@ def test_replay_memory_grows_with_training_length(monkeypatch: pytest.MonkeyPatc
     )
 
 
-def test_only_time_is_checked_if_memory_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_time_estimate_is_checked_if_available_memory_is_unknown(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     assert rejection_message(monkeypatch, None, training__num_envs=20_000) == ""
     assert "hours to produce" in rejection_message(monkeypatch, None, training__num_epochs=10**6)
 

@@ -180,7 +180,7 @@ def test_explicit_defaults_are_valid_for_every_model_type(
     assert not caplog.messages
 
 
-def test_size_aliases_stay_in_sync() -> None:
+def test_aliases_for_action_size_and_observation_size_stay_in_sync() -> None:
     for name, other in (("model.action_size", "environment.action_size"), ("model.state_size",) * 2):
         config = validated(nested(name, 80))
         assert config.value_at(name) == config.value_at(other) == 80
@@ -188,7 +188,7 @@ def test_size_aliases_stay_in_sync() -> None:
     assert validated({"model": {"state_size": 80}}).environment.observation_size == 80
 
 
-def test_num_heads_need_not_divide_layers_without_attention() -> None:
+def test_hidden_sizes_need_not_be_divisible_by_num_heads_in_layers_without_attention() -> None:
     validated({**GRAPH, "model": {"type": "gnn", "hidden_sizes": [10], "aggregation": "mean"}})
     validated({**GRAPH, "model": {"type": "attention", "hidden_sizes": [10]}})
     validated({"model": {"hidden_sizes": [10]}})
@@ -248,7 +248,7 @@ def test_numpy_values_and_tuples_become_plain_data() -> None:
     assert config.training.output_dir == "runs"
 
 
-def test_valid_configurations_pass_through() -> None:
+def test_valid_configurations_are_returned_unchanged() -> None:
     config = Config()
     assert validated(config) is config
     assert validated({}) == config
