@@ -75,7 +75,10 @@ def flag(summary: str) -> dict[str, Any]:
 
 
 def module_command(module: str, *arguments: object) -> str:
-    """Return a shell command that runs a module with this interpreter, by a relative path if possible."""
+    """Return a shell command that runs a module with the current Python interpreter.
+
+    The interpreter's path is relative if the interpreter is inside the current folder.
+    """
     python = Path(sys.executable)
     if python.is_relative_to(Path.cwd()):
         python = python.relative_to(Path.cwd())
@@ -117,13 +120,15 @@ def run_subcommand(
 
 
 def run_command(command: Callable[[], int]) -> int:
-    """Run a command and return its exit code, which is 0 only if it finished and its results were written.
+    """Run a command and return its exit code.
 
-    A `CamacError` is printed to standard error as one message and sets the exit code. A signal gives 128 plus
-    its number. Any other exception is a bug and keeps its traceback.
+    The exit code is 0 only if the command finished and its results were written. A `CamacError` is printed to
+    standard error as one message, and its ``exit_code`` is returned. If a signal stops the command, the exit
+    code is 128 plus the signal number. Any other exception is a bug and propagates with its traceback.
 
-    A failed write to standard output or error never stops the command, and a closed pipe (``| head``,
-    ``>&-``) is not an error. Characters that the terminal cannot encode are replaced by similar ones.
+    A failed write to standard output or standard error never stops the command. A closed pipe (``| head``,
+    ``>&-``) is not treated as an error. Characters that the terminal cannot encode are replaced by similar
+    characters.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not stream.closed:
@@ -151,7 +156,11 @@ def run_command(command: Callable[[], int]) -> int:
 
 
 def _early_exit_code(error: SystemExit) -> int:
-    """Report a premature ``sys.exit(0)`` and return 1; return 0 if argparse exited, as after ``--help``."""
+    """Return the exit code for a command that called ``sys.exit(0)``.
+
+    If argparse made the call, as it does after ``--help``, the code is 0. Any other call ended the command
+    prematurely, so an error is printed and the code is 1.
+    """
     frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
     if frame.f_globals is vars(argparse):
         return 0
@@ -160,7 +169,7 @@ def _early_exit_code(error: SystemExit) -> int:
 
 
 def _stdout_exit_code(stdout: TolerantStream) -> int:
-    """Report a failed write to standard output and return its exit code; return 0 if there was none."""
+    """Print an error and return a non-zero exit code if writing to standard output failed; else return 0."""
     stdout.flush()
     error = stdout.loss()
     if error is None:
@@ -179,8 +188,9 @@ def _print_error(message: str) -> None:
 def _replace_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
     """Return a replacement for an unencodable character, and the position at which encoding resumes.
 
-    Dashes and lines become ``-``, accented letters lose their accents, and other letters are escaped, so that
-    distinct names stay distinct. Undecodable bytes in file names are written unchanged.
+    Dashes and horizontal box-drawing characters become ``-``. Accented letters lose their accents. Other
+    letters become backslash escapes, so that distinct names stay distinct. Undecodable bytes in file names
+    are written unchanged.
     """
     assert isinstance(error, UnicodeEncodeError)
     character = error.object[error.start]
@@ -203,7 +213,8 @@ def parse_arguments(
     """Return the parsed arguments, and the setting overrides keyed by dotted path.
 
     Each value is parsed according to its setting's type; see `read_value`. Unknown dotted names are reported
-    later, when the configuration is validated. Retired settings that have no effect are dropped.
+    later, when the configuration is validated. Obsolete settings that no longer have any effect are dropped
+    with a warning.
 
     Raises:
         ConfigurationError: a setting is repeated or has a missing or invalid value, or an argument is
@@ -238,7 +249,7 @@ def parse_arguments(
 
 
 def check_no_settings(args: argparse.Namespace, overrides: Mapping[str, Any]) -> None:
-    """Raise `ConfigurationError` if there are overrides; for commands that take no settings."""
+    """Raise `ConfigurationError` if setting overrides were passed to a command that accepts none."""
     if overrides:
         raise ConfigurationError(f"{args.command}: does not accept settings, got --{', --'.join(overrides)}")
 

@@ -21,7 +21,10 @@ _T = TypeVar("_T")
 
 
 class CamacError(Exception):
-    """Base class of all CAMAC-DRA errors. A command that fails with one exits with its ``exit_code``."""
+    """Base class of all CAMAC-DRA errors.
+
+    A command that fails with such an error exits with the error's ``exit_code``.
+    """
 
     exit_code: ClassVar[int] = 2  # bad input
 
@@ -39,12 +42,16 @@ class AllocationError(CamacError, ValueError):
 
 
 class ActionError(CamacError, ValueError):
-    """Actions are missing for present agents, given for unknown ones, out of range or not finite."""
+    """An active agent has no action, an unknown agent has an action, or an action is invalid.
+
+    An action is invalid if it is out of range or not finite.
+    """
 
 
 class TraceError(CamacError, ValueError):
-    """A data file cannot be read, or has missing columns, gaps, NaN or negative amounts; the message names
-    file and line.
+    """A data file cannot be read, or has missing columns, gaps, NaN or negative amounts.
+
+    The message names the file and the line.
     """
 
 
@@ -107,7 +114,7 @@ class ExperienceError(CamacError, ValueError):
 
 
 class CheckpointError(CamacError, RuntimeError):
-    """A checkpoint is truncated, of another version, or belongs to another problem."""
+    """A checkpoint is truncated, has an incompatible version, or was saved for a different problem."""
 
 
 class EpisodesLostError(CheckpointError):
@@ -131,11 +138,11 @@ class MessageError(BusError, ValueError):
 
 
 class UnknownAgentError(BusError, LookupError):
-    """An acknowledge, reject or unregister call names an agent that this process does not know."""
+    """A call to ``acknowledge``, ``reject`` or ``unregister`` names an agent unknown to this process."""
 
 
 class DuplicateAgentError(BusError, ValueError):
-    """An agent of that name is registered and alive."""
+    """A live agent with the same name is already registered."""
 
 
 class BusClosedError(BusError, RuntimeError):
@@ -205,9 +212,10 @@ def check_one_of(name: str, value: Any, known: Iterable[str], error: type[Except
 def check_integer(
     name: str, value: Any, least: int, error: type[Exception], *, optional: str | None = None
 ) -> Any:
-    """Check that ``value`` is an integer of at least ``least``, and return it.
+    """Check that ``value`` is an integer no smaller than ``least``, and return it.
 
-    If ``optional`` is given, None is accepted too, and ``optional`` explains its meaning in the message.
+    If ``optional`` is given, None is accepted too. ``optional`` is the phrase that explains the meaning of
+    None in the error message.
     """
     if isinstance(value, Integral) and not isinstance(value, bool) and int(value) >= least:
         return int(value)
@@ -220,7 +228,10 @@ def check_integer(
 def check_number(
     name: str, value: Any, error: type[Exception], *, least: float = -math.inf, of: str = "a number"
 ) -> float:
-    """Return ``value`` as a float that is at least ``least`` and not NaN; ``of`` names the quantity."""
+    """Check that ``value`` is a number no smaller than ``least`` and not NaN, and return it as a float.
+
+    ``of`` describes the expected quantity in the error message.
+    """
     if isinstance(value, int | float) and not math.isnan(value) and value >= least:
         return float(value)
     rule = of if least == -math.inf else f"{of} of at least {least:g}"
@@ -256,7 +267,7 @@ def check_instance(name: str, value: Any, kind: type[_T], error: type[Exception]
 
 
 def check_list(name: str, value: Any, of: str, error: type[Exception]) -> list[Any]:
-    """Return an iterable as a list; strings are rejected. ``of`` names the items in the message."""
+    """Return an iterable as a list, rejecting strings. ``of`` describes the items in the error message."""
     if isinstance(value, Iterable) and not isinstance(value, str | bytes):
         return list(value)
     raise error(f"{name} must be a list of {of}, got {value!r}")

@@ -76,7 +76,7 @@ class FileHandler:
         """Write ``data`` to a file atomically.
 
         Raises:
-            OutputError: it cannot be written there, the disk is full, or ``data`` does not fit the format.
+            OutputError: the path is not writable, the disk is full, or ``data`` does not fit the format.
         """
         suffix = _suffix(path)
         try:
@@ -174,7 +174,8 @@ def _arrays_bytes(arrays: Mapping[str, Any]) -> bytes:
 def json_bytes(value: Any) -> bytes:
     """Encode plain data and arrays as indented JSON; NaN and infinities become null.
 
-    Each mapping entry gets its own line. Lists of values, and flat mappings in a list, stay on one line.
+    Each entry of a mapping normally gets its own line. A list of plain values is written on one line. In a
+    list of mappings, each mapping without nested containers is written on one line.
     """
     return (_json(value, "\n") + "\n").encode()
 
@@ -255,9 +256,11 @@ def atomic_write_bytes(path: StrPath, data: bytes) -> None:
 def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
     """Yield an empty temporary folder, and rename it to ``path`` if the block succeeds.
 
-    Its files are flushed to disk before the rename. An exception or Ctrl-C removes the temporary
-    folder and leaves ``path`` unchanged. With ``replace``, an existing folder is first renamed as a backup.
-    After a crash between the two renames, `recover_directory` restores that backup.
+    The folder's files are flushed to disk before the rename. After an exception or Ctrl-C, the temporary
+    folder is removed and ``path`` is unchanged.
+
+    With ``replace``, an existing folder at ``path`` is first renamed to a backup name. If the process crashes
+    before the new folder is in place, `recover_directory` can restore the backup.
 
     Raises:
         OutputError: the path is not writable, the disk is full, or ``path`` exists and may not be replaced.
@@ -286,7 +289,10 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
 
 
 def recover_directory(path: StrPath) -> None:
-    """Clean up after a folder replacement: delete the backup, or restore it if ``path`` is missing."""
+    """Clean up the backup folder that `atomic_directory` makes when it replaces ``path``.
+
+    If ``path`` exists, the backup is deleted. If ``path`` is missing, the backup is renamed to ``path``.
+    """
     target = Path(os.path.abspath(path))
     old = target.with_name(f".{target.name}{REPLACED}")
     if target.exists():
@@ -316,10 +322,10 @@ def writable_directory(path: StrPath) -> Path:
 
 
 def retry_while_open(operation: Callable[[Path], Result], path: Path) -> Result:
-    """Return ``operation(path)``, retrying a rename or deletion while the file is in use on Windows.
+    """Return ``operation(path)``, retrying on Windows while the file is in use.
 
-    Windows rejects these while another program, such as a virus scanner, has the file open. The
-    `PermissionError` is raised only after `OPEN_SECONDS`.
+    Windows refuses to rename or delete a file that another program, such as a virus scanner, has open. The
+    `PermissionError` is raised only if the operation still fails after `OPEN_SECONDS`.
     """
     deadline = time.monotonic() + OPEN_SECONDS
     while sys.platform == "win32" and time.monotonic() < deadline:

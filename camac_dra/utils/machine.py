@@ -70,8 +70,8 @@ def keep_freed_memory() -> None:
     """Make the allocator reuse freed arrays of up to 32 MiB instead of requesting new pages.
 
     Sampling and learning allocate and free megabyte-sized arrays thousands of times per second. By default,
-    glibc returns that memory and the kernel zeroes each page again, which costs a fifth of a training step.
-    This has no effect with other C libraries.
+    glibc returns freed memory to the kernel, which must zero each page before it is used again. That
+    overhead takes a fifth of the time of a training step. This function has no effect without glibc.
     """
     with suppress(OSError, AttributeError):
         mallopt = ctypes.CDLL("libc.so.6").mallopt
@@ -80,7 +80,7 @@ def keep_freed_memory() -> None:
 
 
 def provenance() -> dict[str, Any]:
-    """Return this process's time, command, commit, package versions and hardware as JSON-ready data."""
+    """Return the current time, command line, git commit, package versions and hardware as JSON-ready data."""
     return {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "command": shlex.join([sys.executable, *sys.argv]),
@@ -99,7 +99,7 @@ def provenance() -> dict[str, Any]:
 
 @cache
 def _package_versions() -> dict[str, str]:
-    """Return the version of each installed package. Reading them takes a noticeable part of a short run."""
+    """Return the version of each installed package. The result is cached because the lookup is slow."""
     return {package.name: package.version for package in importlib.metadata.distributions()}
 
 
@@ -167,16 +167,21 @@ def _cpu_limit() -> float:
 
 
 def _memory_limit() -> float:
-    """Return the memory limit in bytes; without a limit, infinity (about 2**63 in cgroups v1)."""
+    """Return the cgroup memory limit in bytes, or infinity if there is no limit.
+
+    With cgroups v1, the absence of a limit gives a value of about 2**63 instead of infinity.
+    """
     limits = [_read_words(group / "memory.max") for group in _cgroup_folders("")]
     limits += [_read_words(group / "memory.limit_in_bytes") for group in _cgroup_folders("memory")]
     return min((int(limit[0]) for limit in limits if _is_limit(limit, 1)), default=math.inf)
 
 
 def _cgroup_folders(controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's cgroup and its ancestors; ``controller`` is ``""`` for v2.
+    """Yield the folders of this process's cgroup and of its ancestor cgroups.
 
-    Some may not exist: a container can see its group's host path, but has that group mounted as the root.
+    For cgroups v2, pass an empty string as ``controller``. Some of the folders may not exist. Inside a
+    container, the reported path may be the path on the host, although the container's cgroup is mounted as
+    the root.
     """
     yield CGROUPS / controller
     for line in _read_text(OWN_CGROUPS).splitlines():
@@ -188,7 +193,10 @@ def _cgroup_folders(controller: str) -> Iterator[Path]:
 
 
 def _is_limit(words: list[str], count: int) -> bool:
-    """Return whether a cgroup file holds ``count`` positive numbers; ``max`` and ``-1`` mean no limit."""
+    """Return whether the ``words`` read from a cgroup file are exactly ``count`` positive integers.
+
+    The result is False for ``max`` and ``-1``, which both mean that there is no limit.
+    """
     return len(words) == count and all(word.isdecimal() and int(word) > 0 for word in words)
 
 

@@ -19,12 +19,18 @@ def join(words: Iterable[str]) -> str:
 
 
 def line_break(indent: str) -> str:
-    """Return a line continuation and ``indent``, or a space on Windows, whose shells differ in syntax."""
+    """Return a shell line continuation followed by ``indent``.
+
+    On Windows, return a single space instead, because Windows shells have no common continuation syntax.
+    """
     return " " if sys.platform == "win32" else f" \\\n{indent}"
 
 
 def _quote_for_windows(word: str) -> str:
-    """Quote for cmd.exe, which lacks single quotes. Unlike ``subprocess.list2cmdline``, this quotes ``&``."""
+    """Quote an argument for cmd.exe, which does not support single quotes.
+
+    Unlike ``subprocess.list2cmdline``, this function also quotes arguments that contain ``&``.
+    """
     if re.fullmatch(r"[\w+=:./\\~-]+", word):
         return word
     escaped = re.sub(r'(\\+)(?="|\Z)', r"\1\1", word)  # backslashes escape only before a quote

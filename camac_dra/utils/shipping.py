@@ -27,7 +27,10 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
-    """Yield Ray's ``py_modules`` for the code and data ``files``; the copies last until the block ends."""
+    """Yield the paths to pass as Ray's ``py_modules`` in order to ship the local code and the data ``files``.
+
+    The data files are copied to a temporary folder, which is deleted when the block ends.
+    """
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder) / DATA
         remaining = MAX_BYTES
@@ -75,7 +78,10 @@ def replaced(settings: Any, paths: Mapping[str, str]) -> Any:
 
 
 def find_local_code() -> list[str]:
-    """Return the paths of this package and of modules imported from the current or the script's folder."""
+    """Return the paths of this package and of the user's imported modules.
+
+    A module is included if it is located in the current folder or in the main script's folder.
+    """
     paths_to_ship = {str(Path(__file__).parents[1])}
     user_folders = {Path.cwd(), Path(sys.path[0]).absolute()}
     for name, module in sys.modules.copy().items():

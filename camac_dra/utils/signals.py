@@ -1,7 +1,8 @@
 """Handling of the stop signals: Ctrl-C (SIGINT), SIGTERM, and terminal hangup (SIGHUP).
 
-A hangup arrives twice, from the shell and from the kernel, and the second must not force an immediate stop.
-It is therefore handled only if it is the first signal. Under ``nohup`` it stays ignored.
+A hangup sends SIGHUP twice, once from the shell and once from the kernel. The second SIGHUP must not force an
+immediate stop, so SIGHUP is handled only if no signal has arrived before it. Under ``nohup``, SIGHUP is
+always ignored.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ _received_by_block: dict[object, list[int]] = {}  # one entry per active `handli
 
 @contextmanager
 def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator[list[int]]:
-    """Call ``handler`` whenever one of these signals arrives during the block.
+    """Call ``handler`` whenever one of the signals in ``numbers`` arrives during the block.
 
-    Yields a list of the signals received so far, including those that inner blocks handled. Outside the main
-    thread, which alone receives signals, no handlers are installed.
+    Yields a live list of the signals received so far, including signals handled by nested `handling` blocks.
+    Only the main thread can receive signals, so no handlers are installed in other threads.
     """
     received: list[int] = []
     if not _in_main_thread():

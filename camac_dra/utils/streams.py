@@ -20,7 +20,11 @@ class TolerantStream:
     """
 
     def __init__(self, stream: Any, errors: dict[int | None, Exception] | None = None) -> None:
-        """Wrap ``stream``. A text stream shares ``errors``, keyed by errno, with its binary buffer."""
+        """Wrap ``stream``.
+
+        ``errors`` records the failed writes, keyed by errno. The wrappers of a text stream and of its binary
+        buffer share this dict.
+        """
         self._stream = stream
         self._errors = {} if errors is None else errors
         self._is_terminal = self.isatty()  # cached, since isatty() is false after a hangup
@@ -55,9 +59,9 @@ class TolerantStream:
         self._attempt("flush")
 
     def loss(self) -> Exception | None:
-        """Return the error that caused output to be lost, such as a full disk, or None.
+        """Return the error that caused output to be lost, such as a full disk, or None if there is none.
 
-        Errors from a closed reader (``| head``, a closed terminal) do not count.
+        Errors caused by a reader that has gone away (``| head``, a closed terminal) are never returned.
         """
         reader_closed = {errno.EPIPE, errno.ECONNRESET} | ({errno.EIO} if self._is_terminal else set())
         if sys.platform == "win32":

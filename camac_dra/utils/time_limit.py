@@ -20,7 +20,7 @@ WARMUP_FRACTION = 0.1  # fraction of the steps to time before extrapolating the 
 
 @dataclass
 class TimeLimit:
-    """An active time limit, bounded by the enclosing one."""
+    """An active time limit. A nested limit expires no later than the limit that encloses it."""
 
     deadline: float  # on the `time.monotonic` clock
     outer: TimeLimit | None
@@ -84,10 +84,11 @@ class StepBudget:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Run the block as one step, under its share of the time limit.
+        """Run the block as one step, limited to that step's share of the remaining time.
 
         Raises:
-            OutOfTimeError: this step took too long, or the remaining steps are projected to.
+            OutOfTimeError: this step took too long, or the remaining steps are projected to exceed the time
+                limit.
         """
         with time_limit(MAX_STEP_OVERRUN * seconds_left() / (self._steps - self._done)):
             yield

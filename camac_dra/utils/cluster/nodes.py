@@ -97,21 +97,22 @@ def _describe_mismatch(probe: ray.ObjectRef, local_versions: dict[str, str], nod
 
 
 def node_name(node: dict[str, Any]) -> str:
-    """Return the display name of an entry of ``ray.nodes()``: ``n2 (10.0.0.2)``."""
+    """Return a display name such as ``n2 (10.0.0.2)`` for an entry of ``ray.nodes()``."""
     return f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
 
 
 def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None, suggestion: str) -> None:
     """Wait until the cluster can schedule these CPU and GPU bundles, and warn if that takes a while.
 
-    The request is visible to an autoscaler, and nothing stays reserved afterwards. A Tune trial already has
-    its resources, so it does not wait.
+    An autoscaler can see the request for the bundles. No resources stay reserved after the call. Inside a
+    Tune trial, the function returns at once, because the trial already has its resources.
 
     Args:
         bundles: resource bundles, each of which must fit on one node.
-        limit: timeout in seconds. None means `WAIT_SECONDS`, or 0 if the cluster is too small and cannot
-            grow.
-        instead: the option to suggest for requesting fewer cores; ``{}`` is replaced by the free core count.
+        limit: timeout in seconds. If None, the timeout is 0 for a cluster that is too small and cannot grow,
+            and `WAIT_SECONDS` for any other cluster.
+        suggestion: the command-line option that a message recommends when too few cores are free. ``{}`` in
+            this text is replaced by the number of free cores.
 
     Raises:
         ConfigurationError: the resources did not become available in time.
@@ -142,7 +143,12 @@ def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None,
 
 
 def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> tuple[str, str, bool]:
-    """Return the shortage, an option that avoids it, and whether even the idle cluster is too small."""
+    """Describe the resource that the cluster lacks for scheduling ``bundles``.
+
+    Returns:
+        A message about the shortage, a command-line option that avoids the shortage, and whether the cluster
+        would be too small even if it were idle.
+    """
     free = ray.available_resources()
     total = ray.cluster_resources()
     required = {name: sum(bundle.get(name, 0.0) for bundle in bundles) for name in ("GPU", "CPU")}
@@ -164,9 +170,10 @@ def can_autoscale() -> bool:
 
 
 def wait_for_training_resources(training: TrainingConfig) -> None:
-    """Wait for the minimum resources that a training run needs; see `wait_for_resources`.
+    """Wait until the cluster has the minimum resources that a training run needs.
 
-    The project's own algorithms can start with ``min_workers`` processes; RLlib's need all their workers.
+    This project's algorithms can start with only ``min_workers`` worker processes. RLlib's algorithms need
+    all their workers. `wait_for_resources` does the waiting.
     """
     core = {"CPU": 1.0}
     gpu = {"GPU": training.num_gpus}

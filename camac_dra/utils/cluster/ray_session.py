@@ -1,6 +1,7 @@
-"""Sessions that start Ray or connect to a cluster.
+"""Context manager and helpers for starting Ray or connecting to a Ray cluster.
 
-Ray takes about ten seconds and half a gigabyte, so it is not even imported for single-process runs.
+Starting Ray takes about ten seconds and half a gigabyte of memory, so single-process runs do not even import
+Ray.
 """
 
 from __future__ import annotations
@@ -41,14 +42,15 @@ NOISY_LOGGERS = ("ray.rllib", "ray.rllib.algorithms.sac.sac", "ray.tune", "ray._
 
 @contextmanager
 def ray_session(processes: int, address: str | None = None, files: Iterable[str] = ()) -> Iterator[None]:
-    """Run the block with Ray: connect to ``address``, or start a local instance sized for ``processes``.
+    """Run the block with Ray, either on the cluster at ``address`` or on a new local instance.
 
-    Ray is not started if ``processes`` is 0 and there is no address. If it is already initialised in this
-    process, it is reused and left running. Data ``files`` are shipped to the cluster's nodes.
+    A local instance is sized for ``processes`` worker processes. Ray is not started if ``processes`` is 0 and
+    there is no address. If Ray is already initialised in this process, the existing instance is reused and
+    left running. The data files in ``files`` are shipped to the cluster's nodes.
 
     Raises:
         ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package, or this machine
-            has too little memory for ``processes`` processes.
+            has too little memory for the requested number of processes.
     """
     set_environment_defaults()
     if (processes == 0 and address is None) or import_module("ray").is_initialized():

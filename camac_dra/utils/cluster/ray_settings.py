@@ -51,10 +51,12 @@ def set_environment_defaults() -> None:
 def start_ray(**options: Any) -> None:
     """Start a token-protected Ray instance that listens on loopback only. ``options`` go to `ray.init`.
 
-    Running code on the instance requires the token. The user's token is used if Ray can find one
-    (``RAY_AUTH_TOKEN``, ``RAY_AUTH_TOKEN_PATH``, ``~/.ray/auth_token``). Otherwise one is generated for this
-    process and its children. Ray's default would write a token to the home folder, where others may read it
-    and where it changes how clusters start. Only an explicit ``RAY_AUTH_MODE=disabled`` turns the token off.
+    Running code on the instance requires the token. If the user has a token in ``RAY_AUTH_TOKEN``,
+    ``RAY_AUTH_TOKEN_PATH`` or ``~/.ray/auth_token``, that token is used. Otherwise a token is generated for
+    this process and its children. Only an explicit ``RAY_AUTH_MODE=disabled`` turns authentication off.
+
+    Generating the token here stops Ray from writing a token file to the home folder. Other users might read
+    such a file, and the file would change how later clusters start.
     """
     import ray
 
@@ -91,7 +93,10 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
 
 
 def is_cluster_node() -> bool:
-    """Return whether a Ray node runs on this machine, or starts within 3 s. A driver needs one."""
+    """Return whether a Ray node runs on this machine, waiting up to 3 s for a node to start.
+
+    A driver can join a cluster only from a machine that runs a node.
+    """
     from ray._private.services import find_node_ids  # `ray.init` polls this for a minute
 
     deadline = time.monotonic() + 3.0
@@ -112,9 +117,10 @@ def job_address() -> str | None:
 
 
 def persistent_output_path(path: str) -> str:
-    """Return an output path that outlives a Ray job.
+    """Return an output path whose files survive the end of a Ray job.
 
-    A job's working directory is temporary, so relative paths are resolved against the home folder there.
+    A Ray job's working directory is temporary. Inside such a job, a relative path is therefore resolved
+    against the home folder.
     """
     return str(Path.home() / path) if "working_dir" in (_job_environment() or {}) else path
 
@@ -130,9 +136,10 @@ def pinned_actor_options(node_id: str | None = None) -> dict[str, Any]:
 
 
 def node_responds(node: dict[str, Any]) -> bool:
-    """Return whether a node from ``ray.nodes()`` accepts a connection within a second, even under load.
+    """Return whether a node from ``ray.nodes()`` accepts a connection within a second.
 
-    Ray itself takes from 15 s to a minute to declare a node dead.
+    A live node passes this check even under load. The check is much faster than Ray, which takes from 15 s to
+    a minute to declare a node dead.
     """
     for _ in range(2):  # a packet may be lost
         with suppress(OSError):
@@ -162,9 +169,9 @@ def has_token() -> bool:
 def _on_loopback() -> Iterator[None]:
     """Bind all Ray ports to 127.0.0.1, as Ray does on platforms without cluster support (macOS, Windows).
 
-    This relies on Ray internals: unless ``ENABLE_RAY_CLUSTER`` is False, Ray replaces 127.0.0.1 with the
-    machine's network address, also when connecting. Any other loopback address exposes the ports to the
-    network.
+    This function sets Ray's internal flag ``ENABLE_RAY_CLUSTER`` to False during the block. While the flag is
+    True, Ray replaces 127.0.0.1 with the machine's network address, both when starting and when connecting.
+    Passing a different loopback address is no solution, because Ray then exposes its ports to the network.
     """
     from ray._private import ray_constants
 
@@ -180,10 +187,12 @@ def _on_loopback() -> Iterator[None]:
 def _in_separate_process_groups() -> Iterator[None]:
     """Start Ray's processes in separate process groups, so that they stay alive for a final checkpoint.
 
-    A closing terminal and ``timeout`` both signal this process's whole group.
+    A closing terminal and the ``timeout`` command both signal the driver's whole process group, which would
+    otherwise include Ray's processes. This function patches ``ConsolePopen``, and relies on Ray starting
+    every process through that class.
 
-    This relies on Ray starting all its processes with ``ConsolePopen``. On Linux the kernel terminates them
-    when this process exits; on other platforms Ray finds them by group, so they stay in this one.
+    The patch applies only on Linux, where the kernel terminates Ray's processes when the driver exits. On
+    other platforms, Ray finds its processes by their group, so they must stay in the driver's group.
     """
     from ray._private import services
 

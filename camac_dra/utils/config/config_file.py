@@ -31,7 +31,11 @@ class Origin:
     places: Mapping[str, str] = field(default_factory=dict)
 
     def place_of(self, path: str) -> str:
-        """Return the location of a setting or its nearest known section, as `` (line 4)``; else ``""``."""
+        """Return the location of a setting as a message suffix, such as `` (line 4)``.
+
+        If the setting's location is unknown, the nearest enclosing section with a known location is used. If
+        there is no such section, the result is an empty string.
+        """
         while path and path not in self.places:
             path = path.rpartition(".")[0]
         return f" ({self.places[path]})" if path else ""
@@ -40,8 +44,8 @@ class Origin:
 def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
     """Return the mapping in a ``.yaml``, ``.yml`` or ``.json`` file, and the location of each setting.
 
-    Outside ``training``, paths such as ``./demand.csv`` are resolved relative to the file, so a
-    configuration works from any folder.
+    Paths such as ``./demand.csv`` are resolved relative to the configuration file, so the configuration works
+    from any folder. Paths in the ``training`` section are left unchanged.
 
     Raises:
         ConfigurationError: the file cannot be read, is empty or malformed, has a duplicate key, or does not

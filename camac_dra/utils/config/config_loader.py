@@ -37,10 +37,11 @@ class ConfigLoader:
 
     @staticmethod
     def load_config(path: str | os.PathLike[str]) -> dict[str, Any]:
-        """Return the configuration in a YAML or JSON file (by its extension), defaults filled in.
+        """Load a configuration from a YAML or JSON file, and fill in the defaults.
 
-        You can edit the result, and derived settings update automatically (see `LoadedConfig`). The
-        ``environment`` section is self-contained: it builds the same `Environment` as the whole dict.
+        The file extension determines the format. You can edit the result, and derived settings update
+        automatically (see `LoadedConfig`). The ``environment`` section is self-contained: an `Environment`
+        built from that section alone is the same as one built from the whole dict.
 
         Raises:
             ConfigurationError: the file cannot be read or is malformed, or a setting is wrong.
@@ -63,9 +64,10 @@ class ConfigLoader:
 
     @staticmethod
     def merge_configs(base: Mapping[str, Any], override: Mapping[str, Any]) -> dict[str, Any]:
-        """Return ``base`` with the values of ``override``; mappings are merged, all else is replaced.
+        """Return a copy of ``base`` updated with the values of ``override``.
 
-        Neither argument is changed, and the result shares nothing with them.
+        Nested mappings are merged recursively. Any other value in ``override`` replaces the value in
+        ``base``. Neither argument is changed, and the result shares no mutable objects with the arguments.
         """
         merged = copy.deepcopy(base if isinstance(base, dict) else dict(base))
         _merge_into(merged, override)
@@ -98,14 +100,15 @@ def build_config(
     """Return a validated `Config` from a file, a dict or the defaults, with overrides applied.
 
     Args:
-        source: path of a YAML or JSON file, the name of one that comes with the package (``cloud``), a dict,
-            or a ``Config``.
+        source: the path of a YAML or JSON file, the name of a built-in configuration such as ``cloud``, a
+            dict, or a ``Config``.
         overrides: values by dotted path, as on the command line.
-        size: name of an entry under ``sizes`` whose overrides are applied; None applies none.
+        size: the name of a preset in the configuration's ``sizes`` section. The preset's settings override
+            the rest of the configuration. If None, no preset is applied.
 
     Raises:
-        ConfigurationError: the file cannot be read or is malformed, or settings are wrong; all are listed,
-            with file and line.
+        ConfigurationError: the file cannot be read or is malformed, or settings are wrong. The message lists
+            every wrong setting with its file and line.
     """
     data, origin = _read(source, size)
     if isinstance(data, Config) and overrides:
@@ -142,7 +145,7 @@ def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
 
 
 def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tuple[dict[str, Any], Origin]:
-    """Return the settings with the overrides of one of the ``sizes`` applied, and their origin."""
+    """Apply the preset named ``size`` from the ``sizes`` section; return the settings and their `Origin`."""
     unsized = {name: section for name, section in data.items() if name not in ("about", "sizes")}
     if size is None:
         return unsized, origin
@@ -176,14 +179,17 @@ def _is_overridden(path: str, overrides: Mapping[str, Any]) -> bool:
 
 
 def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of ``data`` with the overrides, given by dotted path, applied.
+    """Return a copy of ``data`` with ``overrides`` applied. The overrides are keyed by dotted path.
 
-    An override replaces the old value, even a mapping; ``environment.resource_limits.cpu`` changes one entry
-    and keeps the others, or the defaults if ``data`` has none. Overriding a setting also overrides its
-    alias, as with ``environment.mechanism`` and ``coordination.conflict_resolver``.
+    An override replaces the whole old value, even if that value is a mapping. To change a single entry of a
+    mapping, use the entry's path, such as ``environment.resource_limits.cpu``. The other entries are then
+    kept. If ``data`` lacks that mapping, the other entries come from the default mapping.
+
+    Overriding a setting also overrides its alias. For example, ``environment.mechanism`` and
+    ``coordination.conflict_resolver`` are aliases of each other.
 
     Raises:
-        ConfigurationError: a path leads through something that is not a section.
+        ConfigurationError: an intermediate part of a path is not a section or mapping.
     """
     result = plain(data)
     for path, value in overrides.items():
@@ -213,9 +219,10 @@ def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
 
 
 def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
-    """Return the configuration as a plain dict, with every setting or only those that are not the default.
+    """Return the configuration as a plain dict. With ``changed_only``, default values are omitted.
 
-    If ``environment.agreement`` is set, the protocol is omitted, because even ``none`` would override it.
+    If ``environment.agreement`` is set, ``coordination.protocol`` is omitted. Otherwise the protocol, even
+    the value ``none``, would override ``environment.agreement`` when the dict is loaded again.
     """
     data = plain(config.model_dump(exclude_defaults=changed_only))
     if config.environment.agreement is not None:
@@ -260,10 +267,10 @@ def unimportable_functions(config: Config) -> list[str]:
 
 
 def with_placeholders(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return saved settings in which unimportable functions are replaced by placeholders.
+    """Return a copy of saved settings in which unimportable functions are replaced by placeholders.
 
-    A policy can act without the environment's functions. Calling a placeholder raises
-    `ConfigurationError`.
+    The placeholders let a saved policy be loaded, since a policy does not need the environment's functions to
+    choose actions. Calling a placeholder raises `ConfigurationError`.
     """
     data: dict[str, Any] = plain(settings)
     placeholder = cache(_Placeholder)  # a setting with two names must have the same value under both
@@ -300,9 +307,10 @@ def import_path(function: Callable[..., Any]) -> str:
 
 
 class ScriptPath(str):
-    """The dotted path of a class in a script or notebook, together with that class.
+    """A dotted path that also holds the class it names, for classes defined in a script or notebook.
 
-    Other processes cannot import it, but Ray sends it to them by value along with this path.
+    Other processes cannot import such a class. When Ray sends this path to another process, the class is
+    pickled by value and sent too.
     """
 
     target: Callable[..., Any]
@@ -321,8 +329,8 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
     This imports the module, so pass only paths from a trusted source.
 
     Raises:
-        ConfigurationError: the path does not lead to a callable, or its module raises when it is imported;
-            ``setting`` is named.
+        ConfigurationError: the path does not lead to a callable, or importing the module fails. The message
+            starts with ``setting``, the name of the setting that holds the path.
     """
     if isinstance(path, ScriptPath):
         return path.target

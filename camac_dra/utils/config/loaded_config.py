@@ -21,8 +21,10 @@ AGENTS = "num_agents"
 class _LazySize:  # noqa: PLW1641 (never used as a key)
     """A placeholder for the observation size, which is computed on first use.
 
-    The size depends on the topology, the scenario and its data files, so computing it means building the
-    environment. The placeholder compares and prints like the number, and so do the dicts that hold it.
+    The size depends on the topology, the scenario and the scenario's data files, so computing the size
+    requires building the environment. In comparisons and in ``repr``, the placeholder behaves like the
+    integer size. A dict that contains the placeholder therefore compares and prints as if it contained the
+    integer.
     """
 
     def __init__(self, problem: EnvironmentConfig) -> None:
@@ -32,8 +34,8 @@ class _LazySize:  # noqa: PLW1641 (never used as a key)
     def value(self) -> int:
         """The number of values in one agent's observation.
 
-        If the environment cannot be built, this is the configured size. The error is raised later, when the
-        environment is built for use.
+        If the environment cannot be built, the configured ``observation_size`` is returned. The build error
+        is suppressed here, and surfaces later when the caller builds the environment.
         """
         from camac_dra.environment import VectorEnvironment  # a higher layer, which imports this one
 
@@ -81,23 +83,24 @@ for _representer in (SafeRepresenter, Representer):
 
 
 class _Items(ItemsView[str, Any]):
-    """A live view that reads through ``__getitem__``, and is reversible like that of a dict."""
+    """A reversible, live view of a dict's items that reads each value through ``__getitem__``."""
 
     def __reversed__(self) -> Iterator[tuple[str, Any]]:
         return reversed(list(self))
 
 
 class _Values(ValuesView[Any]):
-    """A live view of the values that reads through ``__getitem__``; see `_Items`."""
+    """A reversible, live view of a dict's values that reads each value through ``__getitem__``."""
 
     def __reversed__(self) -> Iterator[Any]:
         return reversed(list(self))
 
 
 class _SectionDict(_ObservedDict):
-    """A section of a loaded configuration, or a mapping inside one. Its copies are plain dicts.
+    """A section of a loaded configuration, or a mapping nested in such a section.
 
-    It may hold a `_LazySize`, which every read replaces with the number.
+    A value may be stored as a `_LazySize` placeholder. Reading that value returns the computed integer.
+    Copying a section gives a plain dict.
     """
 
     def __init__(self, root: LoadedConfig, content: Mapping[str, Any]) -> None:
@@ -135,16 +138,20 @@ def _wrap(root: LoadedConfig, value: Any) -> Any:
 class LoadedConfig(_ObservedDict):
     """A configuration as a dict of sections, with a value for every setting.
 
-    Some settings are derived from others unless you set them: for example, a protocol lifts the limit on
-    requests, and some settings have an alias. Derived settings are updated after every change, in any
-    section. While settings contradict each other, such as halfway through a series of changes, nothing is
-    updated; the contradiction is reported when the configuration is used.
+    Some settings are derived from other settings, unless you set them explicitly. For example, choosing a
+    coordination protocol removes the limit on the size of requests, and an alias follows the setting that it
+    stands for. Derived settings are updated after every change to any section.
 
-    ``model.state_size`` and ``environment.observation_size`` hold the actual observation size, even if a
-    smaller one was set. Computing it builds an environment, so that is put off until one of the two is read
-    or set. Copying, comparing or saving their sections reads them.
+    Settings may contradict each other, for example halfway through a series of changes. Derived settings are
+    not updated while the contradiction lasts. The contradiction is reported when the configuration is used.
 
-    The number of agents can also be read and set at the top level, as in the specification.
+    ``model.state_size`` and ``environment.observation_size`` hold the actual observation size, even if you
+    set a smaller value. Computing that size requires building an environment, so the computation is delayed
+    until either setting is read or assigned. Copying, comparing or saving the ``model`` or ``environment``
+    section also triggers the computation.
+
+    As the project's specification requires, ``config["num_agents"]`` can be read and assigned as a shorthand
+    for ``config["environment"]["num_agents"]``.
     """
 
     def __init__(self, content: Mapping[str, Any], explicit: Mapping[str, Any]) -> None:
@@ -198,7 +205,7 @@ class LoadedConfig(_ObservedDict):
         return LoadedConfig, (dict(self), self._explicit)
 
     def _derive(self) -> tuple[Config, dict[str, str]]:
-        """Return the effective configuration, and the reason for each ignored setting by its path."""
+        """Return the effective configuration, and a dict of the reasons why settings are ignored, by path."""
         explicit = dict(self._explicit)
         if explicit.get("model.type") == "dqn":  # a `DQNAgent` has one Q-value for an agent's whole request
             explicit["training.factored_credit"] = False
@@ -209,9 +216,14 @@ class LoadedConfig(_ObservedDict):
         return settled(sections)
 
     def _write_back(self, config: Config, ignored: Mapping[str, str]) -> Iterable[str]:
-        """Write the effective values into the sections; return the settings that ``model.type`` overrode.
+        """Write the values of ``config`` into the sections of this dict.
 
-        Other ignored settings keep the user's values. They are reported when the configuration is used.
+        A setting in ``ignored`` is overwritten only if ``model.type`` forces a non-default value on that
+        setting. The other ignored settings keep the user's values, and cause a warning when the configuration
+        is used.
+
+        Returns:
+            The paths of the ignored settings that were overwritten.
         """
         effective = _flatten(config.model_dump())
         if config.environment.factory is None:

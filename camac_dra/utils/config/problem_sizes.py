@@ -18,11 +18,11 @@ class ProblemSizes:
 
     Attributes:
         agents: number of possible agents.
-        groups: approximate number of policies with ``by_group``.
+        groups: approximate number of policies if ``training.policies`` is ``by_group``.
         observation: length of a flattened observation.
-        row: length of one observation row, for networks that read rows.
+        row: length of one row of a two-dimensional observation, such as a graph with one row per agent.
         own: number of features per agent that a centralised critic reads.
-        action: choices of a discrete action, or components of a continuous one.
+        action: number of choices of a discrete action, or number of components of a continuous action.
     """
 
     agents: int
@@ -37,10 +37,11 @@ _measured: dict[tuple[Callable[..., Any], str], ProblemSizes] = {}  # by factory
 
 
 def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
-    """Return the sizes of a problem.
+    """Return the number of agents in a problem, and the sizes of their observations and actions.
 
-    An ``environment.factory`` is imported and called, once per process: it must be trusted. If it fails, the
-    sizes of the default problem are returned; the error is raised when the environment is built for use.
+    If ``environment.factory`` is set, the factory is imported and called once per process, so it must be
+    trusted code. If the factory fails, the sizes of the default problem are returned. The factory's error is
+    suppressed here, and surfaces later when the caller builds the environment.
     """
     if problem.factory is not None:
         with suppress(Exception):  # third-party code can raise anything
@@ -80,7 +81,10 @@ def _measure(factory: Callable[..., Any], options: Mapping[str, Any]) -> Problem
 
 
 def _sizes_of_spaces(env: Any) -> ProblemSizes:
-    """Return the sizes of a PettingZoo environment, whose agents are all padded to the largest."""
+    """Return the sizes of a PettingZoo environment, using the largest observation and action spaces.
+
+    The spaces of all other agents are padded to those sizes.
+    """
     from gymnasium.spaces import flatdim  # slow to load, and checking a configuration does not need it
 
     agents = list(env.possible_agents)

@@ -1,7 +1,8 @@
-"""Estimate a configuration's memory use and its time to a first result, before anything is built.
+"""Estimate the memory that a configuration needs, and the time until it produces a first result.
 
-The constants were measured on one core. They are accurate to a factor of two or three, which is
-enough to tell an ambitious configuration from a mistaken one.
+The estimates are made before anything is built, from constants that were measured on one core. They are
+accurate to a factor of two or three. That accuracy is sufficient to distinguish a large but feasible
+configuration from one that contains a mistake.
 """
 
 from __future__ import annotations
@@ -57,14 +58,17 @@ class ResourceEstimate:
     seconds: float = 0.0
 
     def excess(self) -> float:
-        """Return the memory or the time as a multiple of its limit, whichever is larger."""
+        """Return the larger of two ratios: memory to the memory limit, and time to the time limit."""
         memory = memory_bytes()
         return max(
             0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
         )
 
     def check_requirements(self, cause: str, to_lower: Sequence[str] = ()) -> None:
-        """Raise ``ConfigurationError`` above a limit, naming ``cause`` and the settings to lower."""
+        """Raise ``ConfigurationError`` if the estimate exceeds the memory limit or the time limit.
+
+        The message names ``cause`` and suggests lowering the settings in ``to_lower``.
+        """
         if self.excess() > 1.0:
             memory = memory_bytes()
             memory_limit = (
@@ -81,7 +85,8 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
     """Reject a configuration that exceeds the memory or time limit, and name the main cause.
 
     Raises:
-        ConfigurationError: names that setting, the estimate, the limits and the settings to lower.
+        ConfigurationError: a limit is exceeded. The message gives the setting that contributes most, the
+            estimate, the limits and the settings to lower.
     """
     needs = estimate(config)
     if needs.excess() <= 1.0:
@@ -111,7 +116,8 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
 def estimate_episode(config: Config, num_envs: int = 1) -> ResourceEstimate:
     """Estimate the memory and time for one episode in ``num_envs`` environments.
 
-    An ``environment.factory`` counts as zero, because this runs before its code is trusted.
+    The estimate is zero for a third-party environment (``environment.factory``). This function runs during
+    validation, when the factory's code is not yet trusted and must not be called.
     """
     problem = config.environment
     if problem.factory is not None:
@@ -129,7 +135,10 @@ def estimate_episode(config: Config, num_envs: int = 1) -> ResourceEstimate:
 
 
 def estimate_evaluation(config: Config) -> ResourceEstimate:
-    """Estimate the memory and time for running the held-out episodes in parallel; see also `sizes_of`."""
+    """Estimate the memory and time for running the held-out episodes in parallel.
+
+    If ``environment.factory`` is set, `sizes_of` imports and calls the factory, which must be trusted code.
+    """
     episodes = config.training.evaluation_episodes
     if config.environment.factory is None:
         return estimate_episode(config, episodes)
@@ -140,12 +149,16 @@ def estimate_evaluation(config: Config) -> ResourceEstimate:
 def estimate_training(
     config: Config, sizes: Callable[[Config], tuple[int, int]] | None = None, *, on_cluster: bool = False
 ) -> ResourceEstimate:
-    """Return the memory and time of training and evaluation on this machine; see `sizes_of` on factories.
+    """Estimate the memory and time that training and evaluation need on this machine.
+
+    If ``environment.factory`` is set, `sizes_of` imports and calls the factory, which must be trusted code.
 
     Args:
         config: the whole configuration.
-        sizes: returns the algorithm's number of environments and fragment length; None uses `sampled`.
-        on_cluster: whether sampling processes may run on other machines, and so do not count.
+        sizes: a function that returns the algorithm's number of environments and its fragment length. If
+            None, the function `sampled` is used.
+        on_cluster: whether sampling processes may run on other machines. If so, their memory is left out of
+            the estimate.
     """
     problem = sizes_of(config.environment)
     training = config.training
@@ -174,9 +187,10 @@ def estimate_training(
 
 
 def sampled(config: Config) -> tuple[int, int]:
-    """Return the number of environments per sampling process, and the fragment length.
+    """Return the number of environments per sampling process, and the rollout fragment length.
 
-    Both depend only on the settings, so a run gives the same results, and can resume, on any machine.
+    Both numbers depend only on the settings, not on the hardware. A run therefore gives the same results on
+    any machine, and can be resumed on any machine.
     """
     num_envs = config.training.num_envs
     length = config.training.fragment_length
@@ -187,7 +201,10 @@ def sampled(config: Config) -> tuple[int, int]:
 
 
 def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
-    """Estimate the memory and time of ``num_envs`` environments, excluding third-party internals."""
+    """Estimate the memory and time that ``num_envs`` environments need.
+
+    For a third-party environment, the estimate covers only the arrays of observations and actions.
+    """
     if config.environment.factory is None:
         return estimate_episode(config, num_envs)
     problem = sizes_of(config.environment)
@@ -208,7 +225,7 @@ def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: 
 
 
 def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float:
-    """Return the bytes of the replay buffers, counting only the part that training fills."""
+    """Return the size of the replay buffers in bytes, counting only the rows that the run will fill."""
     training = config.training
     size = training.replay_buffer_size
     steps = training.num_episodes * config.environment.max_episode_length

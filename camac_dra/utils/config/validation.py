@@ -1,7 +1,8 @@
-"""Turn plain data into a typed configuration, or into one error that lists every problem.
+"""Turn plain data into a typed configuration, or raise one error that lists every problem.
 
-A problem reads ``environment.num_agents: must be a whole number of at least 1, got -3 (line 4)``: path, rule,
-value, and the place it came from where that is known.
+Each problem is reported with the setting's path, the broken rule, the actual value and, if known, the
+location of the value. For example:
+``environment.num_agents: must be a whole number of at least 1, got -3 (line 4)``.
 """
 
 from __future__ import annotations
@@ -56,10 +57,12 @@ def validated(data: Any, origin: Origin | None = None) -> Config:
 
 
 def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, str]]:
-    """Validate like `validated`, but return the reasons for ignored settings instead of logging them.
+    """Validate plain data; return the typed configuration and the reasons why any settings are ignored.
+
+    The reasons are keyed by dotted path. Unlike `validated`, this function does not log them.
 
     Raises:
-        ConfigurationError: as `validated` does.
+        ConfigurationError: a setting is invalid, or an episode would exceed the memory or time limit.
     """
     origin = origin or Origin()
     if not isinstance(data, Mapping):
@@ -80,10 +83,12 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
 def checked(
     kind: type[_Section], options: Mapping[str, Any], path: str, origin: Origin | None = None
 ) -> _Section:
-    """Validate options against a section class outside the main schema; errors are prefixed with ``path``.
+    """Validate ``options`` against ``kind``, a section class that is not part of the main schema.
+
+    In error messages, the name of each setting is prefixed with ``path``.
 
     Raises:
-        ConfigurationError: lists every setting that ``kind`` does not have, or whose value is wrong.
+        ConfigurationError: lists every setting that is unknown to ``kind`` or has an invalid value.
     """
     try:
         return kind.model_validate(plain(options))
@@ -166,7 +171,10 @@ def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
 
 
 def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[str], Node | None]:
-    """Return the path of an error location without pydantic's union tags, and the schema node at it."""
+    """Convert a pydantic error location to a setting's path; return the path and its schema node.
+
+    The tags that pydantic inserts for the members of a union are left out of the path.
+    """
     names: list[str] = []
     for i, key in enumerate(location):
         below = step_into(node, key) if node is not None else None
@@ -183,7 +191,11 @@ def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[st
 
 
 def _hint(node: Node, value: Any) -> str:
-    """Return a hint at the intended value: text, a number, a dotted path, or the nearest of the choices."""
+    """Return a hint on how to correct an invalid value, or an empty string.
+
+    The hint suggests adding quotes, removing quotes, passing a dotted path, or using the closest valid
+    choice.
+    """
     if not isinstance(value, str):
         takes_text = any(option.get("type") == "string" for option in (node, *node.get("anyOf", ())))
         if takes_text and callable(value):

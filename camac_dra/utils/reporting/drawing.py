@@ -133,9 +133,11 @@ def _draw_bands(axes: Axes, lines: Mapping[str, np.ndarray]) -> None:
 
 
 def draw_network(axes: Axes, topology: Any) -> None:
-    """Draw a `Topology`, with edge lengths that grow with weight by up to a factor of two.
+    """Draw a `Topology` as a graph of agents and weighted edges.
 
-    Edges are colored by weight, and labelled with it if there are few. Very large edge sets are subsampled.
+    Edges with larger weights are drawn longer, up to twice the base length. Edges are colored by weight. In a
+    graph with few edges, each edge is also labelled with its weight. In a very large graph, only a sample of
+    the edges is drawn.
     """
     size = len(topology.agents)
     positions = _compute_layout(topology)
@@ -262,7 +264,10 @@ def shorten_label(name: str) -> str:
 
 
 def image_bytes(figure: Figure, kind: str) -> bytes:
-    """Render a figure to image bytes. Text is never parsed as math, and remains text in an SVG."""
+    """Render a figure to image bytes.
+
+    Labels are never parsed as math notation. In an SVG, labels are stored as text rather than as paths.
+    """
     import matplotlib as mpl
     from matplotlib.text import Text
 

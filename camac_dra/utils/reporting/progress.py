@@ -147,12 +147,13 @@ def format_clock_time(seconds: float) -> str:
 
 
 class StopRequest:
-    """Turns Ctrl-C, SIGTERM and SIGHUP into a stop request that the caller checks between steps.
+    """A context manager that turns Ctrl-C, SIGTERM and SIGHUP into a stop request.
 
-    While active, the first signal only sets ``signal_number``; another Ctrl-C or a second SIGTERM interrupts
-    at once. SIGHUP never does, and stays ignored under ``nohup``.
+    The caller checks for the request between steps. Inside the block, the first signal only sets
+    ``signal_number``. A further Ctrl-C or a second SIGTERM raises `KeyboardInterrupt` at once. SIGHUP never
+    raises that exception. Under ``nohup``, SIGHUP is ignored entirely.
 
-    Only the main thread can handle signals, so this has no effect in other threads.
+    Only the main thread can handle signals, so this class has no effect in other threads.
     """
 
     def __init__(self, on_request: Callable[[], None] | None = None) -> None:
@@ -190,10 +191,11 @@ class EventWriter:
     """Writes TensorBoard events synchronously and in order to a new file in ``folder``.
 
     torch's ``SummaryWriter`` writes from a background thread, where a full disk causes a traceback and a
-    blocked queue. Here the failing call raises ``OutputError`` instead.
+    blocked queue. With this class, the call that fails to write raises ``OutputError`` instead.
 
-    ``purge_step`` invalidates the events of earlier files from that step onwards. A run resumed from a
-    checkpoint logs these steps again, and TensorBoard then shows each only once.
+    ``purge_step`` tells TensorBoard to discard the events that earlier files hold for that step and all later
+    steps. A run that resumes from a checkpoint logs those steps again, so the purge prevents duplicates in
+    TensorBoard.
     """
 
     def __init__(self, folder: Path, purge_step: int | None = None) -> None:
@@ -254,7 +256,10 @@ class EventWriter:
 
 
 class ResultTable(Table):
-    """A table that may be followed by commands, which are never wrapped, so that they can be pasted."""
+    """A table with optional shell commands printed below it.
+
+    The commands are never wrapped, so that they can be pasted into a shell.
+    """
 
     commands: Sequence[str] = ()
 

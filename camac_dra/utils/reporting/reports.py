@@ -51,8 +51,12 @@ class MetricsExporter:
     def __init__(self, output_format: str = "json") -> None:
         """Select the output format.
 
-        ``output_format`` is json, csv (one row of metric, index and value per data point), hdf5 (one array
-        per metric) or html (a report).
+        ``output_format`` is one of:
+
+        - ``json``: the metrics as they are given.
+        - ``csv``: one row per data point, with the columns metric, index and value.
+        - ``hdf5``: one array per metric.
+        - ``html``: a report page.
         """
         if output_format not in FORMATS:
             raise ConfigurationError(
@@ -98,7 +102,9 @@ class MetricsExporter:
         ).write(Path(path))
 
     def generate_summary_statistics(self, metrics: Mapping[str, Any]) -> dict[str, float]:
-        """Return ``NAME/mean``, ``std``, ``min``, ``max``, ``last`` and ``count`` for every series.
+        """Return summary statistics for every series, under keys such as ``NAME/mean``.
+
+        The statistics are ``mean``, ``std``, ``min``, ``max``, ``last`` and ``count``.
 
         Scalars are included under their own names. Non-finite values are excluded from all statistics except
         ``last`` and ``count``.
@@ -143,8 +149,8 @@ class Visualizer:
     def plot_training_curves(metrics: Mapping[str, Any], output_path: StrPath) -> None:
         """Plot every series in ``metrics``, as returned by `Trainer.train` or loaded from a file.
 
-        Each series gets a panel. If there are more than 60, series whose names differ only in digits
-        share a panel.
+        Each series normally gets its own panel. If there are more than 60 series, those whose names differ
+        only in their digits share a panel.
         """
         curves = _make_metric_panels(metrics)
         if len(curves) > MAX_PANELS:
@@ -181,7 +187,7 @@ class Visualizer:
     def create_network_graph(topology: Any, save_path: StrPath) -> None:
         """Draw the agents and weighted edges of a `Topology`.
 
-        Edge lengths grow with weight, by up to a factor of two.
+        Edges with larger weights are drawn longer, up to twice the base length.
         """
         from matplotlib.figure import Figure
 

@@ -39,7 +39,7 @@ class Interval:
 
 
 def interquartile_mean(scores: np.ndarray, axis: int) -> np.ndarray:
-    """Return the mean without the lowest and the highest quarter."""
+    """Return the mean of the middle 50 % of the scores along ``axis``."""
     from scipy.stats import trim_mean  # takes a second to load
 
     return trim_mean(scores, 0.25, axis=axis)
@@ -48,7 +48,9 @@ def interquartile_mean(scores: np.ndarray, axis: int) -> np.ndarray:
 def stratified_bootstrap_interval(
     scores: ArrayLike, rng: np.random.Generator, *, statistic: Statistic = interquartile_mean
 ) -> Interval:
-    """Return a statistic of all scores, (runs,) or (runs, tasks), and its percentile bootstrap interval.
+    """Return a statistic of the pooled scores, with its percentile bootstrap interval.
+
+    ``scores`` has shape (runs,) or (runs, tasks).
 
     Runs are resampled with replacement, independently within each task (the strata). A single run gives no
     estimate of uncertainty, so its interval has zero width.
@@ -100,7 +102,10 @@ def performance_profile(
 ) -> list[Interval]:
     """Return the fraction of runs that score above each threshold, with bootstrap intervals.
 
-    Shapes and errors are those of `stratified_bootstrap_interval`.
+    ``scores`` has shape (runs,) or (runs, tasks).
+
+    Raises:
+        StatisticsError: there are no scores, or a score is not finite.
     """
 
     def fraction_above(threshold: float) -> Statistic:
@@ -123,7 +128,10 @@ def _split_by_task(scores: ArrayLike) -> list[np.ndarray]:
 
 
 def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random.Generator) -> Interval:
-    """Bootstrap a statistic of per-task arrays (runs,). The interval has zero width if a task has one run."""
+    """Return a statistic with its bootstrap interval, given one array of shape (runs,) per task.
+
+    The interval has zero width if any task has only one run.
+    """
     from scipy.stats import bootstrap
 
     estimate = float(statistic(*tasks, axis=-1))
@@ -144,7 +152,10 @@ def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random
 def paired_difference_interval(first: ArrayLike, second: ArrayLike, rng: np.random.Generator) -> Interval:
     """Return the mean of ``first - second`` over paired episodes, with a bootstrap interval.
 
-    Resampling whole pairs cancels out the difficulty of each episode. An interval that excludes zero
-    indicates a significant difference. Shapes and errors are those of `stratified_bootstrap_interval`.
+    Both inputs have shape (runs,) or (runs, tasks). Pairs are resampled together, so variation in the
+    difficulty of episodes cancels out. An interval that excludes zero indicates a significant difference.
+
+    Raises:
+        StatisticsError: there are no scores, or a score is not finite.
     """
     return stratified_bootstrap_interval(np.subtract(first, second), rng, statistic=np.mean)

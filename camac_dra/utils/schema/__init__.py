@@ -1,4 +1,8 @@
-"""The typed configuration schema: the root and the ``coordination`` section. Other sections have modules."""
+"""The typed configuration schema.
+
+This module defines the root `Config` and the ``coordination`` section. The other sections are defined in
+submodules.
+"""
 
 from __future__ import annotations
 
@@ -107,14 +111,21 @@ class Config(Section):
 
     @property
     def agreement(self) -> str | None:
-        """The effective agreement objective, in the form that ``environment.agreement`` uses."""
+        """The rule by which agents reduce their requests to fit a capacity, or None if no rule applies.
+
+        The value has the same form as ``environment.agreement``, but takes the ``coordination`` section into
+        account.
+        """
         if self.coordination.protocol == "none":
             return self.environment.agreement
         return None if self.environment.action_type == "bids" else self.coordination.objective
 
     @property
     def learns(self) -> str:
-        """The learning algorithm, as a ``model.type`` value. RLlib's DQN is ``dqn`` with any network."""
+        """The name of the learning algorithm, expressed as a value of ``model.type``.
+
+        With RLlib's DQN, the name is ``dqn`` even if ``model.type`` names a network architecture.
+        """
         rllib_types = RLLIB_TYPES if self.training.trainer == "rllib" else {}
         return rllib_types.get(self.training.algorithm, self.model.type)
 
@@ -123,9 +134,13 @@ class Config(Section):
         return self.model_copy(update={"environment": self.environment.held_out()})
 
     def settle(self) -> dict[str, str]:
-        """Fill in derived settings and reset those that have no effect; return the reasons by path.
+        """Fill in derived settings, and reset the settings that have no effect.
 
-        A setting at its default value counts as not set, because files may list every default.
+        A setting that has its default value is treated as unset, because a configuration file may list every
+        default.
+
+        Returns:
+            The reason why each reset setting has no effect, keyed by dotted path.
         """
         ignored = dict[str, str]()
         built_in = self.environment.factory is None
@@ -160,7 +175,7 @@ class Config(Section):
             self._set("model.bidding", "slack")
 
     def _required_values(self) -> dict[str, Any]:
-        """Return the values that the model requires of other settings."""
+        """Return the setting values that the chosen ``model.type`` requires, keyed by dotted path."""
         needed = NEEDED.get(self.model.type, {})
         if (self.model.type, self.model.bidding) == ("market", "slack"):
             return {**needed, "environment.observation_type": "slack"}
@@ -173,7 +188,10 @@ class Config(Section):
             self._set("model.type", replays)
 
     def without_effect(self, path: str, governor: str) -> str:
-        """Return a message that the setting at ``path`` has no effect, given the value of ``governor``."""
+        """Return a message that the setting at ``path`` has no effect because of another setting.
+
+        ``governor`` is the dotted path of that other setting.
+        """
         if governor == "model.network":
             governor = "model.type" if self.model.body is None else "model.body"
         if governor == "learns":
@@ -190,11 +208,14 @@ class Config(Section):
             self._allow_full_requests()
 
     def _allow_full_requests(self) -> None:
-        """Lift the request limit and enable the deferral price, the defaults with a protocol.
+        """Apply the defaults for runs with a protocol: no limit on requests, and a deferral price.
 
-        The protocol cuts requests to fit, so agents can safely request their whole queue. The deferral price
-        rewards waiting immediately. Without it, a cheap hour is too far away to learn from, and an agent that
-        yields to another is credited with all of the other's service, which would have happened anyway.
+        The protocol reduces requests to fit the capacity, so agents can safely request their whole queue.
+
+        The deferral price gives an agent an immediate reward for postponing work. Without that reward, two
+        problems arise. First, the benefit of waiting for a cheap hour comes too late for the agent to learn
+        from. Second, an agent that yields to another agent is credited with all the service that the other
+        agent receives, although that service would have happened anyway.
         """
         environment = self.environment
         if self._is_default("environment.max_multiple") and environment.action_type != "bids":
@@ -206,8 +227,8 @@ class Config(Section):
     def _factor_dqn_by_resource(self) -> None:
         """Let DQN learn a separate request for each resource, if rewards are sums over resources.
 
-        With one level for all resources, a long queue either overflows or forces the short ones to be served
-        in expensive hours.
+        A single request level for all resources works badly when their queues differ in length. A low level
+        lets the long queue overflow. A high level serves the short queues even in expensive hours.
         """
         environment = self.environment
         training = self.training
@@ -232,9 +253,11 @@ class Config(Section):
                 self._set(name, self.value_at(other))
 
     def _clear_agreement(self) -> dict[str, str]:
-        """Clear ``environment.agreement`` if a protocol was set explicitly, even to ``none``.
+        """Clear ``environment.agreement`` if ``coordination.protocol`` was set explicitly, even to ``none``.
 
-        Return the reason by path if the cleared value conflicts with the ``coordination`` section.
+        Returns:
+            A dict that maps the cleared setting's path to a warning, if the cleared value conflicts with the
+            ``coordination`` section. Otherwise the dict is empty.
         """
         path = "environment.agreement"
         coordination = self.coordination
@@ -251,14 +274,16 @@ class Config(Section):
         return bool(self.value_at(path) == self.default_at(path))
 
     def _set(self, path: str, value: Any) -> None:
-        """Replace a setting by copying its section, which other configurations may share."""
+        """Set the value at ``path``, copying the section first because other configurations may share it."""
         section, _, name = path.partition(".")
         object.__setattr__(self, section, getattr(self, section).with_value(name, value))
 
     def _check_rllib_support(self) -> Iterator[tuple[str, str]]:
-        """Yield the settings that RLlib's algorithms do not support.
+        """Yield (path, message) for each setting that RLlib's algorithms do not support.
 
-        They train networks only, and DQN and SAC replay only the data in RLlib's own episodes.
+        RLlib can train this project's networks, but cannot run this project's algorithms. RLlib's DQN and SAC
+        do not support third-party environments, because they replay only the data stored in RLlib's episode
+        objects.
         """
         model = self.model
         algorithm = self.training.algorithm

@@ -43,12 +43,16 @@ def _float_to_int(value: Any) -> Any:
 
 
 def _overflow_to_inf(value: Any) -> Any:
-    """Convert numbers that overflow float32 to infinity, which the next check rejects."""
+    """Convert a number that overflows float32 to infinity, so that the check for finite values rejects it."""
     return math.copysign(math.inf, value) if type(value) in (int, float) and abs(value) > 3.4e38 else value
 
 
 def _find_file(path: str) -> str:
-    """Return the path of an existing file, searching the current folder in case the project has moved."""
+    """Return the path of an existing file.
+
+    If an absolute path does not exist, the project may have moved, so the file is looked for under the
+    current folder.
+    """
     path = os.path.expanduser(path)
     if path.startswith(BUILTIN) or Path(local_copy(path)).is_file():
         return path
@@ -85,7 +89,8 @@ def in_steps(length: float | str, step_seconds: float | None) -> int:
     """Convert a duration, given in steps or as ``30min``, ``12h`` or ``2d``, to whole steps.
 
     Raises:
-        ValueError: it is malformed, is under one step, or has a unit while ``step_seconds`` is None.
+        ValueError: the duration is malformed, is shorter than one step, or has a time unit although
+            ``step_seconds`` is None.
     """
     parsed = re.fullmatch(_DURATION, str(length))
     if parsed is None:
@@ -118,12 +123,13 @@ CodePath = Annotated[str, AfterValidator(_check_dotted_path)]  # dotted path of 
 
 
 def setting(default: Any, meaning: str, *when: If, resumable: bool = False, **checks: Any) -> Any:
-    """Declare a field of a section; its row in ``docs/settings.md`` is generated from this.
+    """Declare a field of a section. The declaration also provides the field's row in ``docs/settings.md``.
 
     Args:
-        default: the value, or a function that makes it.
-        meaning: the description.
-        when: conditions that must all hold; otherwise the setting is reset to its default, with a warning.
+        default: the default value, or a function that returns the default value.
+        meaning: the description of the setting.
+        when: the conditions under which the setting has an effect. If any condition fails, the setting is
+            reset to its default, with a warning.
         resumable: whether the setting may change when a run is resumed.
         checks: further arguments of `pydantic.Field`.
     """
@@ -158,7 +164,10 @@ def shown(value: Any) -> str:
 
 
 def _accept_lists(schema: Any) -> None:
-    """Let the tuples and sets in a core schema be given as lists, as YAML has them; entries stay strict."""
+    """Modify a pydantic core schema so that tuple and set fields also accept lists.
+
+    YAML represents these values as lists. The types of the elements are still checked strictly.
+    """
     if isinstance(schema, dict):
         if schema.get("type") in ("tuple", "set", "frozenset"):
             schema["strict"] = False
@@ -169,7 +178,10 @@ def _accept_lists(schema: Any) -> None:
 
 
 class ContradictionError(ValueError):
-    """Settings are valid individually but conflict. ``problems`` lists (path in the section, message)."""
+    """Settings are valid individually but conflict with each other.
+
+    ``problems`` is a list of (path, message) pairs. Each path is relative to the section.
+    """
 
     def __init__(self, problems: list[tuple[str, str]]) -> None:
         super().__init__("; ".join(f"{path}: {rule}" for path, rule in problems))
@@ -195,7 +207,7 @@ class Section(BaseModel):
         return schema
 
     def settle(self) -> dict[str, str]:
-        """Fill in derived settings; return the reason for each ignored setting, by path."""
+        """Fill in derived settings; return a dict that explains, by path, why any settings are ignored."""
         return {}
 
     def contradictions(self) -> Iterator[tuple[str, str]]:

@@ -1,6 +1,6 @@
 """Metadata about each setting, for error messages, editors and ``docs/settings.md``.
 
-It is all read from the JSON schema that pydantic generates, so it always matches the validation.
+The metadata is read from the JSON schema that pydantic generates, so it always matches the validation rules.
 """
 
 from __future__ import annotations
@@ -45,7 +45,10 @@ TABLE = "| setting | default | value | meaning | on resume |\n|---|---|---|---|-
 
 
 class _WithAllDefaults(GenerateJsonSchema):
-    """A schema generator that includes the values of default factories, except for whole sections."""
+    """A JSON schema generator that also records the defaults that come from a ``default_factory``.
+
+    A default that is itself a whole configuration section is left out.
+    """
 
     def get_default_value(self, schema: WithDefaultSchema) -> Any:
         make = schema.get("default_factory")
@@ -93,7 +96,10 @@ def alternatives(node: Node) -> list[Node]:
 
 
 def section_of(node: Node) -> Node | None:
-    """Return the section that a node describes, even an optional one; None if it is not a section."""
+    """Return the schema of the section that a node describes, or None if the node is not a section.
+
+    For an optional section, the result is the non-null member of the union.
+    """
     return next((option for option in alternatives(node) if "properties" in option), None)
 
 
@@ -152,7 +158,10 @@ def _describe_bounds(node: Node) -> str:
 
 
 def step_into(node: Node, key: int | str) -> Node | None:
-    """Return the child node at ``key``, or None if there is none, as for the tag of a union."""
+    """Return the child of a schema node at ``key``, or None if there is no such child.
+
+    For example, the result is None if ``key`` is pydantic's tag for a member of a union.
+    """
     for option in alternatives(node):
         if isinstance(key, int) and 0 <= key < len(option.get("prefixItems", ())):
             return option["prefixItems"][key]

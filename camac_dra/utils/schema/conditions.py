@@ -1,4 +1,7 @@
-"""The conditions under which a setting has an effect; each field lists those it needs (see `setting`)."""
+"""The conditions under which a setting has an effect.
+
+Each field declares its conditions by passing them to `setting`.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,11 @@ _DOTTED = "a dotted path"  # matches any dotted path
 
 
 class If(Enum):
-    """A test of the value at a dotted path of the configuration.
+    """A condition on the configuration value at a dotted path.
 
-    Order matters: conditions are applied from the top, and the first that fails resets the setting and is
-    named in the warning. Later conditions see the reset value.
+    A setting has an effect only if all of its conditions hold. Conditions are checked in the order in which
+    this enum defines them. The first condition that fails resets the dependent setting to its default, and
+    the warning names that condition. Conditions that are checked afterwards see the setting's default value.
     """
 
     ALLOCATION = "environment.factory", "is", None

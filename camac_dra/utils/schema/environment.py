@@ -247,7 +247,11 @@ class EnvironmentConfig(ForeignProblem):
     seed: Seed = setting(0, "This seed is used if none is passed to reset or to the trainer.")
 
     def settle(self) -> dict[str, str]:
-        """Derive ``num_agents`` from ``agent_names``, and ``backlog_limit`` from ``patience``."""
+        """Fill in the defaults that depend on other settings.
+
+        If ``agent_names`` is set, ``num_agents`` defaults to the number of names. If ``patience`` (the
+        deadline for serving demand) is set, ``backlog_limit`` defaults to None.
+        """
         if self.agent_names is not None and "num_agents" not in self.model_fields_set:
             object.__setattr__(self, "num_agents", len(self.agent_names))
         if self.patience is not None and "backlog_limit" not in self.model_fields_set:
@@ -255,7 +259,7 @@ class EnvironmentConfig(ForeignProblem):
         return {}
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Yield inconsistent sizes, unknown names and missing options."""
+        """Yield (path, message) for each inconsistent size, unknown name and missing option."""
         yield from self.foreign_contradictions()
         if self.factory is not None:
             return
@@ -368,7 +372,7 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def lent_groups(self) -> list[GroupConfig]:
-        """The groups that record current quotas, which are not enforced."""
+        """The groups with ``lent: true``, whose limits describe existing quotas and are not enforced."""
         return [group for group in self.constraints.groups or () if group.lent]
 
     def must_have(self, reason: str, **settings: Any) -> None:
@@ -385,7 +389,7 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def mean_weight(self) -> float:
-        """The mean value of one served unit."""
+        """The mean agent weight. An agent's weight is the value of serving one unit of its demand."""
         if self.weights is not None:
             return sum(self.weights) / len(self.weights)
         return sum(value * probability for value, probability in zip(*self.drawn_weights, strict=True))

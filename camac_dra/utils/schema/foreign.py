@@ -17,7 +17,8 @@ ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that app
 class ForeignProblem(Section):
     """The settings for a third-party environment.
 
-    If ``factory`` is set, only these settings and ``max_episode_length`` apply, and only they are saved.
+    If ``factory`` is set, only these settings and ``max_episode_length`` apply. The other environment
+    settings are then ignored and are not saved.
     """
 
     factory: CodePath | None = setting(
@@ -44,7 +45,7 @@ class ForeignProblem(Section):
         return data if self.factory is None else {name: data[name] for name in ALL_FOREIGN if name in data}
 
     def foreign_contradictions(self) -> Iterator[tuple[str, str]]:
-        """Require unique baseline names, and an explicit episode length with a factory."""
+        """Check that baseline names are unique, and that ``max_episode_length`` is set if ``factory`` is."""
         names = ["trained", "random", *(path.rpartition(".")[2] for path in self.baselines)]
         for i, name in enumerate(names[2:]):
             if name in names[: i + 2]:

@@ -132,7 +132,7 @@ class ModelConfig(Section):
         return self.body or self.type
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check the type and body, and that the number of heads divides the layer width."""
+        """Check that ``type`` and ``body`` are valid, and that ``num_heads`` divides the layer widths."""
         if "<locals>" in self.type:
             remedy = "Define it at the top level of a module or script, so that a checkpoint can refer to it"
             yield "type", f"{self.type} is defined inside a function. {remedy}"

@@ -24,11 +24,16 @@ _JSON_TYPES = {
 
 
 def read_value(path: str, text: str) -> Any:
-    """Parse the text of a value according to the type of the setting at a dotted path.
+    """Parse a command-line value according to the type of the setting at a dotted path.
 
-    A setting that takes strings gets the text verbatim, so ``007`` and ``a #1`` are valid names. Null,
-    numbers, lists and mappings are parsed as YAML if the setting also accepts them. Enclosing quotes are
-    removed, so ``"null"`` is a string. For all other settings, the text is parsed as YAML.
+    If the setting does not accept arbitrary strings, the text is parsed as YAML.
+
+    If the setting accepts arbitrary strings, the text is normally kept verbatim, so ``007`` and ``a #1`` are
+    valid names. There are two exceptions:
+
+    - Text that spells null, a number, a list or a mapping is parsed as YAML if the setting also accepts that
+      type.
+    - Text in quotes loses the quotes and stays a string, so ``"null"`` gives the string ``null``.
 
     Raises:
         ConfigurationError: the text must be parsed as YAML and is malformed.
@@ -90,9 +95,10 @@ def _accepts(node: Node | None, kind: str) -> bool:
 
 
 def _is_text(text: str, tag: str, node: Node | None) -> bool:
-    """Return whether a scalar that YAML resolves to ``tag`` should be read as a string, such as 007.
+    """Return whether a scalar should be kept as a string, although YAML would give it the type ``tag``.
 
-    Settings with a fixed set of choices are not free text, so this is False for them.
+    For example, the name ``007`` must not become an integer. The result is always False for a setting with a
+    fixed set of choices.
     """
     if node is not None and any("enum" in option for option in alternatives(node)):
         return False

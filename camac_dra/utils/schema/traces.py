@@ -1,4 +1,4 @@
-"""Settings of the dynamics: synthetic demand, replay of a trace, sessions with deadlines at stations."""
+"""Settings of the environment's dynamics: synthetic demand, replayed traces, and jobs with deadlines."""
 
 from __future__ import annotations
 
@@ -225,10 +225,11 @@ class SessionsEvaluation(Section):
 
 
 class SessionPlan(Section):
-    """A session's uncoordinated schedule, which uses the most profitable steps before its departure.
+    """The schedule that a session, such as a vehicle's charging visit, would follow without coordination.
 
-    By the current forecasts, a unit served h steps later gains ``stay^h * (worth - price_h)``. Sessions that
-    are overdue or announced no departure are served at once.
+    The schedule uses the most profitable steps before the session's departure. The profit of a unit served h
+    steps from now is ``stay^h * (worth - price_h)``, where ``price_h`` is the current price forecast for that
+    step. A session is served at once if its announced departure has passed, or if it announced no departure.
     """
 
     stay: Stay = setting(
@@ -248,7 +249,8 @@ class SessionPlan(Section):
 class SessionsConfig(Section):
     """Jobs that arrive at stations with an amount and a deadline: charging sessions, batch jobs, bookings.
 
-    ``environment.agent_names`` selects the stations; the default is all in the file, sorted by name.
+    ``environment.agent_names`` selects the stations. By default, all stations in the sessions file are used,
+    sorted by name.
 
     An episode starts at local midnight on a day with sessions. Demand that is still unserved when its
     session or the episode ends is lost.
@@ -344,7 +346,7 @@ class DynamicsConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check that the kind is built in or a dotted path, and that its section is present."""
+        """Check that ``kind`` is a built-in name or a dotted path, and that its section is present."""
         if self.kind not in KINDS and not re.fullmatch(DOTTED, self.kind):
             rule = (
                 f"must be one of {', '.join(KINDS)}, or the dotted path of a Dynamics class, got "
@@ -380,12 +382,15 @@ class DynamicsConfig(Section):
 
     @property
     def training_options(self) -> dict[str, Any]:
-        """``options`` without those for evaluation."""
+        """The scenario's ``options``, without the ``evaluation`` entry."""
         return {name: value for name, value in self.options.items() if name != "evaluation"}
 
 
 def _held_out(training: _Traced, evaluation: ReplayEvaluation | SessionsEvaluation | None) -> _Traced:
-    """Return the training settings with the evaluation overrides; start and end are never inherited."""
+    """Return the training settings with the values from ``evaluation`` applied.
+
+    If ``evaluation`` is given, ``start`` and ``end`` are always taken from it, even when they are None.
+    """
     if evaluation is None:
         return training
     overrides = evaluation.model_dump(

@@ -242,7 +242,11 @@ class TrainingConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check that early stopping has evaluations, and that worker counts and epsilons are in order."""
+        """Check the settings that depend on each other.
+
+        Early stopping requires an ``evaluation_interval``. ``min_workers`` must not exceed ``num_workers``,
+        and ``epsilon_end`` must not exceed ``epsilon_start``.
+        """
         if self.early_stopping and self.evaluation_interval is None:
             yield "evaluation_interval", "is required when early_stopping is true"
         if (self.min_workers or 0) > self.num_workers:

@@ -1,7 +1,7 @@
 """Parse and write YAML by the rules of version 1.2, rejecting duplicate keys.
 
 PyYAML follows YAML 1.1, in which ``1e-3`` is a string, ``no`` is false, ``010`` is eight and ``2019-05-01``
-is a date. Here ``1e-3`` is a number, ``010`` is ten, and the other two are strings.
+is a date. In this module, ``1e-3`` is a number, ``010`` is ten, and ``no`` and ``2019-05-01`` are strings.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class _Dumper(yaml.SafeDumper):
     """A dumper that quotes any string that YAML 1.1 or 1.2 would read as another type."""
 
     def ignore_aliases(self, data: Any) -> bool:
-        """Write equal objects out in full."""
+        """Disable YAML anchors and aliases, so that a repeated object is written in full each time."""
         return True
 
     def represent_text(self, text: str) -> yaml.ScalarNode:

@@ -1,4 +1,5 @@
-"""The file layer of every reader of tables: compression, workbooks, encodings, separators, decimal signs.
+"""Low-level reading of table files: compression, workbooks, encodings, separators and decimal signs.
 
-This package does not interpret columns. Import its modules directly, since they load pandas and PyArrow.
+All table readers build on this package, which does not interpret the meaning of columns. Import the
+submodules directly. They are not imported here, because they load pandas and PyArrow.
 """

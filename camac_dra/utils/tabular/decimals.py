@@ -38,14 +38,21 @@ def detect_decimal_signs(cells: pd.Series, separator: str) -> set[str]:
 
 
 def decimal_signs(shown: Sequence[set[str]], separator: str) -> list[str]:
-    """Return each column's decimal separator, falling back on the other columns'; ``""`` if unknown."""
+    """Return the decimal separator of each column, or ``""`` where the separator is unknown.
+
+    ``shown`` holds the separators detected in each column. A column with no detected separator uses the
+    separator of the other columns.
+    """
     usual = set[str]().union(*shown) or ({"."} if separator == "," else set())
     candidates = [own or usual for own in shown]
     return [min(signs) if len(signs) == 1 else "" for signs in candidates]
 
 
 def with_decimal_point(cells: pd.Series, decimal: str) -> pd.Series:
-    """Rewrite numbers in Python's notation; ``decimal`` only resolves ambiguous ones such as 1,234."""
+    """Rewrite numeric cells in Python's notation, with a decimal point and no thousands separators.
+
+    ``decimal`` is the decimal separator to assume for ambiguous numbers such as 1,234.
+    """
     plain = cells.str.fullmatch(rf"-?\d+(?:[{decimal}]\d*)?(?:[eE][+-]?\d+)?")
     result = cells if decimal == "." else cells.mask(plain, cells.str.replace(",", ".", regex=False))
     others = cells[~plain]
@@ -59,7 +66,10 @@ def with_decimal_point(cells: pd.Series, decimal: str) -> pd.Series:
 
 
 def without_thousands(digits: pd.Series, decimal: str) -> pd.Series:
-    """Remove thousands separators from numbers (D,); ``decimal`` resolves ambiguous ones such as 1,234."""
+    """Remove the thousands separators from a series of numeric strings.
+
+    ``decimal`` is the decimal separator to assume for ambiguous numbers such as 1,234.
+    """
     digits = digits.str.replace(r"[^\d.,]", "", regex=True)
     whole = digits.str.fullmatch(rf"[1-9]\d{{0,2}}[{OTHER[decimal]}]\d{{3}}|.*,.*,\d*|.*\..*\.\d*")
     marked = digits.str.replace(r"[.,](\d*)$", r"_\1", regex=True).mask(whole, digits)

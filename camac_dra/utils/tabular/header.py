@@ -1,4 +1,7 @@
-"""Find a table's header row, either by known column names or in a way that is compatible with pandas."""
+"""Find a table's header row, either from known column names or from the table's layout.
+
+For a plain CSV file, detection from the layout gives the same header as ``pandas.read_csv``.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from camac_dra.utils.tabular.layout import SEPARATORS, find_layout, first_rows, 
 
 @dataclass(frozen=True)
 class Header:
-    """The row that names the columns; lines count from 1."""
+    """The row that holds a table's column names. ``line`` is its line number, starting at 1."""
 
     separator: str
     names: list[str]
@@ -21,7 +24,7 @@ class Header:
 
     @property
     def notes(self) -> list[str]:
-        """A sentence about the lines above the header, if there are any."""
+        """A list with one note for the user if lines above the header are skipped, or else an empty list."""
         return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
 
 
@@ -31,7 +34,10 @@ def folded(heading: str) -> str:
 
 
 def find_header_with(head: str, names: Sequence[str]) -> Header | None:
-    """Return the first row that matches the most ``names``, or None if the text is empty."""
+    """Return the row that contains the largest number of ``names``, or None if the text is empty.
+
+    If several rows tie, the first is returned.
+    """
     wanted = set(map(folded, names))
     rows = [header for separator in SEPARATORS for header in _filled_rows(head, separator)]
 
@@ -42,7 +48,10 @@ def find_header_with(head: str, names: Sequence[str]) -> Header | None:
 
 
 def data_above(head: str, header: Header) -> int | None:
-    """Return the first line above the header that looks like data, as happens after sorting a sheet."""
+    """Return the number of the first line above the header that looks like data, or None.
+
+    Data can end up above the header when a spreadsheet is sorted together with its header row.
+    """
     rows = _filled_rows(head, header.separator)
     expected = next((_kinds(row) for row in rows if row.line > header.line), [])
     above = (row.line for row in rows if row.line < header.line and _kinds(row) == expected)
@@ -50,7 +59,11 @@ def data_above(head: str, header: Header) -> int | None:
 
 
 def first_header(head: str) -> Header | None:
-    """Detect a table's header; return None if it is unclear, or if pandas's defaults would find it."""
+    """Detect a table's header row.
+
+    Return None if the header cannot be identified, or if ``pandas.read_csv`` would find the header with its
+    default options.
+    """
     rows = {separator: _filled_rows(head, separator) for separator in ";\t,|"}  # the first wins a tie
     if not all(rows.values()):
         return None
@@ -93,7 +106,7 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 
 
 def _find_header_below_title(head: str, first: Header) -> Header | None:
-    """Return the header below the ``first`` row, if that row is short enough to be a title."""
+    """Return the real header if the row ``first`` has so few cells that it must be a title, or else None."""
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:
         return None

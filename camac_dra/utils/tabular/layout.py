@@ -113,9 +113,10 @@ def _usual_kinds(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _is_data(row: Sequence[str], usual: Sequence[str], min_cells: float) -> bool:
-    """Return whether a row looks like data. Consecutive integers, such as hours 1 to 24, are headings.
+    """Return whether a row looks like data rather than a header or a preamble.
 
-    A data row needs ``min_cells`` non-empty cells, because a preamble may use the same separator.
+    A row of consecutive integers, such as the hours 1 to 24, is treated as a header. A data row must have at
+    least ``min_cells`` non-empty cells, because the lines of a preamble may contain the separator too.
     """
     if sum(map(bool, row)) < min_cells:
         return False
@@ -133,13 +134,20 @@ def _is_data(row: Sequence[str], usual: Sequence[str], min_cells: float) -> bool
 
 
 def _header_score(row: Sequence[str], usual: Sequence[str]) -> int:
-    """Score a row as a header. Distinct short names raise the score; dates in date columns lower it."""
+    """Return a score for how much a row looks like a header.
+
+    Each distinct, short cell raises the score. Each date in a column of dates lowers the score.
+    """
     dates = sum(kind == "date" == kind_of(cell) for cell, kind in zip(row, usual, strict=False))
     return len({cell for cell in row if 0 < len(cell) <= _LONG}) - 2 * dates
 
 
 def _fit_to_width(names: list[str], width: int, *, last_is_empty: bool) -> list[str]:
-    """Trim names to ``width``, or add a blank one for the first column or for an empty last column."""
+    """Adjust a list of column names to a table with ``width`` columns.
+
+    A list that is too long is truncated. A list that is too short gets one blank name: at the end if
+    ``last_is_empty``, and otherwise at the start.
+    """
     if len(names) < width:
         return [*names, ""] if last_is_empty else ["", *names]
     return names[:width]

@@ -10,7 +10,7 @@ MAX_CELLS = 100_000_000
 
 
 def check_size(name: str, rows: int, columns: int) -> None:
-    """Raise `TraceError` if a table has too many columns, or cells."""
+    """Raise `TraceError` if a table has too many columns or too many cells."""
     if columns > MAX_COLUMNS:
         raise TraceError(f"{name}: has {columns:,} columns, but the limit is {MAX_COLUMNS:,}")
     if rows * columns > MAX_CELLS:

@@ -39,7 +39,10 @@ class _RowBlock:
 def read_rows(
     name: str, chunks: Iterable[bytes], header: Header, columns: Sequence[int]
 ) -> Iterator[pd.DataFrame]:
-    """Yield the stripped cells of ``columns`` in chunks, indexed by line number; short rows are padded.
+    """Yield the rows below the header in chunks, as data frames indexed by line number.
+
+    Only the selected ``columns`` are included. Whitespace is stripped from each cell, and short rows are
+    padded with empty cells.
 
     Raises:
         TraceError: a row has more cells than the header, or a quotation mark is never closed.
@@ -65,7 +68,10 @@ def too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceErr
 
 
 def _complete_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[_RowBlock]:
-    """Yield complete rows, starting at the header; a row split between chunks comes with the later one."""
+    """Yield blocks of complete rows, starting at the header.
+
+    A row that spans two input chunks is yielded with the rows of the second chunk.
+    """
     rest = b""
     line = 1
     for chunk in chain(chunks, [b"\n"]):
@@ -101,7 +107,10 @@ def _split(text: bytes, separator: str, line: int) -> _RowBlock:
 
 
 def _quoted_spans(text: bytes, separator: str) -> np.ndarray:
-    """Return alternating start and end offsets of quoted spans, ignoring mid-cell quotes (5" disk)."""
+    """Return the offsets of the quoted spans in a text, as a flat array: start, end, start, end and so on.
+
+    A quotation mark in the middle of a cell, as in ``5" disk``, does not start a span.
+    """
     codes = np.frombuffer(text, np.uint8)
     quotes = np.flatnonzero(codes == ord('"'))
     opening = quotes[::2]

@@ -31,9 +31,10 @@ class TextFile:
     """
 
     def __init__(self, path: Path, max_bytes: int, sheet: str | None = None, hint: str = "left out:") -> None:
-        """Open a file of at most ``max_bytes``. For a workbook, read ``sheet`` or the first non-empty one.
+        """Open a file of at most ``max_bytes`` bytes.
 
-        In the notes, the ``hint`` introduces the other sheets.
+        For a workbook, the sheet named ``sheet`` is read, or by default the first non-empty sheet. If the
+        workbook has other sheets, a message in ``notes`` lists their names after the phrase ``hint``.
 
         Raises:
             TraceError: the file cannot be read, is too large, or is neither text nor a workbook.
@@ -114,7 +115,10 @@ def head_of(text: bytes) -> str:
 
 
 def _decompress(path: Path, file: gzip.GzipFile, max_bytes: int) -> Iterator[bytes]:
-    """Yield decompressed chunks up to ``max_bytes``, since a small file can expand to any size."""
+    """Yield decompressed chunks, and raise `TraceError` if their total size exceeds ``max_bytes``.
+
+    The limit is needed because a small compressed file can expand to any size.
+    """
     try:
         while chunk := file.read(_CHUNK):
             if file.tell() > max_bytes:
@@ -136,7 +140,11 @@ def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:
 
 
 def _guess_encoding(head: bytes) -> str:
-    """Guess the encoding of non-UTF-8 text: Windows-1252, unless whole words are non-ASCII."""
+    """Guess the encoding of text that is not UTF-8.
+
+    If whole words consist of non-ASCII bytes, the encodings of non-Latin scripts are tried. In all other
+    cases, the guess is Windows-1252.
+    """
     lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
     guess = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None
     return guess.encoding if guess else "cp1252"

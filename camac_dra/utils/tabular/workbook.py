@@ -1,7 +1,7 @@
-"""Sheets of Excel workbooks (.xlsx, .xls) as comma-separated text.
+"""Read sheets of Excel workbooks (.xlsx, .xls) as comma-separated text.
 
-python-calamine reads the values; no formula or macro is run. It holds a whole sheet in memory, so the size is
-checked first.
+The python-calamine library reads the cell values, without running any formula or macro. The library holds a
+whole sheet in memory, so the workbook's size is checked first.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def sheet_as_text(
         raw: the file's contents.
         sheet: the sheet's name; None selects the first non-empty sheet.
         max_bytes: the size limit for the text.
-        hint: the words before the names of the other sheets in the note.
+        hint: the phrase that introduces the list of other sheets in the note, such as ``left out:``.
 
     Raises:
         TraceError: the file is damaged, is too large when unpacked, or has no such sheet.
@@ -136,7 +136,7 @@ def _check_sheet(name: str, xml: bytes, lengths: np.ndarray, max_bytes: int) -> 
 
 
 def _format_cell(value: object) -> str:
-    """Format a cell's value: 12 rather than 12.0, and durations as days-hh:mm:ss."""
+    """Format a cell's value as text. Whole floats lose their ``.0``, and durations become days-hh:mm:ss."""
     if isinstance(value, float):
         return f"{value:.15g}" if abs(value) < 1e15 else f"{value:.0f}"
     if isinstance(value, timedelta):

@@ -182,7 +182,9 @@ class Page:
     tables: Mapping[str, str] = field(default_factory=dict)  # chart data as CSV, by file name
 
     def write(self, path: Path) -> Path:
-        """Write the page, its CSV tables and its SVG charts (in ``pictures``), and return the page's path.
+        """Write the HTML page, its CSV tables and its SVG charts, and return the page's path.
+
+        The charts go into the folder ``pictures`` next to the page.
 
         Raises:
             OutputError: a file cannot be written, or the disk is full.
@@ -207,7 +209,9 @@ class Page:
 def make_agent_table(
     caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]
 ) -> PageTable:
-    """Build a table with one row per name, keeping only the largest rows if there are too many.
+    """Build a table with one row per agent, sorted by the plotted values in descending order.
+
+    Only the first `MAX_ROWS` rows are kept.
 
     Args:
         caption: the table caption.
@@ -297,7 +301,7 @@ def _format_points(x: np.ndarray, y: np.ndarray) -> str:
 
 
 def _choose_ticks(low: float, high: float) -> list[float]:
-    """Return two to five round numbers from ``low`` to ``high``."""
+    """Return two to five round numbers between ``low`` and ``high``, for use as axis ticks."""
     if not high > low:
         return [low]
     power = 10.0 ** math.floor(math.log10(high - low))
