@@ -51,13 +51,20 @@ def check_training_setup(
 ) -> PolicyMapping:
     """Validate a configuration by building its training and evaluation environments and its learner.
 
-    Nothing is written. Returns the mapping from agents to policies. When resuming, pass the checkpoint's
-    ``team``. With ``gpu_elsewhere`` (on a cluster), this machine needs neither the GPU nor the memory for the
-    sampling processes.
+    No files are written.
+
+    Args:
+        config: the full configuration.
+        team: when resuming, the checkpoint's mapping from agents to policies.
+        gpu_elsewhere: whether training runs on a cluster. If so, this machine does not need a GPU, or memory
+            for the sampling processes.
+
+    Returns:
+        The mapping from agents to policies.
 
     Raises:
         ConfigurationError: a setting is invalid, training would need too much memory or time, a third-party
-            environment is unsupported, or the user's reward function fails on fair shares.
+            environment is unsupported, or the user's reward function fails on an equal split of the capacity.
         TraceError, TopologyError: an input file is invalid.
     """
     if team is None:
@@ -89,10 +96,10 @@ def check_training_setup(
 
 
 def _check_reward_fn(problem: EnvironmentConfig) -> None:
-    """Call the user's reward function on fair shares, so that a broken one fails early.
+    """Call the user's reward function on an equal split of the capacity, to detect errors before training.
 
-    A failure on zero grants, such as a division by zero, only logs a warning, since that case may never
-    occur.
+    The function is also called on an all-zero allocation. A failure in that call, such as a division by zero,
+    only logs a warning, because training may never produce such an allocation.
     """
     reward_fn = load_reward_fn(problem.reward_fn)
     assert reward_fn is not None

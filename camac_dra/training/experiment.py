@@ -58,7 +58,7 @@ _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.eva
 
 @dataclass(frozen=True)
 class SessionOptions:
-    """Options of one session, not saved with the run."""
+    """Options that apply only to the current process, and are not saved with the training run."""
 
     display: Display = field(default_factory=Display)
     address: str | None = None  # of a Ray cluster to sample on
@@ -69,9 +69,10 @@ Options = SessionOptions  # alias for backward compatibility
 
 
 class Experiment:
-    """A training run with its directory, algorithm and loop. Create with `start` or `resume`, then `close`.
+    """A training run with its directory, algorithm and training loop.
 
-    If sampling needs Ray, the experiment starts it or connects to it (see `ray_session`) until it is closed.
+    Create an experiment with `start` or `resume`, and call `close` when done. If sampling needs Ray, the
+    experiment starts Ray or connects to a cluster, and stays connected until `close` is called.
 
     Attributes:
         config: the full configuration.
@@ -135,10 +136,14 @@ class Experiment:
     def resume(
         cls, path: StrPath, overrides: Mapping[str, Any] | None = None, options: SessionOptions | None = None
     ) -> Experiment:
-        """Resume from a checkpoint, or from a run's latest one; any later checkpoints are set aside.
+        """Resume training from ``path``, which is a checkpoint or a run directory.
 
-        The run's folder is reused; a checkpoint outside a run gets a new folder. ``overrides`` maps dotted
-        paths to values, and may change only the settings in ``CHANGEABLE``.
+        Given a run directory, training resumes from its latest checkpoint. Given an earlier checkpoint, the
+        run's newer checkpoints are moved to a separate folder. Training continues in the same run directory.
+        If the checkpoint is not inside a run directory, a new run directory is created.
+
+        ``overrides`` maps dotted setting paths to new values. Only the settings in ``CHANGEABLE_ON_RESUME``
+        may be changed.
 
         Raises:
             CheckpointError: the checkpoint is missing or damaged, it refers to untrusted code, or another
@@ -183,9 +188,10 @@ class Experiment:
     def begin_or_resume(
         cls, config: Config, options: SessionOptions | None = None, overrides: Mapping[str, Any] | None = None
     ) -> Experiment:
-        """Resume the run named in the configuration from its latest checkpoint, or start it if it has none.
+        """Resume the run named in the configuration if it has a checkpoint, and otherwise start the run.
 
-        A run that stopped before its first checkpoint starts again. ``overrides`` are as in `resume`.
+        The latest checkpoint is used. A run that stopped before its first checkpoint restarts from scratch.
+        ``overrides`` maps dotted setting paths to new values, and applies only when resuming.
 
         Raises:
             CheckpointError: another process is using the run.
@@ -218,10 +224,15 @@ class Experiment:
     ) -> ComparisonResult:
         """Compare the best checkpoint with the baselines, and write the results to the run directory.
 
-        The baselines are the heuristics and the optimum, or random actions and ``environment.baselines`` in a
-        third-party environment. The episodes come from ``evaluation_seed``, which neither training nor
-        checkpoint selection uses. ``learning`` and ``baselines`` are as in
-        `comparison.evaluate_against_baselines`.
+        On the allocation problem, the baselines are the heuristics and the optimum. In a third-party
+        environment, the baselines are random actions and ``environment.baselines``. The episodes are
+        generated from ``evaluation_seed``, which is not used for training or for checkpoint selection.
+
+        Args:
+            heuristics: the names of the heuristics to run.
+            learning: the policy to evaluate with online learning. By default, it is built from the
+                checkpoint.
+            baselines: precomputed results from `run_baselines`. If given, ``heuristics`` is ignored.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
@@ -306,7 +317,10 @@ def _resumed_config(
 
 
 def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any]) -> None:
-    """Reject overrides that change the evaluation episodes mid-run, and suggest ``evaluate`` instead."""
+    """Reject overrides that would change the evaluation episodes of a resumed run.
+
+    The error message suggests the ``evaluate`` command instead.
+    """
     overridden = {name: option for name, option in _EVALUATE_OPTIONS.items() if name in overrides}
     if overridden:
         words = ("evaluate", "--checkpoint", path)

@@ -22,8 +22,8 @@ RECENT_EPISODES = 100  # number of episodes averaged in training.success_rate
 class MetricsTracker:
     """Records named series of numbers, in order.
 
-    A slash puts a name in a section, as in ``training/episode_rewards``. ``record`` appends to a series, and
-    ``set_value`` overwrites a single value.
+    A name may start with a section and a slash, as in ``training/episode_rewards``. `record` appends a number
+    to a series. `set_value` stores a single value instead of a series.
     """
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class MetricsTracker:
         """Append a number to a series.
 
         Raises:
-            ConfigurationError: the value is not a number, or the name belongs to a single value.
+            ConfigurationError: the value is not a number, or the name is already used for a single value.
         """
         self._check(metric_name, self._values)
         self._series.setdefault(metric_name, []).append(_to_float(metric_name, value))
@@ -43,7 +43,7 @@ class MetricsTracker:
         """Set a single value, such as an overall success rate, replacing any previous one.
 
         Raises:
-            ConfigurationError: the value is not a number, or the name belongs to a series.
+            ConfigurationError: the value is not a number, or the name is already used for a series.
         """
         self._check(metric_name, self._series)
         self._values[metric_name] = _to_float(metric_name, value)
@@ -151,13 +151,18 @@ class Counters:
 
 @dataclass
 class TrainingHistory:
-    """A run's metrics, bounded in size because they are rewritten often. TensorBoard has the full record.
+    """The metrics of a training run.
 
-    ``curves`` has one list per metric, with one entry per iteration. In a long run, it is thinned to every
-    second iteration, then every fourth and so on, to stay within 1,000 entries. None marks a missing value,
-    such as an episode metric in an iteration in which no episode ended. ``evaluations`` has the same limit,
-    and keeps the best, the latest, and a sample from the whole run. Everything except ``seconds`` is
-    reproducible from the seed.
+    The history is written to disk often, so its size is limited. TensorBoard has the full record.
+
+    ``curves`` has one list per metric, with one entry per iteration. To stay within 1,000 entries, a long run
+    keeps only every second iteration, then every fourth, and so on. None marks a missing value: for example,
+    episode metrics are missing if no episode ended in that iteration.
+
+    ``evaluations`` is also limited to 1,000 entries. It keeps the best evaluation, the latest evaluation, and
+    a sample spread over the whole run.
+
+    Every field except ``seconds`` is reproducible from the seed.
     """
 
     iterations: int = 0
@@ -244,7 +249,10 @@ def team_reward(episode: Mapping[str, float]) -> float:
 
 
 def training_score(row: Row) -> float | None:
-    """Return an iteration's mean return on the scale of the validation score; None if no episode ended."""
+    """Return an iteration's mean episode return, or None if no episode ended.
+
+    The return is measured on the same scale as the validation score.
+    """
     return row.get("return_per_agent", row.get("earned"))
 
 
@@ -254,10 +262,13 @@ def _curve_stride(iterations: int) -> int:
 
 
 def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Keep the best evaluations, the last one, and the first of each of at most ``MAX_ROWS / 2`` intervals.
+    """Return a subset of the evaluations, spread over the whole run.
 
-    Of those tied for best, both the earliest and the latest are kept: early stopping counts from the
-    earliest, and the best checkpoint is the latest.
+    The run is divided into at most ``MAX_ROWS / 2`` intervals, and the first evaluation in each interval is
+    kept. The most recent evaluation and the best evaluation are also kept.
+
+    If several evaluations share the best score, the earliest and the latest of them are kept. Early stopping
+    measures the time without improvement from the earliest, and the best checkpoint belongs to the latest.
     """
     last = evaluations[-1]
     top = max(evaluation["score"] for evaluation in evaluations)
@@ -328,9 +339,9 @@ def agent_breakdown(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
 
 
 def extremes(values: Row) -> Row:
-    """Return the values, reduced to the lowest and highest if there are more than `MAX_BREAKDOWN_SIZE`.
+    """Return at most `MAX_BREAKDOWN_SIZE` entries of ``values``.
 
-    The reduced result is sorted.
+    If there are more entries than that, only the lowest and the highest are returned, in ascending order.
     """
     if len(values) <= MAX_BREAKDOWN_SIZE:
         return values
@@ -340,11 +351,12 @@ def extremes(values: Row) -> Row:
 
 
 def breakdown_scalars(kind: str, names: Sequence[str], metrics: Breakdown) -> Row:
-    """Return one scalar per policy or agent (``kind``), with tags such as ``loss_by_policy/agent_3``.
+    """Return one TensorBoard scalar per metric and name, with tags such as ``loss_by_policy/agent_3``.
 
-    Beyond `MAX_BREAKDOWN_SIZE` names, only the minimum (``least``) and maximum (``most``) are returned.
-    ``least_of`` and ``most_of`` give their zero-based indices in ``names``, so a diverging policy shows up as
-    a constant ``most_of``.
+    ``kind`` is ``"policy"`` or ``"agent"``. If there are more than `MAX_BREAKDOWN_SIZE` names, each metric is
+    reduced to four scalars. ``least`` and ``most`` are its minimum and maximum. ``least_of`` and ``most_of``
+    are the zero-based indices in ``names`` at which the minimum and maximum occur. If one policy diverges,
+    ``most_of`` stays at that policy's index.
     """
     row: Row = {}
     for quantity, values in metrics.items():

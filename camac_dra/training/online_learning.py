@@ -1,11 +1,17 @@
-"""Online learning: agents that bid by slack keep fitting their own networks to the prices they observe.
+"""Online learning: bidding agents keep training their own networks on the prices that they observe.
 
-Each agent has three networks. The *acting* network bids. The *candidate* is fitted to hindsight targets from
-the agent's recent history. The *trained* network never changes; targets are shrunk towards it while the
-history is short. A candidate replaces the acting network only if it passes the checks in
-`OnlineLearner._accept_or_reject`, which lists every reason for rejecting an update.
+This applies to agents whose bids depend on slack, which is the time left until a deadline. Each agent has
+three networks:
 
-Axes: n agents, R resources, T steps of history, C observation columns, K knots.
+- The *acting* network makes the bids.
+- The *candidate* network is fitted to targets computed in hindsight from the agent's recent history.
+- The *trained* network is the result of offline training, and never changes. While the history is short, the
+  targets are pulled towards this network's predictions.
+
+The candidate replaces the acting network only if it passes all checks in `OnlineLearner._accept_or_reject`.
+
+Axes: n agents, R resources, T steps of history, C observation columns, K knots (the slack values at which a
+network predicts the cost of waiting).
 """
 
 from __future__ import annotations
@@ -59,7 +65,7 @@ class OnlineSettings:
 
 @dataclass(frozen=True)
 class Update:
-    """The result of one update, by agent (n,)."""
+    """The result of one online learning update. Each field has one entry per agent, shape (n,)."""
 
     loss: np.ndarray  # of the candidate; NaN if no step of the history was valid
     accepted: np.ndarray  # bool, whether the candidate replaced the acting network
@@ -68,8 +74,9 @@ class Update:
 class OnlineLearner:
     """The networks, optimisers and histories of n agents.
 
-    The networks are stacked only for speed: an agent learns the same alone as in a stack. `update` may run in
-    a different thread from `act` and `observe`, one call at a time.
+    The agents' networks are batched together only for speed, and batching does not affect what an agent
+    learns. `update` may run in a different thread from `act` and `observe`, but calls to `update` must not
+    overlap each other.
 
     Attributes:
         acting: the bidding networks. An update replaces this object and never mutates it.
@@ -121,9 +128,10 @@ class OnlineLearner:
         return self.steps >= self._settings.day and self.steps % self._settings.interval == 0
 
     def update(self, pause: Callable[[], object] = lambda: None) -> Update:
-        """Fit the candidates, and deploy those that `_accept_or_reject` accepts.
+        """Train the candidate networks, and start bidding with each candidate that passes the checks.
 
-        ``pause`` is called between short pieces of work, and may block to give priority to a decision.
+        ``pause`` is called at short intervals during the update. It may block, so that an urgent bidding
+        decision can use the CPU first.
         """
         history = ObservationHistory.of(torch.from_numpy(np.stack(self._history.copy(), axis=2)))
         loss, acting_loss = self._fit(history, pause)
@@ -139,16 +147,17 @@ class OnlineLearner:
     def _accept_or_reject(
         self, history: ObservationHistory, loss: torch.Tensor, acting_loss: torch.Tensor
     ) -> torch.Tensor:
-        """Return a mask (n,) of the accepted candidates, judged by a replay of the last days (the trial).
+        """Return a mask (n,) of the candidate networks that should replace the acting networks.
 
-        An agent's update is rejected for any of these reasons:
+        Both networks are backtested on the last few days of history. A candidate is rejected for any of these
+        reasons:
 
-        - The candidate's loss is at least ``_MAX_LOSS_RATIO`` times the acting network's, or is NaN. Diverged
-          weights can be lucky for days, but they do not fit the targets.
-        - The trial has too few steps with known prices up to their deadline.
-        - The pool's load exceeds ``_MAX_LOAD``. New bids would then mostly move the price, so a replay at the
-          recorded prices is misleading.
-        - The candidate would not have been cheaper than the acting network.
+        - Its loss is NaN, or at least ``_MAX_LOSS_RATIO`` times the acting network's loss. This catches a
+          diverged network, which can do well in the backtest by luck but cannot fit the targets.
+        - Too few steps can be scored. Scoring a step requires all prices up to the deadline of its work.
+        - The load on the resource pool exceeds ``_MAX_LOAD``. At such a load, different bids would mostly
+          change the price, so a backtest at the recorded prices is misleading.
+        - Its cost in the backtest is not lower than the acting network's cost.
         """
         trial = history.last(self._trial_steps)
         settled = trial.settled(self._trained.num_slacks)  # (n, R, T)
@@ -185,10 +194,11 @@ class OnlineLearner:
             return torch.where(known.any(1), loss_of(self._candidate), math.nan), loss_of(self.acting)
 
     def _shrink_targets(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
-        """Shrink targets (n, rows, K) towards the trained network, since a few days of data can mislead.
+        """Blend the targets (n, rows, K) with the predictions of the offline-trained network.
 
-        The trained network's weight fades with time. It drops immediately if that network predicts worse than
-        a constant, for example after a tariff change.
+        Blending guards against overfitting to a few days of data. The mixing weight of the predictions decays
+        over time. The weight is also reduced immediately if the predictions fit the targets worse than a
+        constant would, for example after a tariff change.
         """
         trained = self._trained.estimate(columns)
         error = (trained - targets).square().mean((1, 2))
@@ -297,7 +307,7 @@ def make_online_settings(
 class LearningPolicy:
     """A policy whose agents learn online in a vector environment, like ``deploy --learn`` but without Ray.
 
-    Every episode starts from the trained weights.
+    At the start of each episode, the weights are reset to the result of offline training.
     """
 
     name = "learning"
@@ -316,7 +326,7 @@ class LearningPolicy:
         self.learner = OnlineLearner(agent_networks(self._policy, agents), agents, settings)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return bids (B, N, P, R), then learn if an update is due."""
+        """Return the agents' bids (B, N, P, R). After computing the bids, run a learning update if due."""
         observations = env.observations.reshape(env.num_envs * env.num_agents, -1)
         bids = self.learner.act(observations)
         self.learner.observe(observations)

@@ -31,10 +31,10 @@ MIRRORED = ("counters", "episodes", "returns", "team", "num_envs")
 
 
 class RemoteAlgorithm:
-    """A proxy for a `TrainingAlgorithm` on a GPU node. The run directory stays with the caller.
+    """A proxy for a `TrainingAlgorithm` that runs on a GPU node.
 
-    The algorithm's exceptions and warnings are forwarded to this process. If its node is lost, calls raise
-    `ClusterError`.
+    The run directory stays on the caller's machine. The algorithm's exceptions and warnings are forwarded to
+    the calling process. If the GPU node is lost, calls raise `ClusterError`.
 
     Attributes:
         host: the node's host name.
@@ -47,7 +47,7 @@ class RemoteAlgorithm:
     num_envs: int
 
     def __init__(self, config: Config, team: PolicyMapping | None = None) -> None:
-        """Reserve ``training.num_gpus``, and build the algorithm on that node; see `make_algorithm`."""
+        """Reserve ``training.num_gpus`` GPUs on a cluster node, and build the algorithm on that node."""
         self.stopping = False
         self.host = "a node with a GPU"
         self._actor = ray.remote(num_cpus=0, num_gpus=config.training.num_gpus)(_Host).remote()

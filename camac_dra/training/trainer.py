@@ -64,17 +64,19 @@ class Trainer:
     observations, with a critic of the same class. The model is trained in place: afterwards it holds the
     trained weights, on its original device.
 
-    Training runs many environments in parallel, built from the configuration of ``env`` with its current
-    edges and mechanism. ``env`` itself is not stepped, but it adopts the agreement protocol used in training.
+    Normally, training runs many copies of ``env`` in parallel, and does not step ``env`` itself. The copies
+    are built from the configuration of ``env``, with its current graph edges and allocation mechanism. The
+    trainer also sets ``env`` to use the same agreement protocol as the copies.
 
-    If ``env`` has behaviour that its configuration does not capture, such as the ``step`` of a subclass or a
-    wrapper, training and evaluation run on ``env`` itself. This is slower, uses no workers, and ends its
-    current episode. If that ``step`` changes the rewards, agents learn from the changed rewards.
+    If ``env`` has custom behaviour that cannot be rebuilt from its configuration, such as an overridden or
+    wrapped ``step``, training and evaluation run directly on ``env``. Running directly is slower, uses no
+    workers, and ends the episode that ``env`` is in. If a custom ``step`` changes the rewards, agents learn
+    from the changed rewards.
 
-    The configuration controls training, but the model overrides its settings for the network, observation
-    scaling and multiple policies. With ``early_stopping``, the model is evaluated every
-    ``evaluation_interval`` iterations, and training stops after ``early_stopping_patience`` episodes without
-    improvement. ``time_limit`` applies to each call of `train`.
+    The network architecture and the observation scaling come from the model, and all agents share one policy.
+    All other training settings come from the configuration. With ``early_stopping``, the model is evaluated
+    every ``evaluation_interval`` iterations, and training stops after ``early_stopping_patience`` episodes
+    without improvement. ``time_limit`` applies separately to each call of `train`.
 
     Attributes:
         env: the environment passed in.
@@ -157,9 +159,12 @@ class Trainer:
     def train(self, num_episodes: int, num_steps: int | None = None) -> Series:
         """Train for ``num_episodes`` episodes, and return this call's per-episode metrics by name.
 
-        Episodes run in parallel, in equal rounds of at most ``training.num_envs`` per sampling process. If
-        they do not divide evenly, the last round runs a few extra. Schedules span this call. Each call starts
-        new episodes, but the optimiser state and a `DQNAgent`'s replay buffer carry over.
+        Episodes run in parallel, in batches of equal size. A batch has at most ``training.num_envs`` episodes
+        per sampling process. If ``num_episodes`` is not a multiple of the batch size, a few extra episodes
+        are run to fill the last batch.
+
+        Each call starts new episodes, and runs the hyperparameter schedules from start to finish. The
+        optimiser state and a `DQNAgent`'s replay buffer carry over between calls.
 
         Args:
             num_episodes: the number of episodes.
@@ -192,7 +197,7 @@ class Trainer:
             self._close()
 
     def _episodes_per_round(self, num_episodes: int, length: int) -> int:
-        """Return the number of episodes per round, chosen to split ``num_episodes`` into equal rounds."""
+        """Return the number of episodes per batch, chosen to split ``num_episodes`` into equal batches."""
         limit = sampled(self.config)[0] * max(1, self.config.training.num_workers)
         if self._sequential:  # a round is one iteration, with about as many steps as a vectorised one
             config = self.config.with_value("environment.max_episode_length", length)
@@ -214,9 +219,11 @@ class Trainer:
     def train_episode(self) -> dict[str, float]:
         """Train on one episode, and return its reward, loss and metrics by name.
 
-        Schedules span ``training.num_episodes`` episodes, counting those already run. The environments and
-        workers are reused by the next call, until `train` is called, a checkpoint is saved or loaded, or the
-        trainer is garbage-collected.
+        Hyperparameter schedules run over a total of ``training.num_episodes`` episodes, including the
+        episodes that this trainer has already run.
+
+        Consecutive calls reuse the same environments and workers. These are shut down when `train` is called,
+        when a checkpoint is saved or loaded, or when the trainer is garbage-collected.
         """
         total = self.config.training.num_episodes
         length = self.config.environment.max_episode_length
@@ -228,7 +235,7 @@ class Trainer:
     def _train(self, num_episodes: int, length: int, round_size: int, total: int, env_steps: int) -> Series:
         """Train on episodes of ``length`` steps.
 
-        Schedules span ``total`` episodes, and continue from step ``env_steps``.
+        Hyperparameter schedules run over ``total`` episodes in all, and resume at step ``env_steps``.
         """
         algorithm = self._algorithm or self._make_algorithm(length, round_size, total)
         algorithm.counters.env_steps = env_steps
@@ -251,7 +258,7 @@ class Trainer:
         return results
 
     def _make_algorithm(self, length: int, round_size: int, total: int) -> ArrayAlgorithm:
-        """Return an algorithm that runs rounds of ``round_size`` episodes. It is kept until `_close`."""
+        """Create an algorithm that runs ``round_size`` episodes per batch, and cache it until `_close`."""
         self._check_scalers_unchanged()
         training = self.config.training
         seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)
@@ -319,9 +326,9 @@ class Trainer:
     def evaluate(self, num_episodes: int, *, action_mode: str = MOST_LIKELY) -> dict[str, float]:
         """Run held-out episodes, and return their mean metrics.
 
-        These are the first ``num_episodes`` episodes of ``training.evaluation_seed`` on the held-out days or
-        traces, so they are the same for every call and every model. Agents take their most likely actions, as
-        an `Agent` with this model does, unless ``action_mode`` is ``sampled``.
+        The episodes are generated from the held-out data with ``training.evaluation_seed``, so they are the
+        same for every call and every model. By default, agents take their most likely actions, just as an
+        `Agent` does. With ``action_mode="sampled"``, agents sample their actions instead.
 
         Returns:
             ``avg_reward`` and ``std_reward`` of the episode returns before credit assignment, summed over
@@ -349,7 +356,11 @@ class Trainer:
         return metrics
 
     def score(self) -> float:
-        """Return the validation score used for ``early_stopping``: the higher score of the action modes."""
+        """Return the validation score used for ``early_stopping``.
+
+        The model is scored with its most likely actions and, if supported, with sampled actions. The higher
+        score is returned.
+        """
         self._check_scalers_unchanged()
         self._sync_environment()
         modes = self._policy_for(MOST_LIKELY).action_modes
@@ -368,7 +379,10 @@ class Trainer:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
 
     def _check_scalers_unchanged(self) -> None:
-        """Raise `ModelError` if loading weights has replaced the model's scalers since it was passed in."""
+        """Raise `ModelError` if the model's scalers were replaced after this trainer was created.
+
+        Loading weights into the model can replace its observation scaler and return scaler.
+        """
         model = self.model
         networks = self._policy.actors[0]
         scalers: tuple[Any, ...] = (networks.observation_scaler, getattr(networks, "return_scaler", None))
@@ -415,7 +429,7 @@ class Trainer:
             )
 
     def load_checkpoint(self, path: StrPath) -> None:
-        """Resume from a checkpoint that an equivalent trainer wrote with `save_checkpoint`.
+        """Resume from a checkpoint that `save_checkpoint` wrote for the same kind of model and environment.
 
         This trainer keeps its own configuration. No code from the checkpoint is executed.
 

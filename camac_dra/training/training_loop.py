@@ -52,13 +52,16 @@ class Status(Enum):
 
 
 class TrainingLoop:
-    """The loop behind `Experiment` and `Trainer`: `train` iterates and evaluates; `run` also writes files.
+    """The training loop used by `Experiment` and `Trainer`.
+
+    `train` runs iterations and evaluations. `run` does the same, and also writes the run's files.
 
     Attributes:
         history: the metrics recorded so far.
         signal_number: the signal that ended ``run``, if any.
-        measure: if set, evaluates the policy instead of `validate`; its result must include a ``score``.
-        on_iteration, on_evaluation: called with each iteration's row and each evaluation, once recorded.
+        measure: an optional evaluation function that replaces `validate`. Its result must include ``score``.
+        on_iteration: called with each iteration's metrics, after they have been recorded.
+        on_evaluation: called with each evaluation's result, after it has been recorded.
     """
 
     def __init__(
@@ -223,7 +226,7 @@ class TrainingLoop:
         return None
 
     def _episodes_since_best(self) -> int:
-        """Return the training episodes between the best evaluation and the latest one."""
+        """Return the number of training episodes between the best evaluation and the latest evaluation."""
         evaluations = self.history.evaluations
         if not evaluations:
             return 0
@@ -265,7 +268,10 @@ class TrainingLoop:
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
 
     def _preview(self, steps_before: int) -> dict[str, float]:
-        """Return the overview scalars if they are due, without changing the history or the random state."""
+        """Run an extra evaluation for the TensorBoard overview if one is due, and return its scalars.
+
+        The training history and the global random generators are left unchanged.
+        """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
         if not due or self.measure is not None:
@@ -278,7 +284,11 @@ class TrainingLoop:
         return scalars
 
     def _record_breakdown(self, result: dict[str, Any]) -> Row:
-        """Record per-policy and per-agent metrics (only if there are several), and return them as scalars."""
+        """Record per-policy and per-agent metrics, and return them as TensorBoard scalars.
+
+        Per-policy metrics are skipped if there is only one policy, and per-agent metrics are skipped if there
+        is only one agent.
+        """
         team = self.algorithm.team
         curves = Row()
         if len(team.policies) > 1:
@@ -292,7 +302,7 @@ class TrainingLoop:
         return curves
 
     def _try_evaluate(self) -> bool:
-        """Evaluate on held-out episodes; return False if a signal interrupted it."""
+        """Evaluate the policy on the validation episodes; return False if interrupted by a signal."""
         try:
             custom = self.measure
             policy = self.algorithm.joint_policy

@@ -42,9 +42,9 @@ class ReplayNetworks(Actor, Generic[ValueT]):
     """An `Actor` with an online value network and its target network.
 
     Attributes:
-        valued: the online network, under the name that it has in weight files. Read it as `online`.
+        valued: the online network. Weight files use this name; code should use the `online` property.
         target: the target network, which lags behind the online network.
-        return_scaler: converts the outputs of both networks to returns; None if they are not normalised.
+        return_scaler: converts the outputs of both networks to returns; None if returns are not normalised.
     """
 
     valued: ValueT
@@ -63,9 +63,10 @@ NetworksT = TypeVar("NetworksT", bound=ReplayNetworks[Any])
 class ReplayLearner(Learner[NetworksT]):
     """Stores sampled transitions in replay buffers, and trains on random minibatches from them.
 
-    Each policy has its own buffer in ``buffers``, holding its agents' active rows. An iteration runs enough
-    updates to train on every row ``num_epochs`` times on average, and always at least one. The target
-    networks move towards the online networks every ``target_update_freq`` updates.
+    Each policy has its own buffer in ``buffers``. A buffer has one row for each step in which one of the
+    policy's agents acted. An iteration runs enough updates to train on every row ``num_epochs`` times on
+    average, and always runs at least one update. The target networks move towards the online networks every
+    ``target_update_freq`` updates.
     """
 
     def __init__(
@@ -89,7 +90,10 @@ class ReplayLearner(Learner[NetworksT]):
     @staticmethod
     @abstractmethod
     def value_layers(network: Any) -> list[list[nn.Linear]]:
-        """Return a network's output layers, grouped by the predicted value that each group sums to."""
+        """Return a network's output layers, in one group for each value that the network predicts.
+
+        The outputs of a group's layers are summed to give the predicted value.
+        """
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Add the fragments to the replay buffers, and train on samples from the buffers."""
@@ -132,7 +136,10 @@ class ReplayLearner(Learner[NetworksT]):
         return num_envs, steps
 
     def _updates_due(self, rows: int) -> int:
-        """Return the number of updates to run for ``rows`` new rows, carrying any fraction over."""
+        """Return the number of updates to run after adding ``rows`` transitions to the buffers.
+
+        A fractional update is carried over to the next call.
+        """
         if not any(map(len, self.buffers.values())):
             return 0
         self._update_debt += rows * self.num_epochs / (self.config.training.batch_size * len(self.buffers))
@@ -184,7 +191,7 @@ class ReplayLearner(Learner[NetworksT]):
         return {**super().get_state(), "updates": self.updates, "owed": self._update_debt}
 
     def set_state(self, state: dict[str, Any], env_steps: int) -> None:
-        """Restore a state from `get_state` exactly, and set the schedules to ``env_steps``."""
+        """Restore a state from `get_state`, and set the hyperparameter schedules to step ``env_steps``."""
         super().set_state(state, env_steps)
         self.updates = int(state["updates"])
         self._update_debt = float(state["owed"])
@@ -196,7 +203,11 @@ class ReplayLearner(Learner[NetworksT]):
         return {name: buffer.get_state() for name, buffer in self.buffers.items()}
 
     def set_memory(self, memory: dict[str, Any] | None) -> None:
-        """Restore the replay buffers from `get_memory`. Raises ``CheckpointError`` if they do not fit."""
+        """Restore the replay buffers from the result of `get_memory`.
+
+        Raises:
+            CheckpointError: a saved buffer is incompatible with this learner's buffer.
+        """
         for name, buffer in self.buffers.items():
             buffer.clear()
             if memory is None:
@@ -228,10 +239,10 @@ def _check_finite(fragment: Fragment, agents: slice | np.ndarray) -> None:
 
 
 def n_step_transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, gamma: float) -> Transitions:
-    """Return the active rows of ``agents`` as ``n``-step transitions (Sutton 1988).
+    """Return an ``n``-step transition (Sutton 1988) for each step in which one of ``agents`` acted.
 
-    A transition that reaches the end of the episode or fragment is shorter, and bootstraps from there.
-    Inactive steps are skipped, with no extra discounting.
+    If the episode or fragment ends within ``n`` steps, the transition stops at that point and bootstraps from
+    its last observation. Steps in which the agent is inactive are skipped, and add no discounting.
     """
     observations = fragment.observations[:, :, agents]  # (T + 1, B, m, *shape)
     shape = observations.shape[3:]
@@ -269,10 +280,14 @@ def n_step_transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, g
 
 
 def _successors(fragment: Fragment, agents: slice | np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return two indices for each row (T * B * m,): its next observation and its next active row.
+    """Return the indices of each row's next observation and of its next active row.
 
-    Observations are indexed by time, environment and agent, followed by the episodes' final observations. The
-    next active row is -1 at the end of an episode or of the fragment.
+    A row is one step of one agent in one environment. Both arrays have shape (T * B * m,), for T steps, B
+    environments and m agents.
+
+    The first array indexes the fragment's flattened observations, with the episodes' final observations
+    appended. The second array indexes the next row in which the same agent acts, and is -1 if the episode or
+    the fragment ends first.
     """
     active = fragment.active[:, :, agents]  # (T, B, m)
     terminated = fragment.terminated[:, :, agents]  # (T, B, m)

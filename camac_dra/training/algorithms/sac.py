@@ -48,7 +48,7 @@ class SACNetworks(ReplayNetworks[TwinCritics]):
     head: SquashedGaussianHead
 
     def __init__(self, actor: Actor, model: ModelConfig, normalize: bool, generator: torch.Generator) -> None:
-        """Add critics and a temperature to an actor. With ``normalize``, the values are normalised."""
+        """Add critics and a temperature to an actor. With ``normalize``, critic outputs are normalised."""
         super().__init__(actor.head, actor.input_shape, actor.torso, actor.output, actor.observation_scaler)
         inputs = self.input_shape[0] + self.head.action_shape[0]
         self.valued, self.target = (TwinCritics(inputs, model, generator) for _ in range(2))
@@ -77,7 +77,10 @@ class SAC(ReplayLearner[SACNetworks]):
         return SACNetworks(actor, self.config.model, self.config.training.normalize_returns, generator)
 
     def parts(self, policy: SACNetworks) -> Sequence[nn.Module | nn.Parameter]:
-        """Return the separately clipped parts, so that one steep loss does not shrink the other updates."""
+        """Return the parts of the networks whose gradients are clipped separately.
+
+        Separate clipping keeps a large gradient in one part from shrinking the updates of the other parts.
+        """
         acting = nn.Sequential(policy.torso, policy.output)  # type: ignore[arg-type]
         return policy.log_temperature, acting, policy.online.first, policy.online.second
 

@@ -1,4 +1,7 @@
-"""Trains agents that bid by slack (the time left until a deadline), by fitting waiting costs in hindsight.
+"""Trains agents whose bids depend on slack, which is the time left until a deadline.
+
+Each network learns to predict the cost of postponing work (the waiting cost). The regression targets are
+computed in hindsight, from the prices in finished episodes.
 
 Axes: T steps, B parallel environments, N agents, R resources, C columns, Q sequences.
 """
@@ -25,7 +28,10 @@ _MAX_CLOCK_SHIFT = 2.0 * math.pi / 12.0  # two hours, as an angle
 
 
 class SlackMarket(Learner[Actor]):
-    """Approximate policy iteration on the waiting costs. Each epoch recomputes the hindsight targets."""
+    """Learns the cost of postponing work, by approximate policy iteration.
+
+    Each epoch recomputes the regression targets from the recorded episodes, using the current network.
+    """
 
     whole_episodes = True
     on_gpu = False
@@ -43,7 +49,7 @@ class SlackMarket(Learner[Actor]):
         return config.training.num_envs or default, problem.max_episode_length
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Fit every policy to the episodes that its agents finished."""
+        """Train each policy on its agents' observations from the completed episodes."""
         finished = [fragment for fragment in fragments if fragment.done[-1].all()]
         sequences = {name: self._sequences(name, finished) for name in self.policies if finished}
         if self.env_steps == 0:
@@ -58,7 +64,10 @@ class SlackMarket(Learner[Actor]):
         return error.mean(), {"waiting_cost": batch["targets"].mean()}
 
     def _sequences(self, name: str, fragments: list[Fragment]) -> torch.Tensor:
-        """Return a policy's observed columns (Q, T + 1, C), one sequence per episode, agent and resource."""
+        """Return the features that a policy's agents observed, as sequences (Q, T + 1, C).
+
+        There is one sequence for each combination of episode, agent and resource.
+        """
         network: SlackNetwork = self.policies[name].torso
         parts = []
         for fragment in fragments:
@@ -83,7 +92,7 @@ class SlackMarket(Learner[Actor]):
                 yield minibatch
 
     def _compute_targets(self, name: str, observed: torch.Tensor) -> Batch:
-        """Return columns and targets from a random subset of the sequences (Q, T + 1, C)."""
+        """Return network inputs and regression targets for a random subset of ``observed`` (Q, T + 1, C)."""
         count = max(1, _MAX_ROWS // observed.shape[1])
         chosen = torch.randperm(len(observed), generator=self.generator)[:count]
         history = ObservationHistory.of(observed[None, chosen])

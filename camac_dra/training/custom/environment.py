@@ -27,7 +27,7 @@ from camac_dra.utils.time_limit import check_time_left
 
 
 class SequentialAlgorithm(ArrayAlgorithm):
-    """Trains on one round of complete episodes of the user's environment per iteration."""
+    """Trains directly on the user's environment, running a batch of complete episodes per iteration."""
 
     def __init__(self, config: Config, env: Environment, learner: Learner) -> None:
         """``config`` must specify one environment, no workers, and fragments of complete episodes."""
@@ -48,11 +48,11 @@ class SequentialAlgorithm(ArrayAlgorithm):
 
 
 class _TrainingCredit:
-    """Computes credit-assigned rewards for training, while the user's ``step`` sees the ordinary rewards.
+    """Applies credit assignment to the training rewards, while the user's ``step`` sees the raw rewards.
 
-    Agents learn from the credit-assigned rewards as long as ``step`` passes the rewards through unchanged,
-    so a subclass that only logs learns the same as its parent. Once ``step`` changes a reward, agents learn
-    from the rewards of ``step`` instead.
+    As long as ``step`` returns the raw rewards unchanged, agents learn from the credit-assigned rewards. An
+    environment subclass that only adds logging therefore gives the same training results as its base class.
+    Once ``step`` has changed a reward, agents learn from the rewards that ``step`` returns.
     """
 
     def __init__(self, core: VectorEnvironment, deferral_price: float | None) -> None:

@@ -1,4 +1,4 @@
-"""Adapts a user's model for `Trainer`: describes it in a configuration, and wraps it for training."""
+"""Builds the configuration and the trainable networks that `Trainer` needs for a user's model."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
 
 
 def sync_config(config: Config, env: Environment) -> Config:
-    """Return the configuration, updated with the current mechanism and graph edges of ``env``."""
+    """Return the configuration, updated with the current allocation mechanism and graph edges of ``env``."""
     mechanism = env.core.config.mechanism
     if mechanism != config.environment.mechanism:
         config = config.with_value("environment.mechanism", mechanism)
@@ -111,7 +111,10 @@ def sync_config(config: Config, env: Environment) -> Config:
 
 
 def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, float]:
-    """Return the setting for a `DQNAgent`'s learning rate, unless the configuration overrides that rate."""
+    """Return a `DQNAgent`'s own learning rate as a setting, ``{"learning_rate": rate}``.
+
+    Return an empty dict if the model has no custom rate, or if the configuration overrides the model's rate.
+    """
     default: float = ModelConfig().learning_rate
     rate = getattr(model, "learning_rate", default)
     if rate == default or not isinstance(model, DQNAgent):
@@ -156,8 +159,8 @@ def _check_same_environment(
 def wrap_model(model: BaseModel, team: PolicyMapping, seed: int) -> Actor:
     """Return trainable networks that share the model's parameters, so the model is trained in place.
 
-    A `DQNAgent` or `PolicyNetwork` already has every network needed. Any other model receives unscaled
-    observations, and gets a critic that is initialised as a copy of it.
+    A `DQNAgent` or `PolicyNetwork` already contains all the networks that training needs. For any other
+    model, a critic is created from a copy of the model, and observations are not scaled.
 
     Raises:
         ModelError: the model's sizes do not match the environment, or it does not score actions.
@@ -182,10 +185,11 @@ def wrap_model(model: BaseModel, team: PolicyMapping, seed: int) -> Actor:
 
 
 def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learner) -> Checkpoint:
-    """Convert a `Trainer` checkpoint to the layout of the learner's networks.
+    """Convert an old `Trainer` checkpoint to the layout of the learner's networks.
 
-    In checkpoints up to version 3, a `PolicyNetwork` was trained without its subclass's ``forward``. Their
-    weights are loaded into the model, but their optimiser state is not, because the gradients differ.
+    Checkpoints up to version 3 were trained without calling the custom ``forward`` of a `PolicyNetwork`
+    subclass. The weights of such a checkpoint are loaded into the model. Its optimiser state is discarded,
+    because the custom ``forward`` gives different gradients.
     """
     networks = learner.policies[SHARED]
     if not isinstance(networks, _ThroughForward) or "output.weight" not in checkpoint.weights[SHARED]:
@@ -209,7 +213,7 @@ class _ThroughForward(ActorCritic):
         self.output = None
 
     def scaled(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the observations as rows without scaling, which the model does itself."""
+        """Reshape the observations into rows. They stay unscaled, because the model scales its own inputs."""
         return observations.reshape(-1, *self.input_shape)
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:

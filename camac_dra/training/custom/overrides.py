@@ -64,7 +64,10 @@ def check_environment(env: Any) -> None:
 
 
 def find_environment_change(env: Environment) -> str | None:
-    """Return the name of a customisation of ``env`` that its configuration cannot reproduce, or None."""
+    """Return the name of a customised part of ``env``, such as ``step``, or None if there is none.
+
+    A part counts as customised if rebuilding ``env`` from its configuration would not reproduce that part.
+    """
     inner = getattr(env.step, "__self__", env)  # unwraps a wrapper that only forwards step
     for name, function in _EPISODE_METHODS.items():
         if _function(env if name in ("step", "reset") else inner, name) is not function:
@@ -76,7 +79,10 @@ def find_environment_change(env: Environment) -> str | None:
 
 
 def find_core_change(core: VectorEnvironment) -> str | None:
-    """Return the name of a vector environment's customisation that its config cannot reproduce, or None."""
+    """Return the name of a customised part of a vector environment, or None if there is none.
+
+    A part counts as customised if rebuilding ``core`` from its configuration would not reproduce that part.
+    """
     config = core.config
     configured = Constraints.from_config(config)
     limits = ("capacity", "agent_limit", "access")
@@ -104,7 +110,7 @@ def _is_plain(instance: Any, kind: Any) -> bool:
 
 
 def warn_of_unused_changes(env: Environment) -> None:
-    """Warn about changes to an environment that affect neither its ``step`` nor training."""
+    """Warn about user changes to ``env`` that have no effect, such as edits to ``env.config``."""
     if not isinstance(env, Environment):
         return
     name = type(env).__name__

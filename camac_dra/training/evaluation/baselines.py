@@ -25,10 +25,13 @@ class BaselineResults:
 
 
 def run_baselines(config: Config, names: Sequence[str]) -> BaselineResults:
-    """Tune the named heuristics on training data, run them on the held-out episodes, and solve the optimum.
+    """Evaluate the named heuristics and compute the optimum, on the held-out episodes.
 
-    ``config`` is the full configuration. The optimum gets at most half of ``evaluation_time_limit``, and the
-    heuristics get the rest, in order. On a price trace, `at_once_rule` always runs first, even if not named.
+    The heuristics are tuned on the training data. ``config`` is the full configuration.
+
+    Computing the optimum may take up to half of ``evaluation_time_limit``. The heuristics then run one after
+    another in the remaining time. If the problem has a price trace, the heuristic from `at_once_rule` runs
+    before everything else, even if it is not in ``names``.
     """
     held_out = config.held_out()
     training = config.training

@@ -65,7 +65,10 @@ class Comparison(ComparisonResult):
     action_mode: str | None = None  # of the trained agents
 
     def evaluation(self) -> dict[str, Any]:
-        """Return the ``evaluation`` section of ``metrics.json``, including the share of the optimum."""
+        """Return the ``evaluation`` section of ``metrics.json``.
+
+        The section includes the evaluated policy's result as a fraction of the optimum.
+        """
         first = next(iter(self.rows.values()))
         return {
             **{name: first.measures[name] for name in ("avg_reward", "std_reward", "success_rate")},
@@ -90,7 +93,7 @@ class Comparison(ComparisonResult):
         }
 
     def table(self) -> Table:
-        """Return the comparison as a terminal table; on a price trace, the table of savings."""
+        """Return the comparison as a terminal table. For a problem with a price trace, it shows savings."""
         if self.savings is not None:
             unknown = [] if self.reference.optimum is not None else [_describe_optimum(self.reference)]
             return savings_table(self.savings, self.run, self.seed, [*unknown, *remarks(self)])
@@ -131,10 +134,12 @@ def compare(
 
     Args:
         policies: the policies to compare; at least one.
-        config: the ``environment`` section, or a full configuration, whose ``coordination`` then applies too.
+        config: the ``environment`` section, or a full configuration. With a full configuration, the
+            ``coordination`` section also applies.
         num_episodes: episodes per policy.
         seed: random seed of the episodes.
-        reference: the result of `reference_points` for the same three arguments; computed if None.
+        reference: the result of `reference_points` for the same ``config``, ``num_episodes`` and ``seed``.
+            If None, it is computed here.
 
     Raises:
         ConfigurationError: there are no policies, a setting is invalid, or ``num_episodes`` is below 1.
@@ -162,13 +167,19 @@ def evaluate_against_baselines(
     """Evaluate a policy and its baselines on the configuration's held-out episodes.
 
     On the allocation problem, the baselines are the ``heuristics`` and the optimum. In a third-party
-    environment, they are random actions and ``environment.baselines``. The optimum gets at most half of
-    ``evaluation_time_limit`` and the heuristics get the rest, in order; any that time out are omitted.
-    ``run`` is the run directory to show in suggested commands.
+    environment, the baselines are random actions and ``environment.baselines``.
 
-    Agents that can learn online are also evaluated while learning, before the baselines and within the same
-    time limit. ``learning`` replaces the policy for that row. ``baselines``, precomputed by `run_baselines`,
-    replaces the ``heuristics``.
+    If the agents support online learning, they are evaluated a second time with learning enabled. That
+    evaluation, the optimum and the heuristics run in this order, and share ``evaluation_time_limit``. The
+    optimum may use at most half of the limit. A heuristic that runs out of time is left out of the results.
+
+    Args:
+        policy: the policy to evaluate.
+        config: the full configuration.
+        heuristics: the names of the heuristics to run, in order.
+        run: the run directory to show in suggested commands.
+        learning: the policy for the online-learning evaluation. By default, it is built from ``policy``.
+        baselines: precomputed results from `run_baselines`. If given, ``heuristics`` is ignored.
 
     Raises:
         ConfigurationError: the episodes need more memory or time than is available.
@@ -210,9 +221,11 @@ def evaluate_against_baselines(
 def select_heuristics(config: Config, names: str | None = None) -> list[str]:
     """Resolve the ``--heuristics`` option to a list of heuristic names.
 
-    ``names`` is a comma-separated list, ``none`` or ``all``. ``all`` and the default select every heuristic
-    that supports the held-out problem; a third-party environment has none. On a price trace, the default
-    omits the general heuristics, which ignore the price.
+    ``names`` is a comma-separated list, ``"none"`` or ``"all"``. The value ``"all"`` selects every heuristic
+    that supports the held-out problem. No heuristic supports a third-party environment.
+
+    Omitting ``names`` is the same as ``"all"``, except for a problem with a price trace. For such a problem,
+    the default leaves out the general-purpose heuristics, because they ignore the price.
 
     Raises:
         ConfigurationError: a named heuristic is unknown or does not support the problem.
@@ -240,7 +253,10 @@ def select_heuristics(config: Config, names: str | None = None) -> list[str]:
 def evaluate_and_score(
     policy: RequestPolicy, config: Config, num_episodes: int, seed: int
 ) -> tuple[dict[str, float], float]:
-    """Return a policy's mean metrics in any environment, and the metric that training maximises."""
+    """Evaluate a policy in a built-in or third-party environment, and return its mean metrics and score.
+
+    The score is the value of the metric that training maximises.
+    """
     if config.environment.factory is None:
         metrics = evaluate(policy, config, num_episodes, seed).means()
         return metrics, metrics[objective(config)]
@@ -252,19 +268,22 @@ def evaluate_and_score(
 def held_out_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
     """Return the validation metrics: ``avg_reward``, ``std_reward``, ``score`` and the mean of each metric.
 
-    The score selects the best checkpoint, and the maximum of many scores on one set of episodes is biased
-    upward. Validation therefore uses its own seed and the training days or traces, and leaves the held-out
-    data to the final comparison.
+    Validation uses the training data with a separate seed, so that the held-out data is reserved for the
+    final comparison. The two must be separate because the checkpoint with the highest validation score is
+    selected, which makes that score an overestimate.
     """
     metrics, score = evaluate_and_score(policy, config, validation_episodes(config), selection_seed(config))
     return {**metrics, "score": score}
 
 
 def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
-    """Validate in each action mode, and return the better mode's metrics and name, and every mode's score.
+    """Validate the policy in each action mode: with its most likely actions, and with sampled actions.
 
-    Agents that must break a symmetry, such as identical senders on one channel, earn nothing with their most
-    likely actions; most others earn less with sampled ones. A tie goes to the most likely actions.
+    Return the metrics and name of the better mode, along with the score of each mode. If the scores are
+    equal, the mode with the most likely actions is chosen.
+
+    Sampling usually lowers the score. However, agents that must break a symmetry, such as identical senders
+    that share one channel, earn no reward unless they sample.
     """
     by_mode = {
         mode: held_out_measures(config, JointPolicy(policy.actors, policy.team, policy.config, mode))
@@ -276,7 +295,11 @@ def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
 
 
 def validation_episodes(config: Config) -> int:
-    """Return the number of training-length episodes needed to match the final comparison's step count."""
+    """Return the number of validation episodes.
+
+    Validation episodes may be shorter than those of the final comparison. In that case, their number is
+    increased so that validation runs as many steps in total as the final comparison does.
+    """
     length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
     return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
 
@@ -287,7 +310,10 @@ def selection_seed(config: Config) -> int:
 
 
 def objective(config: Config) -> str:
-    """Return the metric that training maximises: ``efficiency`` if that is the reward, else ``reward``."""
+    """Return the name of the metric that training maximises.
+
+    The name is ``"efficiency"`` with the built-in efficiency reward function, and ``"reward"`` otherwise.
+    """
     environment = config.environment
     rewards_efficiency = environment.reward_function == "efficiency" and environment.reward_fn is None
     return "efficiency" if rewards_efficiency else "reward"
@@ -337,7 +363,7 @@ def notes(comparison: Comparison) -> str:
 
 
 def remarks(comparison: Comparison) -> list[str]:
-    """Return notes on the action mode, and on baselines that use extra information or were omitted."""
+    """Return notes for the table: the action mode, baselines with extra information, and omitted rows."""
     extra_information = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
         *action_mode_notes(comparison.action_mode),
@@ -374,9 +400,10 @@ def _conclusion(comparison: Comparison) -> list[str]:
 
 
 def best_rule(comparison: Comparison) -> Row:
-    """Return the row of the best simple rule: one that needs no central planner or extra information.
+    """Return the row of the best simple rule.
 
-    Fall back to the best of the other rules, or to the first row if there are none.
+    A rule is simple if it needs neither a central planner nor extra information. If no rule is simple, return
+    the best of all the rules. If the comparison has no rules, return the evaluated policy's row.
     """
     first, *others = comparison.rows.values()
     rules = [row for row in others if row.name != LEARNING]

@@ -117,19 +117,19 @@ def evaluate(
     The reported reward is the sum of the agents' rewards before credit assignment.
 
     Args:
-        policy: the policy to evaluate. Its own agreement, if any, overrides the configured one.
-        config: the ``environment`` section, or a full configuration, whose ``coordination`` then applies
-            unless the policy is a central planner.
+        policy: the policy to evaluate. If it has its own agreement protocol, that protocol is used instead
+            of the configured one.
+        config: the ``environment`` section, or a full configuration. With a full configuration, the
+            ``coordination`` section also applies. A central planner ignores that section.
         num_episodes: the number of episodes, E.
         seed: random seed of the episodes and of sampled actions.
-        preference: objective weights for all episodes, if agents observe them (see
-            `VectorEnvironment.set_preference`); None lets the environment sample them. The episodes are the
-            same either way.
+        preference: the weights of the objectives, used in all episodes. If None, the environment samples the
+            weights. Passing weights does not otherwise change the episodes.
         watch: called after every step.
 
     Raises:
-        ConfigurationError: a setting is invalid, ``num_episodes`` is below 1, or a ``preference`` is given
-            that agents do not observe.
+        ConfigurationError: a setting is invalid, ``num_episodes`` is below 1, or ``preference`` is given
+            but the agents' observations do not include objective weights.
         OutOfTimeError: the active time limit is exceeded.
     """
     # Credit only redistributes, at up to N times the cost of a step.
@@ -176,8 +176,9 @@ def reference_points(
 ) -> Reference:
     """Return the clairvoyant optimum of the episodes that `evaluate` runs.
 
-    If the optimum cannot be computed, or not within the active time limit, the reference holds the reason
-    instead. Solving takes about 0.25 s per default episode, so the result is worth caching.
+    If the solver fails or runs out of time, the returned `Reference` has no optimum, and its
+    ``unknown_because`` gives the reason. Solving takes about 0.25 s per episode with the default settings, so
+    callers should cache the result.
     """
     section = environment_section(config)
     cells = num_episodes * section.max_episode_length * section.num_agents * section.num_resources
@@ -198,10 +199,12 @@ def reference_points(
 
 
 def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
-    """Aggregate one method's runs on the reference's episodes into a row.
+    """Aggregate the runs of one method into a row of the comparison table.
 
-    The interval is bootstrapped over runs, stratified by episode, or over episodes if there is only one run.
-    It excludes episodes whose optimum is close to zero or negative.
+    The runs must use the same episodes as ``reference``. The row includes a bootstrap confidence interval for
+    the fraction of the optimum achieved. With several runs, the bootstrap resamples the runs separately for
+    each episode. With a single run, it resamples the episodes. Episodes whose optimum is negative or close to
+    zero are excluded from the interval.
     """
     first = runs[0]
     means = [run.means() for run in runs]
@@ -230,7 +233,7 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
 def _select_agreement(
     policy: RequestPolicy, config: EnvironmentConfig | Config | Mapping[str, Any], section: EnvironmentConfig
 ) -> Agreement | None:
-    """Return the agreement that applies to a policy's agents, or None."""
+    """Return the agreement protocol that a policy's agents use, or None if they use no protocol."""
     if policy.agreement is not None:
         return policy.agreement
     if getattr(policy, "central", False):

@@ -52,7 +52,7 @@ class EpisodeReturns:
         return np.nansum(self.returns, axis=1)
 
     def by_kind(self) -> dict[str, float]:
-        """Return the mean return of each agent group. For example, ``adversary_0`` is in ``adversary``."""
+        """Return the mean return of each agent group, such as ``adversary`` for agent ``adversary_0``."""
         import pandas as pd  # slow to load, and training does not need it
 
         returns = pd.DataFrame(self.returns, columns=[group_of(agent_id) for agent_id in self.agent_ids])
@@ -70,9 +70,10 @@ class EpisodeReturns:
 
 
 def run_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int, seed: int) -> EpisodeReturns:
-    """Run E episodes with a trained policy in its ``action_mode``; ``seed`` also fixes sampled actions.
+    """Run a trained policy for ``num_episodes`` episodes, in the policy's ``action_mode``.
 
-    Episode i uses the i-th seed drawn from a generator seeded with ``seed``, as in `run_baseline`.
+    ``seed`` determines both the episodes and any sampled actions. Given the same ``seed``, `run_baseline`
+    runs the same episodes, because both functions draw the episode seeds in order from the same sequence.
 
     Raises:
         ConfigurationError: the environment cannot be created, or ``num_episodes`` is below 1.
@@ -128,7 +129,7 @@ def _run_episodes(
     step: Callable[[], StepResult],
     begin: Callable[[ForeignVectorEnvironment], None] | None = None,
 ) -> EpisodeReturns:
-    """Run E episodes in batches of B, then close the environment. Policies and baselines share this loop.
+    """Run episodes in batches of ``env.num_envs``, then close ``env``. Used for policies and baselines.
 
     ``step`` selects actions and advances all environments; ``begin`` is called at the start of each batch.
     """
@@ -286,9 +287,10 @@ def run_foreign_baselines(problem: EnvironmentConfig, episodes: int, seed: int) 
 
 
 def mean_interval(*runs: EpisodeReturns) -> Interval:
-    """Return the mean return per agent with its bootstrap interval.
+    """Return the mean return per agent with its bootstrap confidence interval.
 
-    The bootstrap is over runs, stratified by episode, or over episodes if there is only one run.
+    With several runs, the bootstrap resamples the runs separately for each episode. With a single run, it
+    resamples the episodes.
     """
     scores = np.stack([run.per_agent for run in runs])  # (M, E)
     rng = np.random.default_rng(_BOOTSTRAP_SEED)

@@ -1,7 +1,8 @@
-"""Step-by-step accounts of episodes on a price trace.
+"""Per-step cost accounting for episodes with a price trace.
 
-Work that joins the backlog is booked as if it ran at the episode's mean price, and refunded when it leaves.
-Postponing work therefore cannot make a policy or a week look better.
+When work enters the backlog, it is charged as if it had run at the episode's mean price. The charge is
+refunded when the work leaves the backlog. A policy therefore cannot appear cheaper just by pushing work past
+the end of an episode or of a reporting period.
 
 Axes: T steps, E episodes, N agents, R resources.
 """
@@ -53,7 +54,10 @@ class Bookkeeper:
         self._steps: list[tuple[np.ndarray, ...]] = []
 
     def add(self, price: np.ndarray, step: Mapping[str, np.ndarray]) -> None:
-        """Record one step at ``price`` (E or 1, 1, R); ``step`` has the arrays of `StepResult.info`."""
+        """Record one step.
+
+        ``price`` has shape (E, 1, R) or (1, 1, R). ``step`` contains the arrays of `StepResult.info`.
+        """
         amounts = (step[name].sum(axis=1) for name in ("grants", "served", "lost", "backlog"))
         backlog_value = (self._unit_value * step["backlog"]).sum(axis=(1, 2))
         self._steps.append((price[:, 0], step["values"].sum(axis=1), backlog_value, *amounts))

@@ -1,6 +1,7 @@
-"""The overview cards in TensorBoard: key validation curves, with the best rule as a reference line.
+"""The overview charts in TensorBoard: key validation curves, with the best heuristic as a reference line.
 
-The rule is logged as a separate run under the same tags, so TensorBoard draws both in the same card.
+The heuristic is logged as a separate run under the same tags as the training run, so TensorBoard draws both
+runs in the same chart.
 """
 
 from __future__ import annotations
@@ -34,10 +35,11 @@ def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
 
 
 def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:
-    """Return whether the curves need an extra point between scheduled evaluations.
+    """Return whether to run an extra evaluation, to add a point to the TensorBoard overview curves.
 
-    The iteration advanced from ``before`` to ``after`` out of ``total`` environment steps. The result does
-    not depend on wall-clock time, so a resumed run has the same points.
+    ``before`` and ``after`` are the environment step counts at the start and end of this iteration. ``total``
+    is the step count of the whole run. The decision does not depend on wall-clock time, so a resumed run gets
+    the same points as an uninterrupted run.
     """
     training = config.training
     interval = config.training.evaluation_interval

@@ -106,7 +106,8 @@ def build_comparison_page(
 ) -> Page:
     """Build the report page of a comparison, including one sample episode if the scenario has queues.
 
-    A comparison with savings already holds the data for its charts; otherwise the episode is run again.
+    For a problem with a price trace, the charts use data stored in ``comparison``. For other problems, the
+    sample episode is run again to collect the chart data.
 
     Args:
         config: the configuration used for the comparison.
@@ -176,7 +177,10 @@ def _savings_finding(
 def _episode_sections(
     config: Config, policy: RequestPolicy, comparison: Comparison
 ) -> tuple[list[PageSection], dict[str, str]]:
-    """Return the sections and CSV of one queueing episode, run with the policy and with the best rule."""
+    """Run one episode with the policy and with the best rule, and return report sections and CSV data.
+
+    Both results are empty for a scenario without queues.
+    """
     problem = config.environment.held_out()
     baseline = best_rule(comparison)
     cells = problem.max_episode_length * problem.num_agents * problem.num_resources

@@ -125,7 +125,10 @@ class Savings:
 
     @property
     def best_baseline(self) -> Saving | None:
-        """The rule or planner with the highest gain, other than the evaluated policy. The first wins ties."""
+        """The rule or planner with the highest gain, excluding the evaluated policy.
+
+        If several are tied, the one that comes first in ``rows`` is returned.
+        """
         excluded = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
         candidates = [row for row in self.rows.values() if row.name not in excluded]
         best = max((row.gain for row in candidates), default=0.0)

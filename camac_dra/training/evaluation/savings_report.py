@@ -59,7 +59,7 @@ def headline(savings: Savings) -> list[str]:
 
 
 def lead(savings: Savings) -> str:
-    """Return the report's opening paragraph: the conclusion, and the baseline that savings refer to."""
+    """Return the report's opening paragraph, which states the conclusion and names the baseline."""
     return f"{conclusion(savings)} The baseline is to run everything at once."
 
 
@@ -140,7 +140,11 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Page
 
 
 def _period_sections(savings: Savings) -> Iterator[PageSection]:
-    """Yield a section that plots per-period savings of the policy, the best rule and the frozen agents."""
+    """Yield a section that plots the savings in each period.
+
+    The chart shows the evaluated policy and the best rule. If the agents learn online, it also shows the same
+    agents with frozen weights.
+    """
     row = savings.subject
     best_rule = savings.best_baseline
     period = savings.period

@@ -67,7 +67,7 @@ def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
 
 
 def full_name(row: Saving) -> str:
-    """Return a policy's display label, together with its name in commands and JSON."""
+    """Return a policy's readable label, followed in parentheses by the name used in commands and JSON."""
     return row.name if row.label == row.name else f"{row.label} ({row.name})"
 
 
@@ -152,7 +152,10 @@ def conclusion(savings: Savings) -> str:
 
 
 def cautions(savings: Savings, run: str) -> list[str]:
-    """Return caveats about the agents' result, with the deploy command for any rule that does as well."""
+    """Return caveats about the agents' result.
+
+    If a rule matches or beats the agents, the last caveat gives the command that deploys the rule.
+    """
     row = savings.subject
     best_rule = savings.best_baseline
     messages = []

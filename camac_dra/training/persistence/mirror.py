@@ -1,7 +1,8 @@
 """Mirroring of a local run directory to a `Store`, so that the run survives the loss of its machine.
 
-The store has the same layout as the run directory. A checkpoint is complete once its manifest, which is
-written last, exists. Object stores have no locks, so the writer holds a lease: a file that it keeps updating.
+The store has the same layout as the run directory. A checkpoint's manifest is uploaded last, so a stored
+checkpoint is complete if it has a manifest. Object stores have no locks, so the writing process claims the
+run with a lease file, which it updates regularly.
 """
 
 from __future__ import annotations
@@ -86,7 +87,10 @@ def fetch(url: str, folder: Path) -> None:
 
 
 def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
-    """Upload the remaining changes. Wait even for a slow store, since the folder may not outlive the job."""
+    """Upload the remaining changes.
+
+    This waits even if the store is slow, because the local folder may be deleted when the job ends.
+    """
     local_note = f"the run is in {folder.absolute()}"
     pushed = _in_thread(lambda: mirror.push(last=True))
     if not wait([pushed], ANSWER_SECONDS).done:
@@ -134,7 +138,7 @@ class _Lease:
         self._store.write(LEASE, self._owner + str(time.time()).encode())
 
     def check(self) -> None:
-        """Raise `CheckpointError` if another process has taken over, which can happen after an outage."""
+        """Raise `CheckpointError` if another process has taken the lease, as can happen after an outage."""
         lease = self._store.read(LEASE)
         if lease is not None and not lease.startswith(self._owner):
             raise CheckpointError(
@@ -187,7 +191,11 @@ class _Mirror:
                 store.delete(partial)
 
     def _continues_store(self) -> bool:
-        """Return whether the local folder is new, or already includes every session of the stored run."""
+        """Return whether the local folder is new, or is a continuation of the stored run.
+
+        The folder is a continuation if its ``provenance.json`` records every start and resume of the stored
+        run.
+        """
         if not (self._folder / PROVENANCE).exists():
             return True
         stored = parse_sessions(self._store.read(PROVENANCE) or b"")
@@ -228,7 +236,10 @@ class _Mirror:
                 self._upload({RESULT: now[RESULT]})
 
     def _upload(self, stamps: dict[str, tuple[int, int]]) -> bool:
-        """Upload a file or a checkpoint, its manifest last; return False if it no longer exists."""
+        """Upload one file, or all files of one checkpoint with the manifest last.
+
+        Return False, without uploading anything, if one of the local files no longer exists.
+        """
         try:  # read everything first: on a slow link, training may prune a checkpoint during its upload
             contents = {name: (self._folder / name).read_bytes() for name in stamps}
         except FileNotFoundError:
@@ -253,7 +264,10 @@ def _complete_files(names: list[str]) -> list[str]:
 
 
 def _download(store: Store, folder: Path, names: list[str]) -> list[str]:
-    """Download files, each checkpoint atomically, and return the names of those that were downloaded."""
+    """Download the named files, and return the names of the files that were downloaded.
+
+    Each checkpoint is downloaded completely or not at all.
+    """
     fetched: list[str] = []
     for checkpoint in sorted(set(map(_checkpoint_of, names))):
         expected = [name for name in names if _checkpoint_of(name) == checkpoint]
@@ -302,9 +316,10 @@ def _checkpoint_of(name: str) -> str:
 
 @contextmanager
 def _run_periodically(seconds: float, work: Callable[[], None], label: str) -> Iterator[None]:
-    """Call ``work`` in a thread every ``seconds`` while the block runs; warn once per series of failures.
+    """Call ``work`` at intervals of ``seconds`` in a background thread, while the ``with`` block runs.
 
-    Exiting the block does not wait for a call in progress.
+    If several calls in a row fail, only the first failure logs a warning. Exiting the block does not wait for
+    a call in progress.
     """
     stopped = threading.Event()
 

@@ -48,8 +48,8 @@ class CheckpointStore:
     def save(self, checkpoint: Checkpoint) -> Path:
         """Write a checkpoint, prune old ones, and return its folder.
 
-        An existing checkpoint of the same iteration holds the same state, so it is replaced only to add a
-        score.
+        If a checkpoint already exists for this iteration, it contains the same training state. It is
+        therefore overwritten only if it has no score and the new checkpoint has one.
 
         Raises:
             OutputError: the checkpoint cannot be written; existing checkpoints are preserved.
@@ -115,7 +115,10 @@ class RunDirectory:
     """A run's folder, locked until ``close``."""
 
     def __init__(self, path: Path, keep_checkpoints: int = 1, created: Sequence[Path] = ()) -> None:
-        """Lock the folder. ``created`` lists the parent folders created for it, innermost first."""
+        """Lock the run's folder.
+
+        ``created`` lists the parent folders that were newly created for this run, innermost first.
+        """
         self.path = path
         self._created = created
         self.checkpoints = CheckpointStore(path / FOLDER, keep_checkpoints)
@@ -167,7 +170,7 @@ class RunDirectory:
         FileHandler.save(metrics, self.path / METRICS)
 
     def add_provenance(self, record: dict[str, Any]) -> None:
-        """Append a session's record to ``provenance.json``."""
+        """Append a record to ``provenance.json``, which has one record per start or resume of the run."""
         path = self.path / PROVENANCE
         sessions = parse_sessions(path.read_bytes() if path.exists() else b"")
         FileHandler.save({"sessions": [*sessions, record]}, path)
@@ -186,7 +189,10 @@ class RunDirectory:
 
 
 def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
-    """Parse the session records of a ``provenance.json``; return an empty list if it is damaged."""
+    """Return the records in a ``provenance.json``, one per start or resume of the run.
+
+    Return an empty list if the file is damaged.
+    """
     try:
         return [*json.loads(provenance)["sessions"]]
     except (ValueError, KeyError, TypeError):
@@ -194,7 +200,7 @@ def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
 
 
 def has_only_startup_files(names: Iterable[str]) -> bool:
-    """Return whether ``names`` (relative paths) has only files written before a run's first checkpoint."""
+    """Return whether all the relative paths are files that a run writes before its first checkpoint."""
     return all(name in (CONFIG, PROVENANCE, METRICS) or name.startswith("events.out.") for name in names)
 
 
@@ -216,7 +222,10 @@ def _remove_empty(folders: Sequence[Path]) -> None:
 
 
 def find_run_directory(path: StrPath) -> Path | None:
-    """Return the run directory for the path of a run or of one of its checkpoints, or None."""
+    """Return the run directory, given its own path or the path of one of its checkpoints.
+
+    Return None if ``path`` is neither.
+    """
     candidate = Path(path)
     store = Path(path).resolve().parent
     folders = [candidate, store.parent] if store.name == FOLDER else [candidate]

@@ -59,13 +59,16 @@ class StoredRun:
 
 @contextmanager
 def stored(config: Config, storage: str) -> Iterator[StoredRun]:
-    """Resolve a run's location under ``storage``; if it is a URL, mirror the run while the block runs.
+    """Yield the run's location under ``storage``, which is a local path or a URL.
 
-    Without ``training.name``, the name is a digest of the settings and of the data files that they refer to.
+    For a URL, a local copy of the run is mirrored to the URL for the duration of the ``with`` block.
+
+    If ``training.name`` is not set, the run's name is derived from a hash of its settings and data files.
 
     Raises:
         ConfigurationError: a run of that name has other settings or data, or the URL contains a password.
-        OutputError, CheckpointError: see `mirrored`.
+        OutputError: the remote store cannot be reached or written.
+        CheckpointError: another process is using the run, or has taken it over.
     """
     data = data_digests(config)  # a file's path differs between machines and jobs
     identity = json.dumps(replaced(comparable_settings(config, SESSION_SETTINGS), data), sort_keys=True)

@@ -1,8 +1,10 @@
 """Child processes that make the calls to a remote store, so that those calls can be aborted.
 
-PyArrow cannot cancel a call, and a process cannot exit during one: PyArrow's exit handler waits for the lock
-that S3 calls hold (``S3ClientFinalizer::Finalize`` in Arrow's ``s3fs.cc``), and its thread pool waits for
-uploads and listings. A call to an unresponsive store blocks for minutes.
+A call to an unresponsive store blocks for minutes, and PyArrow cannot cancel it. The calling process cannot
+even exit normally while the call is pending, for two reasons:
+
+- PyArrow's exit handler waits for a lock held by S3 calls (``S3ClientFinalizer::Finalize`` in ``s3fs.cc``).
+- PyArrow's thread pool waits for pending uploads and listings.
 """
 
 from __future__ import annotations
@@ -20,11 +22,11 @@ from camac_dra.training.persistence import store_worker
 class StoreProcesses:
     """Runs the methods of an `ArrowFolder` at a URL, with one process for each concurrent call.
 
-    Processes are reused, and replaced if they die. They exit on `close`, or when this process does.
+    Processes are reused, and replaced if they die. They exit when `close` is called or the parent exits.
     """
 
     def __init__(self, url: str) -> None:
-        """Open the URL in the first process, and raise PyArrow's error if that fails."""
+        """Start one worker process and open the URL in it. Raise PyArrow's error if opening fails."""
         self._url = url
         self._lock = threading.Lock()
         self._workers: list[_Worker] = []
@@ -72,7 +74,7 @@ class StoreProcesses:
 
 
 class _Worker:
-    """One process of `store_worker`."""
+    """A child process that runs the `store_worker` script."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(

@@ -1,6 +1,6 @@
 """PyArrow file operations on a store, and the worker script that runs them for `StoreProcesses`.
 
-The script does not import this package, which would triple its start-up time.
+The script avoids importing ``camac_dra``, because that import would triple the script's start-up time.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class ArrowFolder:
         self._selector = fs.FileSelector(self.root, allow_not_found=True, recursive=True)
 
     def names(self) -> list[str]:
-        """Return the names of all files, except those that would escape the target folder."""
+        """Return the relative paths of all files, skipping any path that is absolute or contains ``..``."""
         entries = self._fs.get_file_info(self._selector)
         names = [info.path[len(self.root) + 1 :] for info in entries if info.is_file]
         return [name for name in names if not PurePath(name).anchor and ".." not in PurePath(name).parts]
@@ -67,7 +67,10 @@ def _serve(requests: queue.SimpleQueue[Any], replies: BinaryIO) -> None:
 
 
 def _receive(source: BinaryIO, requests: queue.SimpleQueue[Any]) -> None:
-    """Queue the parent's requests, and exit when the parent does, even during a call."""
+    """Put the parent process's requests in the queue.
+
+    When the parent exits, end this process immediately, even if a store call is in progress.
+    """
     try:
         while True:
             requests.put(pickle.load(source))

@@ -28,7 +28,10 @@ def url_below(url: str, name: str) -> str:
 
 
 def check_no_credentials(url: str, option: str) -> None:
-    """Raise `ConfigurationError` if a URL contains credentials, which a run would record with its command."""
+    """Raise `ConfigurationError` if a URL contains credentials.
+
+    The command line is saved with the run, so credentials in the URL would be saved too.
+    """
     if re.match(r"[^/]*//[^/?]*:[^?]*@", url) or re.search(
         r"(?i)[?&][\w-]*(sig|token|secret|key|password)", url
     ):
@@ -48,9 +51,10 @@ def working_copy(url: str, folder: str) -> Path:
 
 
 class Store:
-    """The files below a URL or an absolute path, addressed by relative name. Methods raise `OSError`.
+    """File access to a local or remote folder, given as an absolute path or a URL.
 
-    Writes are atomic. A call in progress never delays process exit.
+    Files are named by their path relative to the folder. Methods raise `OSError` on failure. Writes are
+    atomic. A call in progress never delays process exit.
     """
 
     def __init__(self, location: str) -> None:
@@ -60,7 +64,10 @@ class Store:
         weakref.finalize(self, self._backend.close)  # at exit, at the latest
 
     def names(self) -> list[str]:
-        """Return the names of all files, at any depth, except those that would escape the target folder."""
+        """Return the relative paths of all files, at any depth.
+
+        Paths that could point outside the folder (absolute, or containing ``..``) are skipped.
+        """
         return self._call("names")
 
     def read(self, name: str) -> bytes | None:
@@ -76,7 +83,7 @@ class Store:
         self._call("delete", name)
 
     def close(self) -> None:
-        """Abort pending calls to a remote store, and reject later ones."""
+        """Abort pending calls to a remote store. Any further call to a remote store raises `OSError`."""
         self._backend.close()
 
     def _call(self, method: str, *arguments: object) -> Any:
@@ -100,7 +107,10 @@ class _LocalFolder(ArrowFolder):
 
 
 class StoreHost:
-    """A Ray actor that accesses stores for other machines. Defined here to avoid importing torch."""
+    """A Ray actor that reads and writes stores on behalf of other machines.
+
+    It is defined in this module so that the actor's process does not have to import torch.
+    """
 
     def call(self, location: str, method: str, *arguments: object) -> object:
         """Call a method of the `Store` at ``location`` and return its result."""

@@ -25,7 +25,8 @@ class OutageTimer:
         """Record that no process has responded, and fail if the outage has lasted too long.
 
         Raises:
-            ClusterError: the outage has lasted longer than both ``--wait`` seconds and two minutes.
+            ClusterError: the outage has exceeded the ``--wait`` timeout. That timeout is never shorter than
+                two minutes.
         """
         if self._since is None:
             self._since = time.monotonic()

@@ -124,9 +124,9 @@ class EpisodeManager:
         )
 
     def _copy_observations(self) -> torch.Tensor:
-        """Return the observations as a new tensor, which torch aligns in memory.
+        """Copy the observations into a new tensor, so that their memory alignment is always the same.
 
-        Matrix products depend on alignment, so this keeps learning curves reproducible.
+        The rounding of matrix products depends on alignment, so the copy keeps training reproducible.
         """
         return torch.tensor(self.observations)
 
@@ -210,10 +210,11 @@ class EnvRunner:
         self.policy.reset()
 
     def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
-        """Load weights from `Learner.inference_weights`, taken at the training progress ``counters``.
+        """Load weights produced by `Learner.inference_weights`.
 
-        A worker that receives its first weights mid-run has been restarted. It reseeds, so that it does not
-        repeat its first episodes.
+        ``counters`` gives the training progress at the time the weights were produced. If a worker receives
+        its first weights when training is already under way, the worker must have been restarted. The worker
+        then reseeds itself, so that it does not repeat the episodes from the start of the run.
         """
         for name, actor in zip(self._team.policies, self.policy.actors, strict=True):
             actor.load_inference_weights(weights[name])
@@ -224,7 +225,7 @@ class EnvRunner:
     def sample(self, acting: tuple[dict[str, Any], Counters] | None = None) -> Fragment:
         """Sample one fragment, which is shorter than usual if the time limit expires.
 
-        ``acting`` holds the arguments for a call of `set_weights` before sampling.
+        If ``acting`` is given, ``set_weights(*acting)`` is called before sampling.
         """
         started = time.monotonic()
         if acting is not None:
@@ -261,8 +262,8 @@ class EnvRunner:
     def set_sampling_state(self, state: dict[str, Any]) -> None:
         """Restore a state from `get_sampling_state` exactly.
 
-        A third-party environment cannot be restored if its seed is not its only source of randomness. In that
-        case, the running episodes are restarted with a warning.
+        A third-party environment can be restored only if its seed determines all of its randomness. If it
+        cannot be restored, the running episodes are restarted with a warning.
         """
         try:
             self.env.set_state(tensors_to_arrays(state["environment"]))

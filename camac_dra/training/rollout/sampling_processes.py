@@ -34,9 +34,11 @@ logger = logging.getLogger(__name__)
 class SamplingProcesses:
     """Env runners as Ray actors, spread across the nodes, each with at most one fragment in flight.
 
-    Each request carries its weights, so a fragment is sampled with exactly those weights. A process that
-    dies, hangs or becomes unreachable delays `sample` at most once, and is then skipped until it responds or
-    is replaced. Fragments whose weights are more than ``max_lag`` updates old are discarded.
+    Each sampling request includes the policy weights to use. A fragment is discarded if it was sampled with
+    weights that are more than ``max_lag`` updates old.
+
+    If a process dies, hangs or becomes unreachable, it delays at most one call of `sample`. Later calls skip
+    that process until it responds again or is replaced.
 
     Attributes:
         actors: one actor handle per process.
@@ -75,7 +77,7 @@ class SamplingProcesses:
             self._pings[self.actors[index].__ray_ready__.remote()] = index
 
     def _wait_for_start(self, free: int) -> None:
-        """Wait for one process per free core to start, and for at least one process."""
+        """Wait until as many processes have started as there are ``free`` cores, but at least one."""
         count = len(self.actors)
         if free < count:
             logger.warning(
@@ -93,7 +95,10 @@ class SamplingProcesses:
             )
 
     def _check_pings(self) -> dict[int, str]:
-        """Reinstate responsive processes and replace dead ones. Return the failure reasons, by index."""
+        """Handle the completed pings: use responsive processes again, and replace dead processes.
+
+        Return the reason for each failed ping, keyed by process index.
+        """
         ready, _ = ray.wait(list(self._pings), num_returns=len(self._pings), timeout=0)
         failures = {}
         for ping in ready:  # already available, so ray.get does not block
@@ -116,15 +121,19 @@ class SamplingProcesses:
         return failures
 
     def _drop_late_fragment(self, index: int, seconds: float) -> None:
-        """Drop a late fragment unless it arrives within ``seconds``. Ray can take a minute to resend it."""
+        """Wait up to ``seconds`` for a process's overdue fragment, and drop the fragment if it is not ready.
+
+        The wait is limited because Ray can take a minute to resend a fragment.
+        """
         refs = [ref for ref, owner in self._pending.items() if owner == index]
         if refs and not ray.wait(refs, timeout=seconds)[0]:
             del self._pending[refs[0]]
 
     def _should_replace(self, index: int, error: RayError) -> bool:
-        """Return whether to replace a process: it is dead, or has long been unreachable and a core is free.
+        """Return whether a process should be replaced.
 
-        Ray itself takes much longer to give up on an unreachable process.
+        A dead process is replaced. An unreachable process is replaced after ``UNREACHABLE_TIMEOUT`` seconds,
+        provided that a core is free. Ray would take much longer to declare such a process dead.
         """
         now = time.monotonic()
         if self._started[index] and now - self._started[index] < RESTART_INTERVAL:
@@ -149,7 +158,7 @@ class SamplingProcesses:
     def sample(self) -> list[Fragment]:
         """Wait for one fragment from each process, and return the fragments sorted by worker index.
 
-        If ``max_lag`` allows it, the processes immediately start their next fragments with the current
+        If ``max_lag`` is above 0, the processes immediately start their next fragments with the current
         weights. Exceptions raised in an environment are re-raised here.
         """
         self._request_fragments()
@@ -218,7 +227,10 @@ class SamplingProcesses:
 
 
 def _free_cores(count: int) -> int:
-    """Return the number of cores free for ``count`` processes. A Tune trial's cores are already reserved."""
+    """Return the number of free cores, after waiting briefly for ``count`` cores to become free.
+
+    Inside a Ray Tune trial, return ``count``, because the trial has already reserved its cores.
+    """
     deadline = time.monotonic() + FREE_CORES_TIMEOUT
     free = count
     while get_current_placement_group() is None:

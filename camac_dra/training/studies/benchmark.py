@@ -119,11 +119,13 @@ def grid(
     *,
     on_cluster: bool = False,
 ) -> list[Run]:
-    """Return all runs, each scenario's baselines first. Incompatible algorithms are logged and skipped.
+    """Return the benchmark's runs, with each scenario's baseline run before its training runs.
+
+    If an algorithm does not support a scenario, that combination is logged and skipped.
 
     Args:
         scenarios: names of built-in configurations, or paths of configuration files.
-        algorithms: values of ``model.type``, or ``own``.
+        algorithms: values of ``model.type``. The value ``"own"`` means the scenario's configured algorithm.
         seeds: number of seeds per algorithm and scenario, counted from 0.
         folder: the benchmark's output folder.
         overrides: settings by dotted path, applied to all runs.
@@ -184,8 +186,8 @@ def _with_algorithm(
 ) -> Config:
     """Return the scenario's ``base`` configuration, switched to another algorithm.
 
-    The algorithm's settings come from the built-in configuration of the same name, or else the defaults.
-    The evaluation episodes stay the same.
+    If a built-in configuration is named after the algorithm, it supplies the model and training settings.
+    Otherwise the default settings are used. The evaluation episodes stay the same.
     """
     if algorithm in (OWN, base.model.type):
         return base
@@ -263,7 +265,10 @@ def execute_runs(
 def execute_run(
     settings: Mapping[str, Any], *, configs: Mapping[str, str], shared: SharedFolder | None = None
 ) -> None:
-    """Execute one run in this process and write its result, through ``shared`` if on a cluster."""
+    """Execute one run in this process, and write its result.
+
+    On a cluster, ``shared`` mirrors the run's files to the node that started the benchmark.
+    """
     quiet_ray()
     name = settings["run"]["name"]
     original = build_config(parse_yaml(configs[name], CONFIG), {"training.name": name})
@@ -331,7 +336,10 @@ class ProgressCallback(Callback):
         self._finished = 0
 
     def __getstate__(self) -> dict[str, Any]:
-        """Return an empty state: Tune pickles callbacks for restoring, which benchmarks never use."""
+        """Return an empty state.
+
+        Tune pickles callbacks so that it can restore an experiment, but benchmarks never use that feature.
+        """
         return {}
 
     def on_trial_complete(self, iteration: int, trials: list[Any], trial: Any, **info: Any) -> None:

@@ -1,8 +1,8 @@
 """Benchmark results as a terminal table, CSV files and an HTML report.
 
-A run's **score** is its held-out result, normalised so that random actions score 0 and the optimum 1, which
-makes scenarios comparable. If the optimum is unknown, the best rule scores 1; if no rule beats random
-actions, the best run does.
+A run's **score** is its result on the held-out episodes, normalised to make scenarios comparable. Random
+actions score 0, and the optimum scores 1. If the optimum is unknown, the best heuristic rule scores 1. If, in
+addition, no rule beats random actions, the best training run scores 1.
 
 ::
 
@@ -130,7 +130,7 @@ class BenchmarkResults:
         return list(_group_by("algorithm", self.scores))
 
     def answer(self) -> str:
-        """Return a sentence that names the best algorithm, or an empty string if there is only one."""
+        """Return a sentence that names the best algorithm, or an empty string if only one algorithm ran."""
         if not self.improvement:
             return ""
         best = self.improvement[0]
@@ -309,8 +309,8 @@ def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:
 def _shared_scores(trained: Rows) -> dict[str, np.ndarray]:
     """Return each algorithm's scores (runs, scenarios) on the scenarios that all algorithms ran on.
 
-    A seed that is unfinished in any of these scenarios is dropped from all of them. The result is empty if
-    that leaves an algorithm without seeds.
+    For each algorithm, a seed is included only if its runs have finished in all of these scenarios. If any
+    algorithm has no such seed, the result is an empty dict.
     """
     by_algorithm = {
         name: _group_by("scenario", group) for name, group in _group_by("algorithm", trained).items()
@@ -331,7 +331,10 @@ def _shared_scores(trained: Rows) -> dict[str, np.ndarray]:
 def _aggregate_scores(
     trained: Rows, shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator
 ) -> Rows:
-    """Return the interquartile mean scores, per scenario and over the shared scenarios."""
+    """Return each algorithm's interquartile mean score, per scenario and overall.
+
+    The overall score covers only the scenarios that all algorithms ran on.
+    """
     groups = [
         (scenario, algorithm, np.array([row["score"] for row in runs]))
         for scenario, group in _group_by("scenario", trained).items()
@@ -351,7 +354,10 @@ def _aggregate_scores(
 
 
 def _performance_profiles(shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """Return performance profiles: the share of runs above each score threshold up to the optimum."""
+    """Return each algorithm's performance profile: the fraction of its runs that exceed each threshold.
+
+    The thresholds go up to 1, which is the score of the optimum.
+    """
     lowest = min((float(scores.min()) for scores in shared_scores.values()), default=0.0)
     thresholds = np.linspace(min(0.0, max(lowest, MIN_THRESHOLD)), 1.0, THRESHOLDS).tolist()
     return [
@@ -379,7 +385,10 @@ def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.
 
 
 def _curve_bands(curves: Rows) -> Rows:
-    """Return learning curves as interquartile means over seeds, at the points that all seeds reached."""
+    """Return each algorithm's learning curve, as the interquartile mean over seeds.
+
+    A curve covers only the range of training episodes for which every seed has data.
+    """
     rows = []
     rng = np.random.default_rng(0)
     for algorithm, group in _group_by("algorithm", curves).items():

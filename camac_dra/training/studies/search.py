@@ -86,8 +86,9 @@ class Search:
         """Run all trials, or the remaining ones if resuming, and return every trial, best first.
 
         Raises:
-            ConfigurationError: the folder already holds a search, there is no search to resume, or it was
-                started with other settings, another space or another number of samples.
+            ConfigurationError: ``resume`` is false but the folder already contains a search, or ``resume`` is
+                true but the folder contains none. Also raised if the search being resumed was started with
+                different settings, a different space or a different number of samples.
             OutputError: no trial was ever evaluated.
             KeyboardInterrupt: the search was interrupted; it can be resumed.
         """
@@ -113,7 +114,7 @@ class Search:
         raise KeyboardInterrupt  # Tune returns as usual after Ctrl-C
 
     def _is_finished(self) -> bool:
-        """Return whether Tune's record shows every trial as finished; True if there is no record."""
+        """Return whether Tune's saved state shows every trial as finished. Without a state, return True."""
         record = (self._folder / TUNE).resolve()
         if not record.is_dir():
             return True
@@ -160,7 +161,8 @@ class Search:
     def _report(self, errors: Mapping[str, Exception]) -> list[Trial]:
         """Read the trials' results, and write the results table and the best configuration.
 
-        ``errors`` maps Tune's folder names, which contain the trial names, to the errors of crashed trials.
+        ``errors`` has the error of each crashed trial. Its keys are Tune's folder names, each of which
+        includes the trial's name.
         """
         trials = []
         for path in sorted((self._folder / TRIALS).glob("*")):  # empty if the folder is missing
@@ -249,8 +251,9 @@ def read_space(path: str | Path, config: Config) -> Space:
         training.batch_size: {choice: [1024, 2048]}       # one of these, at random
         model.gamma: {grid: [0.9, 0.95]}                  # every value, crossed with the other grids
 
-    Every listed value and both bounds of every range are validated against the configuration. So are the
-    combinations of listed values and lower bounds: all of them, or a sample of 64 if there are more.
+    Every listed value and both bounds of every range are validated against the configuration. Combinations of
+    values are validated too, with each range represented by its lower bound. If there are more than 64
+    combinations, a random sample of 64 is validated.
 
     Raises:
         ConfigurationError: the file is malformed, a setting is unknown or reserved by the search, a value is

@@ -20,7 +20,10 @@ ANSWER_SECONDS = 120.0
 
 
 class SharedFolder:
-    """Gives trials on any node access to runs stored on this node. Picklable; close it on this node."""
+    """Gives trials on any node access to the runs stored on the node that created this object.
+
+    The object can be pickled and sent to trials. Call `close` only on the node that created it.
+    """
 
     def __init__(self) -> None:
         """Start the actor that reads and writes files for the trials."""
@@ -30,7 +33,10 @@ class SharedFolder:
 
     @contextmanager
     def working_copy(self, config: Config) -> Iterator[Config]:
-        """Yield the run's configuration with a temporary output folder, which is mirrored to this node."""
+        """Yield the run's configuration, changed to use a temporary output folder on the trial's node.
+
+        The temporary folder is mirrored to the node that stores the runs.
+        """
         name = str(config.training.name)
         run_dir = str(Path(config.training.output_dir) / name)
         with (
@@ -58,4 +64,4 @@ class _HostedStore(Store):
             raise OSError(str(getattr(error, "cause", error))) from error
 
     def close(self) -> None:
-        """Leave the host running: other trials use it too."""
+        """Do nothing. The `StoreHost` actor keeps running, because other trials also use it."""
