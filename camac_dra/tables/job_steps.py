@@ -1,6 +1,7 @@
-"""Find Slurm's job steps, such as 4000.batch, which use their job's allocation and add no demand.
+"""Find the rows of a Slurm log that are job steps, such as 4000.batch.
 
-``sacct`` lists them right below their job, and ends an id that is too wide for its column with "+".
+A job step uses the allocation of its parent job, so it adds no demand. ``sacct`` lists job steps right below
+their parent job. If an id is too wide for its column, ``sacct`` truncates the id and ends it with "+".
 
 Shapes: J rows.
 """
@@ -85,7 +86,10 @@ def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
 
 
 def _check_one_row_per_job(name: str, ids: Column) -> None:
-    """Reject a log that has only job steps, unless its ids may denote jobs, like HTCondor's 4000.1."""
+    """Raise `TraceError` if a log lists only job steps and not the jobs themselves.
+
+    The log is accepted if its dotted ids could be the ids of whole jobs, as 4000.1 is in HTCondor.
+    """
     jobs = {text.partition(".")[0] for text in ids.texts.to_pylist()}
     if _matches(ids, _NAMED_STEP).any() and len(jobs) < ids.distinct:
         example = str(ids.texts[0])
@@ -97,7 +101,10 @@ def _check_one_row_per_job(name: str, ids: Column) -> None:
 def _add_truncated_steps(
     name: str, columns: Sequence[Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> np.ndarray:
-    """Add to the mask ``steps`` (J,) the job steps whose id was truncated before the dot (``cut``)."""
+    """Return the mask of job steps ``steps`` (J,), extended by the job steps that have a truncated id.
+
+    ``cut`` (J,) marks the rows whose id was truncated before the dot.
+    """
     fields = {column.name.casefold(): column for column in columns if column.kind is not Kind.NOTHING}
     if "jobname" in fields:
         steps = steps | (cut & _matches(fields["jobname"], f"^{_NAMES}$"))
@@ -119,9 +126,13 @@ def _add_truncated_steps(
 def _classify_by_times(
     fields: dict[str, Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return three masks (J,): definite job steps, rows with their job's times, and undecidable rows.
+    """Use submit, start and end times to tell job steps from jobs when their ids are truncated.
 
-    A step runs within the time of the job above it, and is submitted at the moment it starts.
+    A job step runs between the start and end of the job listed above it. Its submit time equals its own start
+    time.
+
+    Return three masks (J,): the rows that are certainly job steps, the rows that have the same start and end
+    as the job above them, and the rows that cannot be classified.
     """
     submit, start, end = (_seconds(fields.get(field), len(cut)) for field in ("submit", "start", "end"))
     if "end" not in fields:

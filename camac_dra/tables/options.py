@@ -82,7 +82,10 @@ class RoleOverrides:
 
     @property
     def others(self) -> set[str]:
-        """The kind and quota columns, unless they also serve as the agent, resource or amount."""
+        """The columns selected by ``--kind`` and ``--quotas``.
+
+        A column is omitted if it is also the agent, resource or amount column.
+        """
         return {*filter(None, (self.kind, self.quota))} - {self.agent, self.resource, *self.amounts}
 
 

@@ -1,8 +1,11 @@
-"""Read a table into a `Demand`: parse it, infer the roles, select the rows and aggregate them into steps.
+"""Read a table into a `Demand`: parse it, infer the column roles, select rows and aggregate them into steps.
 
-An agent or resource that is the sum of others is left out. If a ``Total`` is the sum of all other names but
-one, and is never less than the remaining name, that name is assumed to overlap the others and is left out
-too. A name that is only roughly as large as all others together stays, with a warning.
+To avoid double counting, these rules apply to agents, and likewise to resources:
+
+- An agent whose demand is the sum of other agents' demand is dropped.
+- An agent named ``Total`` may be the sum of all other agents except one, X. If X never exceeds ``Total``, the
+  demand of X is assumed to be included in the other agents' demand, and X is dropped too.
+- An agent whose demand is only roughly equal to the sum of all other agents' demand is kept, with a warning.
 
 Shapes: J rows, T steps, N agents, R resources, A amount columns.
 """
@@ -65,7 +68,8 @@ def read_demand(
     Args:
         path: the table's file.
         columns: overrides for the column roles and the step length; the rest is inferred.
-        deadlines: how long work can wait, in seconds; the step ``auto`` divides these if it can.
+        deadlines: the times for which work can wait, in seconds. If the step length is ``auto``, a length
+            that divides every deadline is chosen where possible.
 
     Raises:
         TraceError: the file is not a table, or a cell or column is ambiguous. The message gives the file,
@@ -99,7 +103,7 @@ def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
     """Return the roles of the columns.
 
     Raises:
-        TraceError: there are too many agents, or the only amounts were cut short.
+        TraceError: there are too many agents, or Slurm's ``sacct`` truncated the only amount column.
     """
     if overrides.agent is None:
         _check_agents(
@@ -169,7 +173,8 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
 def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
     """Return whether rows may be sessions that consume energy, such as EV charging sessions.
 
-    A second timestamp is not enough: for a meter reading, it may be the time of the download.
+    Having two timestamps does not make a row a session. In a meter reading, for example, the second timestamp
+    may be the time at which the data was downloaded.
     """
     energy = all(map(is_energy, roles.amounts))
     ends = roles.ends or any(has_topic(name, "end") for name in roles.when.end)
@@ -180,14 +185,17 @@ def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
 def _remap_indices(
     cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
 ) -> list[tuple[np.ndarray, np.ndarray]]:
-    """Map indices into ``names`` to the demand's agent and resource indices; removed totals map to -1."""
+    """Convert indices into ``names`` to indices into the demand's lists of agents and resources.
+
+    An agent or resource that was dropped for being the sum of others gets the index -1.
+    """
     agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
     resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
     return [(agents[agent], resources[resource]) for agent, resource in cells]
 
 
 def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
-    """Offer counting rows as an alternative to treating each row as a job that occupies one unit."""
+    """Record that the user could count rows, instead of treating each row as a job that occupies one unit."""
     unnamed = (
         end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
     )
@@ -200,7 +208,10 @@ def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
 def _apply_kind_and_quota(
     roles: Roles, table: Table, overrides: RoleOverrides
 ) -> tuple[dict[str, dict[str, float]], dict[str, tuple[str, str]]]:
-    """Split agents by kind of work; return the quotas, and the team and kind of each new agent."""
+    """Split each team into one agent per kind of work, and read the quota column.
+
+    Return the quotas, and a mapping from each new agent to its team and kind of work.
+    """
     kind = table.column(overrides.kind) if overrides.kind else None
     parts = dict[str, tuple[str, str]]()
     if kind is not None:
@@ -247,7 +258,11 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
 
 
 def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
-    """Return the agents, the resources, and each row's (J,) agent and resource index per amount column."""
+    """Return the agent names, the resource names, and the agent and resource that each amount belongs to.
+
+    The third result has one pair per amount column: the rows' agent indices and resource indices. Each is an
+    array (J,), or a single index that applies to all rows.
+    """
     names = [column.name for column in roles.amounts]
     if roles.agent is None and roles.resource is None:
         agents, resources, places = split_headings(names)
@@ -262,7 +277,7 @@ def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[t
 
 
 def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[str]]:
-    """Return each row's name index (J,), and the sorted names that occur in these rows."""
+    """Sort the names that occur in the rows; return each row's index (J,) in that list, and the list."""
     alike, names = pd.factorize(np.array(column.names(), object))  # 12 and 12.0 are one name
     left = np.unique(alike[pd.unique(codes)])
     order = sorted(range(len(left)), key=lambda place: names[left[place]].casefold())
@@ -272,7 +287,10 @@ def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[s
 
 
 def _count_steps(grid: Grid, rows: Rows) -> int:
-    """Return the number of steps, extended until the last job ends if that adds only a few."""
+    """Return the number of steps needed to cover the start of every row.
+
+    The count is extended to the end of the last job, provided that this adds only a few steps.
+    """
     places = grid.places(rows.times)
     count = int(places.max()) + 1
     if grid.form in LASTING and rows.durations is not None:
@@ -327,11 +345,15 @@ def _mean_readings(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.nd
 
 
 def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tuple[list[str], np.ndarray]:
-    """Remove agents whose amounts (T, N, R) are the sum of others.
+    """Remove the agents whose amounts (T, N, R) are the sum of other agents' amounts.
 
-    An agent labelled as a total may also sum many steps at once, at the end of each week or of the table.
-    If it is the sum of all agents but one, and never less than that one, the remaining agent overlaps the
-    others and is removed too. Swap the last two axes to apply the same rules to resources.
+    An agent with a name such as "Total" is also removed if it matches the sum only over the whole table.
+    This catches totals that are reported once per week, or once at the end of the table.
+
+    A "Total" agent may also be the sum of all other agents except one, X. If X never exceeds the total, X is
+    assumed to be included in the other agents' amounts, and is removed too.
+
+    To apply the same rules to resources, swap the last two axes of ``amounts``.
     """
     named = [n for n, name in enumerate(agents) if is_total_label(name)]
     totals = amounts.sum(axis=0)  # (N, R)
@@ -354,7 +376,10 @@ def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
 
 
 def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
-    """Return a warning if one of many agents (T, N) is nearly always about as large as all the others."""
+    """Return a warning if one agent's amounts (T, N) are close to the sum of all other agents' amounts.
+
+    The warning is given only if there are many agents, and the match holds in nearly every step.
+    """
     top = int(amounts.sum(axis=0).argmax())
     own = amounts[:, top]
     others = amounts.sum(axis=1) - amounts[:, top]
@@ -365,7 +390,7 @@ def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
 
 
 def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
-    """Return a note about rows that last beyond the last of ``count`` steps."""
+    """Return a note about rows that end after the final step. ``count`` is the number of steps."""
     if grid.form not in LASTING or rows.durations is None:
         return []
     ends = rows.times + rows.durations

@@ -58,7 +58,10 @@ def _names_held_units(roles: Roles) -> bool:
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
-    """Refine the form of the rows, first guessed from their times, using the amounts and durations."""
+    """Decide whether the rows are steps, readings, events, jobs or sessions, and store this in ``grid.form``.
+
+    On entry, ``grid.form`` is a guess based on the times alone. The amounts and durations refine this guess.
+    """
     used_up = rows.counted or any(
         column.has_topic("consumed") and not column.has_topic("gauge") for column in roles.amounts
     )
@@ -96,7 +99,10 @@ def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
 
 
 def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
-    """Return the steps of a table; the rows' times are adjusted for clock changes and lengths of months."""
+    """Return a table's grid of time steps, and adjust the rows' times to fit the grid.
+
+    The adjustment removes the effects of daylight saving time and of months with different lengths.
+    """
     dates = roles.when.dates
     months = None
     if dates and (months := numbered_months(rows.times, rows.series())) is not None:
@@ -123,7 +129,11 @@ def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
 
 
 def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
-    """Treat rows as jobs, unless each lasts exactly one step, or they have no size and are very short."""
+    """Treat the rows as jobs that occupy resources for their duration.
+
+    The rows are left as they are in two cases: if each row lasts exactly one step, or if the rows are very
+    short and do not state a job size.
+    """
     durations = np.zeros(0) if rows.durations is None else rows.durations
     steps = durations[np.isfinite(durations)] / grid.step
     if not len(steps) or not steps.any():
@@ -171,10 +181,11 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
 
 
 def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
-    """Return each job's duration (J,), assuming that running jobs last until the table ends.
+    """Return each job's duration (J,), filling in the durations of jobs that have no end time.
 
-    A running job must have started recently. If most rows without an end are long overdue, all such rows are
-    treated as cancelled.
+    A job without an end time is normally assumed to run until the end of the table. However, if most such
+    jobs started so long ago that they should have finished, all jobs without an end time are treated as
+    cancelled.
     """
     durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
     unknown = np.isnan(durations)

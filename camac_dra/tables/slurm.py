@@ -24,9 +24,11 @@ _OWNER = r"Account|User|Group|Partition|QOS"
 
 
 def drop_truncated_amounts(cells: Cells) -> tuple[Cells, list[str]]:
-    """Blank out the resource lists that sacct truncated; return the cells and the affected headings.
+    """Empty the resource columns, such as AllocTRES, in which ``sacct`` truncated cells.
 
-    Without ``--parsable2``, sacct ends overlong cells with a plus sign. Truncated names only get a note.
+    Return the updated cells and the headings of the emptied columns. Unless it is run with ``--parsable2``,
+    ``sacct`` truncates long cells and ends them with a plus sign. Columns of truncated names, such as user
+    names, are kept, and a warning is added for them.
     """
     cut = [
         name

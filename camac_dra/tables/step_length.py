@@ -1,4 +1,4 @@
-"""Choose the step length: the value of ``--step``, or one that suits the sessions and deadlines.
+"""Choose the step length, either from ``--step`` or from the lengths of charging sessions and deadlines.
 
 Shapes: J rows, T steps, N agents, R resources.
 """
@@ -53,7 +53,10 @@ class StepChoice:
 
     @property
     def made(self) -> bool:
-        """Whether a step was requested; if so, even very short rows keep their duration."""
+        """Whether the user requested a step length, either explicitly or as ``auto``.
+
+        If so, the durations of very short rows are used instead of being ignored.
+        """
         return self.automatic or self.seconds is not None
 
 
@@ -97,7 +100,7 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
 
 
 def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
-    """Return the longest step that divides the deadlines and is short enough for the sessions."""
+    """Return the longest step that divides every deadline evenly and fits inside most charging sessions."""
     unit = roles.when.unit
     current = grid.step * unit
     longest = min(current, _session_step(grid, rows, unit))
@@ -118,7 +121,10 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
 
 
 def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
-    """Return the longest step, in seconds, that fits inside nearly every session; inf without sessions."""
+    """Return the longest step, in seconds, that fits inside nearly every charging session.
+
+    Return infinity if the rows are not sessions.
+    """
     if grid.form is not Form.SPREAD or not rows.sessions or rows.durations is None:
         return math.inf
     durations = rows.durations[np.isfinite(rows.durations) & (rows.durations > 0.0)]
@@ -126,7 +132,10 @@ def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
 
 
 def _max_steps(form: Form, roles: Roles) -> float:
-    """Return the largest number of steps that keeps planning fast; each resource is simulated separately."""
+    """Return the maximum number of steps for which planning is still fast.
+
+    The maximum is lower if there are more resources, because each resource is simulated separately.
+    """
     resources = roles.resource.distinct if roles.resource else len(roles.amounts) if roles.agent else 1
     series = math.prod(one.distinct for one in (roles.agent, roles.resource) if one) * len(roles.amounts)
     steps = _MAX_JOB_STEPS if form is Form.JOBS else _MAX_STEPS
@@ -134,7 +143,9 @@ def _max_steps(form: Form, roles: Roles) -> float:
 
 
 def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
-    """Merge the demand's steps into steps of ``seconds``, or just set their length if it is unknown.
+    """Return the demand with its steps merged into longer steps that each last ``seconds``.
+
+    If the demand's step length is unknown, it is set to ``seconds`` and no steps are merged.
 
     Raises:
         TraceError: ``seconds`` is not a multiple of the table's step, or too few steps remain.
@@ -189,6 +200,6 @@ def _is_multiple(length: float, step: float) -> bool:
 
 
 def _format_duration(seconds: float) -> str:
-    """Format a duration with its number, such as "1 hour" or "15 minutes"."""
+    """Format a duration as a number and a unit, such as "1 hour" or "15 minutes"."""
     length = format_step(seconds)
     return length if length[0].isdigit() else f"1 {length}"

@@ -32,14 +32,14 @@ _OFFSET = re.compile(r"(?:Z|([+-])(\d\d):?(\d\d)?)$")
 
 
 class Trace:
-    """A table with fixed columns, and validated conversions of those columns.
+    """A table with fixed columns, and methods that validate a column and convert it to an array.
 
     Each conversion rereads the file in chunks, so only the returned arrays grow with the number of rows. If
-    even those are too large, convert the `parts` one at a time.
+    a whole column would not fit in memory, iterate over `parts` and convert each part separately.
 
     Attributes:
-        columns: the header's names. Required and optional columns use the caller's spelling, and all others
-            are `folded`.
+        columns: the column names. Required and optional columns are spelled as the caller spelled them. All
+            other names are normalised by `folded`.
     """
 
     def __init__(self, path: str, required: Sequence[str], optional: Sequence[str] = ()) -> None:
@@ -92,7 +92,10 @@ class Trace:
                 row -= len(cells)
 
     def text(self, column: str, optional: bool = False) -> pd.CategoricalIndex:
-        """Return a column (J,) as text with sorted categories; it must not be empty unless ``optional``."""
+        """Return a column (J,) as categorical text, with the categories sorted.
+
+        Empty cells are an error unless ``optional`` is true.
+        """
         names: dict[str, int] = {}
 
         def convert(cells: pd.Series) -> np.ndarray:
@@ -108,7 +111,10 @@ class Trace:
         return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
 
     def places(self, column: str, known: Sequence[str], settings: str) -> np.ndarray:
-        """Return each row's index (J,) in the ``known`` names; errors cite ``settings`` as their source."""
+        """Return the index (J,) of each cell of a column in the list of ``known`` names.
+
+        An unknown name is an error. The message cites ``settings`` as the place where the names are defined.
+        """
         listed = known if len(known) <= 8 else [*known[:3], "...", known[-1]]
         rule = f"must be one of {', '.join(listed)} (set by {settings})"
 
@@ -138,7 +144,9 @@ class Trace:
         return self.times(column, pd.to_datetime(first, format="ISO8601", errors="coerce").dt.tz)
 
     def times(self, column: str, zone: str | tzinfo | None = None, optional: bool = False) -> pd.Series:
-        """Return a column (J,) of ISO 8601 timestamps, in ``zone`` or else at their common UTC offset.
+        """Return a column (J,) of ISO 8601 timestamps, converted to the time zone ``zone``.
+
+        If no zone is given, the result uses the UTC offset that all the timestamps share.
 
         Times without an offset are local to ``zone``, or UTC if no zone is given. Local times that daylight
         saving skips or repeats are rejected. If ``optional`` is true, empty cells become NaT.
@@ -204,7 +212,10 @@ class Trace:
                 self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
 
     def _scan_rows(self) -> list[str]:
-        """Count the rows and keep the first; return the decimal sign of each column, empty if unknown."""
+        """Count the rows, store the first row, and return the decimal separator of each column.
+
+        The separator is an empty string if it cannot be determined.
+        """
         separator = self._header.separator
         signs = [set[str]() for _ in self.columns]
         for cells in self._read_chunks(range(len(self.columns))):
@@ -269,7 +280,10 @@ def parse_utc_offsets(times: pd.Series) -> np.ndarray:
 
 
 def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> list[str]:
-    """Return the headings in the requested spelling. An exact match takes precedence over a folded one."""
+    """Respell each heading as the ``requested`` name that it matches.
+
+    An exact match takes precedence over a match after normalisation with `folded`.
+    """
     inexact = {folded(name): name for name in requested if name not in headings}
     taken = {folded(name) for name in requested}
     return [

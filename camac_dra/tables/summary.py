@@ -18,7 +18,10 @@ _FEWER_COLUMNS = "Every column counts as a team. To use only some of them, pass 
 
 
 def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> list[str]:
-    """Return a line for each role, with its columns and their content. ``end`` names the duration columns."""
+    """Return summary lines that show which columns were read as the time, agent, resource and amount.
+
+    Each line also describes the data in those columns. ``end`` names the end or duration columns.
+    """
     lines = [
         ("when", abridge(roles.when.names, " and "), _describe_time(demand, roles, end)),
         ("who", roles.agent.name if roles.agent else "each column", _describe_agents(demand)),
@@ -60,7 +63,10 @@ def _describe_time(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
 
 
 def _describe_agents(demand: Demand) -> str:
-    """Return the agents with their shares of the demand, largest first; all resources count equally."""
+    """Describe each agent's share of the demand, largest share first.
+
+    An agent's share is computed for each resource, and then averaged over the resources with equal weights.
+    """
     if len(demand.agents) == 1:
         return demand.agents[0]
     totals = demand.amounts.sum(axis=0)  # (N, R)

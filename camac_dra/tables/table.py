@@ -39,7 +39,10 @@ class Table:
     def of(
         cls, name: str, cells: Cells, decimal: str | None = None, *, day_first: bool | None = None
     ) -> Table:
-        """Parse cells into a table, dropping empty rows, job steps, and rows without a time (totals)."""
+        """Parse cells into a table.
+
+        Empty rows, Slurm job steps, and rows without a time (such as a row of totals) are dropped.
+        """
         if decimal and decimal not in (",", "."):
             raise TraceError(f"{name}: --decimal must be ',' or '.', got {decimal!r}")
         cells, cut = drop_truncated_amounts(cells)
@@ -69,7 +72,7 @@ class Table:
         return replace(self, columns=[one.only(these) for one in self.columns], lines=self.lines[these])
 
     def named(self, column: str, option: str) -> str:
-        """Resolve an option's value, a heading or a column number, to the name of a non-empty column."""
+        """Return the name of the non-empty column that an option selects by heading or by number."""
         names = [one.name for one in self.columns]
         numbered = self.in_file or names
         if column not in names and column.isdecimal() and 1 <= int(column) <= len(numbered):
@@ -121,7 +124,8 @@ class Table:
         """Add a note about the unusable rows in the mask ``wrong`` (J,).
 
         Raises:
-            TraceError: their share exceeds ``most``; the message suggests ``option``.
+            TraceError: the fraction of unusable rows exceeds ``most``. The message suggests choosing another
+                column with the command-line option ``option``.
         """
         if not (number := int(np.count_nonzero(wrong))):
             return

@@ -1,6 +1,7 @@
 """Training: torch learners, sampling, runs with checkpoints and exact resume, evaluation, and `Trainer`.
 
-Names are imported lazily, because Ray takes a second to load and the replay buffer does not need it.
+The package's exports are imported lazily. Ray takes a second to load, and code that only uses the replay
+buffer should not have to wait for Ray.
 """
 
 from __future__ import annotations

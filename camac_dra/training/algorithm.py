@@ -87,16 +87,17 @@ class ArrayAlgorithm:
     new weights to the runners. With ``training.num_workers``, the runners are separate processes that sample
     the next fragments with the previous weights while this process trains.
 
-    An iteration that reaches the time limit ends early and keeps its progress. If ``stopping`` is set, it is
-    rolled back instead, counters included, so that a resumed run repeats it in full.
+    An iteration that reaches the time limit ends early and keeps its progress. However, if ``stopping`` is
+    set, the unfinished iteration is rolled back, including the counters. A resumed run then repeats that
+    iteration in full.
 
     Attributes:
         learner: the learner.
         counters: the training progress.
         episodes: metrics of the episodes that ended in the last iteration.
         returns: (episodes, N) per-agent returns of those episodes.
-        off_policy_lag: mean lag of the last fragments' sampling weights, in updates; at most
-            `Learner.max_lag`.
+        off_policy_lag: the mean number of updates by which the weights that sampled the latest fragments
+            were behind the learner's weights; at most `Learner.max_lag`.
         stopping: set when the process is about to shut down.
         num_envs: the number of environments per sampling process.
         env_runner: the local env runner, or None if there are sampling processes.
@@ -104,7 +105,10 @@ class ArrayAlgorithm:
     """
 
     def __init__(self, config: Config, factory: EnvironmentFactory, learner: Learner) -> None:
-        """Start the env runners, and set this process's torch thread count; see `build_algorithm`."""
+        """Start the env runners, and set this process's torch thread count.
+
+        The arguments are described in `build_algorithm`.
+        """
         workers = config.training.num_workers
         self.learner = learner
         torch.set_num_threads(config.training.torch_threads)
@@ -153,16 +157,17 @@ class ArrayAlgorithm:
     # One iteration
 
     def train(self) -> dict[str, Any]:
-        """Run one iteration, and return the per-policy metrics under ``learners`` and the lag under `LAG`.
+        """Run one iteration, and return its metrics.
 
-        If the iteration was rolled back or all processes were down, the result is empty and the counters are
-        unchanged.
+        The key ``learners`` holds the per-policy metrics, and the key `LAG` holds the off-policy lag. If the
+        iteration was rolled back or all sampling processes were down, the result is empty and the counters
+        are unchanged.
 
         Raises:
             TrainingDivergedError: a loss, gradient, reward or observation is not finite. The weights,
-                optimisers and normalisers are restored to the end of the last complete iteration.
-            ClusterError: no process has responded for two minutes, or for ``--wait`` on an autoscaling
-                cluster.
+                optimisers and normalisers are restored to their state after the last complete iteration.
+            ClusterError: no sampling process has responded for two minutes. On an autoscaling cluster, the
+                timeout is the value of ``--wait`` instead.
         """
         last_good = self.learner.get_state()
         before = self.counters.env_steps
@@ -191,8 +196,9 @@ class ArrayAlgorithm:
     ) -> bool:
         """Roll back an iteration that a shutdown cut short, so that a resumed run can repeat it in full.
 
-        Returns whether the iteration was rolled back. ``learned`` is true if the learner has already
-        trained on the fragments; a checkpointed replay buffer then makes a rollback impossible.
+        Return whether the iteration was rolled back. ``learned`` is true if the learner has already trained
+        on the iteration's fragments. In that case, a learner that saves its replay buffer in checkpoints
+        cannot be rolled back.
         """
         if not self.stopping or self.env_runner is None or sampling is None or seconds_left() > 0.0:
             return False
@@ -236,9 +242,9 @@ class ArrayAlgorithm:
     def get_training_state(self) -> dict[str, Any]:
         """Return the state needed to resume: weights, optimisers, normalisers and counters.
 
-        With ``num_workers`` 0, it also holds the env runner's environment, running episodes and generator.
-        Resuming is then bit-exact, unless `lost_on_resume` reports missing state. Sampling processes start
-        new episodes instead.
+        If ``num_workers`` is 0, the state also includes the env runner's environment, unfinished episodes and
+        random generator. Resuming is then bit-exact, unless `lost_on_resume` reports missing state. If
+        ``num_workers`` is positive, the sampling processes start new episodes when the run resumes.
 
         The state is a copy made of plain values and tensors, so ``torch.load(weights_only=True)`` reads it.
         """
@@ -266,10 +272,10 @@ class ArrayAlgorithm:
             self._sampler.reset_episodes(env_steps)
 
     def _resample_reused_iterations(self, starts: Sequence[dict[str, Any]]) -> None:
-        """Rebuild the learner's stored fragments by sampling the recent iterations again.
+        """Rebuild the learner's stored fragments by repeating the sampling of the recent iterations.
 
-        Saving the fragments rather than their starting states would make checkpoints hundreds of times
-        larger.
+        A checkpoint holds only the state at the start of each of these iterations. Saving the fragments
+        themselves would make checkpoints hundreds of times larger.
         """
         self._iteration_starts.clear()
         if self.env_runner is None or not self._iteration_starts.maxlen:

@@ -1,6 +1,7 @@
 """Find the duration and the time limit of each row.
 
-Without an end or ``Elapsed``, the runtime of a Slurm job is its ``CPUTimeRAW`` divided by its CPUs.
+If a Slurm log has neither an end column nor an ``Elapsed`` column, a job's runtime is its ``CPUTimeRAW``
+divided by its number of CPUs.
 
 Shapes: J rows.
 """
@@ -33,7 +34,8 @@ _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
     """Return each row's duration (J,) in the unit of the times, and the names of the source columns.
 
-    The durations are None for consumed amounts, unless the rows are sessions or the user named an end.
+    Rows of a consumable amount, such as kWh, have durations only if they are sessions (such as EV charging
+    sessions) or if the user named an end column. For other such rows, None is returned as the durations.
     """
     when = roles.when
     if not (are_held(roles) or roles.sessions):
@@ -70,7 +72,10 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
 def time_limit(
     roles: Roles, columns: Sequence[Column], durations: np.ndarray, used: Sequence[str]
 ) -> Column | None:
-    """Return the column of time limits, if there is one that most ``durations`` (J,) stay within."""
+    """Return the column of job time limits, or None if the table has none.
+
+    A column qualifies only if most of the jobs' ``durations`` (J,) are within its limits.
+    """
     ran = np.isfinite(durations) & (durations > 0.0)
     for column in columns:
         if column.name in used or not _names_time_limit(column):
@@ -90,7 +95,7 @@ def limits_in(column: Column, roles: Roles) -> np.ndarray:
 
 
 def are_held(roles: Roles) -> bool:
-    """Return whether amounts are occupied for a row's duration (GPUs) rather than consumed (kWh)."""
+    """Return whether the amounts are reusable resources, such as GPUs, rather than consumables (kWh)."""
     return roles.how == "held" or (not roles.how and all(map(_is_held, roles.amounts)))
 
 
@@ -105,7 +110,10 @@ def _is_held(column: Column) -> bool:
 
 
 def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
-    """Return durations (J,) in seconds. Plain numbers use the unit in their heading, or else the default."""
+    """Return a column's durations (J,) in seconds.
+
+    Plain numbers are read in the unit that the heading names, or in ``default_unit`` if it names none.
+    """
     if column.kind is Kind.CLOCK and re.fullmatch(_SLURM_LENGTH, column.name):
         parts = pd.Series(column.texts.to_pylist()).str.extract(r"^(\d+):(\d\d)$").to_numpy(float)
         return column.rows(np.where(np.isnan(parts[:, 0]), column.values, parts @ [60.0, 1.0]))
@@ -133,7 +141,10 @@ def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]
 
 
 def _is_time_of_day(column: Column) -> bool:
-    """Return whether cells such as 09:30 are times of day rather than durations, which are mostly short."""
+    """Return whether cells such as 09:30 are times of day rather than durations.
+
+    A column of mostly small values is assumed to hold durations.
+    """
     if column.kind is not Kind.CLOCK or column.has_topic("run"):
         return False
     return bool(np.nanmedian(column.values) > DAY / 5 and np.nanmax(column.values) <= DAY)

@@ -46,7 +46,10 @@ def pairs(*codes: np.ndarray) -> int:
 
 
 def is_determined_by(codes: np.ndarray, key: np.ndarray) -> bool:
-    """Return whether the key (J,) determines the codes (J,), with enough repeats to rule out chance."""
+    """Return whether rows with the same ``key`` (J,) always have the same value in ``codes`` (J,).
+
+    The result is true only if keys repeat often enough to rule out a coincidence.
+    """
     repeated_keys = len(key) - (keys := pairs(key))
     by_chance = ((np.bincount(codes + 1) / len(codes)) ** 2).sum()
     return bool(by_chance**repeated_keys < _SIGNIFICANCE) and pairs(key, codes) == keys
@@ -66,7 +69,10 @@ def rises(values: np.ndarray) -> bool:
 
 
 def durations_vary(durations: np.ndarray | None) -> bool:
-    """Return whether durations (J,) differ, as those of jobs do and those of metering periods do not."""
+    """Return whether durations (J,) vary from row to row, as job runtimes do.
+
+    Metering periods, in contrast, all have about the same length.
+    """
     if durations is None or not np.isfinite(durations).any():
         return False
     low, high = np.quantile(durations[np.isfinite(durations)], [0.2, 0.8])
@@ -85,7 +91,10 @@ def repeats(values: np.ndarray) -> np.ndarray:
 
 
 def gaps_within(times: np.ndarray, series: np.ndarray) -> np.ndarray:
-    """Return the gaps between the different times (J,) of each series (J,)."""
+    """Return the nonzero gaps between consecutive ``times`` (J,) within each series.
+
+    ``series`` (J,) gives the series that each row belongs to.
+    """
     order = np.lexsort((times, series))
     same_series = repeats(series[order])
     gaps = np.diff(times[order])
@@ -93,7 +102,10 @@ def gaps_within(times: np.ndarray, series: np.ndarray) -> np.ndarray:
 
 
 def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:
-    """Return whether consecutive values (J,) of each series (J,) rarely repeat, as in a change log."""
+    """Return whether a value rarely equals the previous value of its series, as in a log of changes.
+
+    ``values`` (J,) holds each row's value, and ``series`` (J,) the series that the row belongs to.
+    """
     _, number = np.unique(values, return_counts=True)
     by_chance = ((number / len(values)) ** 2).sum()
     alike = (np.diff(values) == 0)[np.diff(series) == 0]
@@ -130,7 +142,7 @@ class Sample:
     def of(
         cls, columns: Sequence[Column], times: np.ndarray, durations: np.ndarray | None, *, dates: bool
     ) -> Sample:
-        """Draw a sample that includes either all or none of the rows of each timestamp."""
+        """Draw a sample of the rows. Rows that share a timestamp are included or omitted together."""
         rows = np.argsort(times, kind="stable")[: np.isfinite(times).sum()]
         if len(rows) > SAMPLE_ROWS:
             ordered = times[rows]
@@ -144,18 +156,18 @@ class Sample:
 
     @cached_property
     def instants(self) -> np.ndarray:
-        """The index (J,) of each row's timestamp among the distinct ones."""
+        """The index (J,) of each row's timestamp among the distinct timestamps."""
         return pd.factorize(self.times)[0]
 
     @cached_property
     def has_durations(self) -> bool:
-        """Whether rows have an end, or some column may hold their duration."""
+        """Whether the rows have an end time, or a column that looks like a duration."""
         lengths = (one.kind in (Kind.CLOCK, Kind.LENGTH) or one.has_topic("length") for one in self.columns)
         return self.durations is not None or any(lengths)
 
     @cached_property
     def are_periods(self) -> bool:
-        """Whether rows are consecutive periods, such as billing periods, at most one day apart."""
+        """Whether rows are consecutive periods, such as billing periods, with gaps of at most a day."""
         if (
             self.durations is None
             or not self.dates
@@ -168,21 +180,22 @@ class Sample:
 
     @cached_property
     def even(self) -> bool:
-        """Whether times are evenly spaced, or are months."""
+        """Whether the timestamps are evenly spaced. Monthly dates count as evenly spaced."""
         gap, share = usual_gap(self.times)
         return share > _REGULAR or (self.dates and gap >= 28 * DAY)
 
     @cached_property
     def _num_distinct_rows(self) -> int:
-        """The number of distinct rows, comparing the time and the numeric and name columns."""
+        """The number of distinct rows. Time columns other than the row's timestamp are ignored."""
         repeated = [one.codes for one in self.columns[:MAX_COMPARED] if one.kind is not Kind.TIME]
         different = pairs(self.instants, *repeated)
         return different if different >= len(self.times) / 2 else len(self.times)
 
     def key(self, candidates: Sequence[Column]) -> list[Column] | None:
-        """Return the fewest columns that identify a row within each timestamp, or None for an event log.
+        """Return the smallest set of columns that tells apart the rows with the same timestamp.
 
-        The list is empty if the timestamp alone identifies each row.
+        Return an empty list if the timestamp alone identifies each row. Return None if the table has no such
+        key, as in an event log.
         """
         times = pairs(self.instants)
         enough = _NEARLY_ALL * self._num_distinct_rows
@@ -208,7 +221,10 @@ class Sample:
 
     @cached_property
     def _calendar(self) -> list[np.ndarray]:
-        """The year, month, day, weekday, hour and time of day of each row (J,), if they vary."""
+        """The calendar fields (J,) of the rows: year, month, day, weekday, hour and time of day.
+
+        Fields with fewer than three distinct values are omitted.
+        """
         stamps = self._stamps
         minutes = stamps.hour * 60 + stamps.minute
         parts = (stamps.year, stamps.month, stamps.day, stamps.day_of_week, stamps.hour, minutes)
@@ -222,7 +238,10 @@ class Sample:
         return self.is_daily(column) or any(is_determined_by(column.codes, part) for part in parts)
 
     def is_part_of_date(self, column: Column) -> bool:
-        """Whether numbers are the year, month, day or hour of their rows, regardless of the heading."""
+        """Return whether a column repeats the year, month, day or hour of each row's timestamp.
+
+        Only the column's values are examined, not its heading.
+        """
         if not (
             self.dates and column.whole and column.distinct <= min(_MAX_DATE_PART_VALUES, len(self.times) / 2)
         ):
@@ -232,7 +251,7 @@ class Sample:
         return any((column.rows() == part).mean() > _NEARLY_ALL for part in parts)
 
     def is_daily(self, column: Column) -> bool:
-        """Return whether a column is the same all day long, although rows have a time of day."""
+        """Return whether the timestamps include a time of day and a column is constant within each day."""
         return self.dates and bool((self.times % DAY).any()) and is_determined_by(column.codes, self._days)
 
     @cached_property
@@ -240,9 +259,10 @@ class Sample:
         return pd.factorize(self.times // DAY)[0]
 
     def persistence(self, values: np.ndarray, series: np.ndarray) -> float:
-        """Return the rank correlation of values (J,) with the next one of their series (J,).
+        """Return the lag-1 rank autocorrelation of ``values`` (J,) within each of the ``series`` (J,).
 
-        It is near 1 for a level that is sampled repeatedly, and near 0 for the sizes of requests.
+        The result is near 1 for repeated measurements of a quantity, such as the number of GPUs in use. It is
+        near 0 for the sizes of independent requests.
         """
         order = np.argsort(series, kind="stable")
         order = order[np.isfinite(values[order])]

@@ -31,7 +31,7 @@ _MAX_STATES = 30  # distinct values in a status column
 
 
 class Rank(NamedTuple):
-    """A column's score as an amount, and the reason to show if the column is not used."""
+    """A score for how likely a column is to hold demand, and the reason to show if it is not chosen."""
 
     points: float
     why: str = "less likely"
@@ -58,7 +58,11 @@ NEGATIVE = Rank(0.0, "often negative")
 
 
 def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank:
-    """Rank a column as a candidate amount, given the agent column and whether rows are readings."""
+    """Score how likely a column is to hold demand.
+
+    ``agent`` is the column that names the agents, if any. ``readings`` is true if the rows are repeated
+    measurements rather than events.
+    """
     if (excluded := _rank_if_excluded(column, sample, agent, readings=readings)) is not None:
         return excluded
     rank = by_heading(column)
@@ -77,7 +81,10 @@ def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: b
 
 
 def by_heading(column: Column) -> Rank:
-    """Return the rank that the heading of a column suggests; the first topic that fits decides."""
+    """Return the rank that a column's heading suggests.
+
+    The heading is matched against keyword groups, such as money or duration. The first match sets the rank.
+    """
     has_topic = column.has_topic
     own = {*words(column.name)}
     quantity = has_topic("quantity") or is_count(column.name)
@@ -162,7 +169,10 @@ def _is_row_number(column: Column) -> bool:
 
 
 def _is_serial_number(column: Column) -> bool:
-    """Return whether integers go up by 1 over time, like receipt numbers in a table with a row per item."""
+    """Return whether a column's integers go up by 1 whenever they change, as receipt numbers do.
+
+    Consecutive rows may share a number, as the items on one receipt do.
+    """
     if not column.whole or column.distinct <= _MAX_STATES:
         return False
     steps = np.diff(column.rows())
@@ -186,7 +196,7 @@ def _are_durations(values: np.ndarray, durations: np.ndarray | None) -> bool:
 def _penalty_reason(
     column: Column, sample: Sample, agent: Column | None, *, readings: bool, named: bool
 ) -> str:
-    """Return the reason why a column's values do not look like demand, or "" if they do."""
+    """Return the reason why a column's values do not look like demand, or "" if there is no such reason."""
     values = column.rows()
     if column.distinct == 1:
         return "the same everywhere"

@@ -1,11 +1,16 @@
-"""Assign the time, agent, resource and amount roles, and decide whether rows are readings or events.
+"""Choose the time, agent, resource and amount columns, and decide whether rows are readings or events.
 
-If another choice is nearly as good, it is recorded as an alternative, so that the user can be asked.
+If a second choice is nearly as good as the best, it is recorded as an alternative to offer to the user.
 
-Demand is a difference if the table has free units and a capacity, or meter readings at the start and end of
-a session (OCPP). If the heading next to a capacity does not say whether units are free or in use, both
-choices are offered. In a log without amounts, each row counts as 1. So does a job whose only amount is a
-statistic, such as its average memory, which is offered as the alternative.
+Some tables have no column that holds the demand directly:
+
+- If a table has free units and a capacity, the demand is the capacity minus the free units. If the heading
+  does not say whether the units are free or in use, both interpretations are offered to the user.
+- If a table has meter readings at the start and end of each charging session (as in OCPP), the demand is the
+  end reading minus the start reading.
+- If a log has no amounts, each row counts as a demand of 1.
+- If the only amount in a job log is a statistic, such as average memory, each job counts as a demand of 1.
+  The statistic is offered as the alternative.
 
 Shapes: J rows.
 """
@@ -125,7 +130,10 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
 def _apply_to_table(
     roles: Roles, table: Table, overrides: RoleOverrides, names: Sequence[str], amounts: Amounts
 ) -> Roles:
-    """Replace the sample's columns in ``roles`` with the full ones, and record why the others are unused."""
+    """Replace the sampled columns in ``roles`` with the full columns of the table.
+
+    Also record, for each column without a role, why it is not used.
+    """
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
     roles.agent = roles.agent and table.column(roles.agent.name)
     roles.resource = roles.resource and table.column(roles.resource.name)
@@ -165,7 +173,10 @@ def _shorten_column_list(option: str, table: Table) -> str:
 
 
 def _choose_time(table: Table, overrides: RoleOverrides) -> TimeCandidate:
-    """Find the time of the rows. Row numbers are not accepted in place of dates that cannot be parsed."""
+    """Find the time of the rows.
+
+    If the table has dates that cannot be parsed, raise `TraceError` instead of falling back on row numbers.
+    """
     taken = {overrides.agent, overrides.resource, *overrides.amounts, *overrides.others}
     when = find_time(
         [column for column in table.columns if column.name not in taken],
@@ -239,8 +250,11 @@ def _drop_resource(roles: Roles) -> None:
 def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column], *, keyed: bool) -> float:
     """Return the confidence, from 0 to 1, that the rows are repeated readings rather than events.
 
-    Rows are readings if each series has one row per timestamp (``keyed``), if they come at nearly even
-    intervals, or if their values are levels.
+    A series consists of the rows of one agent and resource. Each of these signs indicates readings:
+
+    - Each series has one row per timestamp. The caller passes this fact as ``keyed``.
+    - The rows of a series come at nearly even intervals.
+    - The values look like measurements of a level, such as the number of GPUs in use.
     """
     series = combined(
         np.zeros(len(sample.times), int), *(one.codes for one in (roles.agent, roles.resource) if one)
@@ -277,10 +291,11 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
 def _levels_confidence(
     sample: Sample, agent: Column | None, numbers: Sequence[Column], series: np.ndarray
 ) -> float:
-    """Return the confidence, up to 1, that the amounts are sampled levels rather than event sizes.
+    """Return the confidence, at most 1, that the amounts measure a level rather than the sizes of events.
 
-    It is 1 if the amounts have a capacity column or a gauge-like heading. Otherwise it is their
-    autocorrelation within each series (J,).
+    An example of a level is the number of GPUs in use. The confidence is 1 if the table has a capacity
+    column, or if the headings of the amounts suggest a gauge. Otherwise, the confidence is the
+    autocorrelation of the amounts within each series. ``series`` (J,) gives each row's series.
     """
     ranks = {one: rank_of(one, sample, agent, readings=True) for one in numbers}
     top = max(rank.points for rank in ranks.values())
@@ -341,7 +356,9 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
 def _implicit_amounts(
     table: Table, columns: Sequence[Column], overrides: RoleOverrides, amounts: Amounts
 ) -> Column:
-    """Return amounts for a table that has no amount column: 1 per row, or 1 while a switch is on.
+    """Return amounts for a table that has no amount column.
+
+    If the table has an on/off column, the amount is 1 for "on" and 0 for "off". Otherwise, every row gets 1.
 
     Raises:
         TraceError: a column that is named like an amount is often negative.
@@ -362,7 +379,11 @@ def _implicit_amounts(
 
 
 def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
-    """Convert a column to 1 and 0 if it alternates between on and off, overall or per name in ``others``."""
+    """Convert a column that alternates between on and off to 1 and 0; return None for other columns.
+
+    The values may alternate over the whole table, or within each group of rows that share a name (such as a
+    device name) in one of the columns ``others``.
+    """
     if column.kind is not Kind.NAME or not 1 < column.distinct <= 4:
         return None
     values = np.array([_SWITCH.get(name.casefold(), np.nan) for name in column.names()])
@@ -377,7 +398,11 @@ def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
 
 
 def _find_capacity(roles: Roles, table: Table) -> Column | None:
-    """Return the capacity column, if any: one named like a limit and rarely below the only amount column."""
+    """Return the capacity column, or None if there is none.
+
+    A capacity column has a heading such as "limit" or "total", and its values are rarely below the amounts.
+    Only a table with exactly one amount column can have a capacity column.
+    """
     free = roles.amounts[0]
     limits = [
         one
@@ -432,7 +457,7 @@ def _use_difference(roles: Roles, larger: Column, smaller: Column) -> None:
 
 
 def _unused_reason(column: Column) -> str:
-    """Return the reason to show for an unused column that was not ranked as an amount."""
+    """Return the reason why a column is unused, for columns that were never scored as possible amounts."""
     if column.kind in (Kind.CLOCK, Kind.LENGTH):
         return DURATION.why
     if column.kind is Kind.NUMBER and by_heading(column) == DURATION and not rises(column.rows()):

@@ -1,6 +1,6 @@
-"""Find an evenly spaced grid of time steps, and the form of the table's rows.
+"""Find an evenly spaced grid of time steps for a table, and classify its rows (as readings or events, say).
 
-Monthly steps are shown as dates, and numbered from 0 in the trace.
+Monthly steps are shown to the user as dates, but are numbered from 0 in the demand trace.
 
 Shapes: J rows, T steps.
 """
@@ -42,7 +42,10 @@ _MIN_PERIODS = 3  # days or weeks needed to detect a daily or weekly pattern
 
 
 class Form(Enum):
-    """The form of a table's rows. Each value is the summary's template for describing the amounts."""
+    """The meaning of a table's rows: time steps, readings, events, jobs, or consumption over a period.
+
+    The value of each member is a format string that describes the amounts in the summary shown to the user.
+    """
 
     STEPS = "{mean} each {step} on average"
     LEVELS = "{mean} on average, the mean of each {step}"
@@ -97,9 +100,12 @@ class Grid:
     def gaps(self, empty: np.ndarray, total: np.ndarray) -> np.ndarray:
         """Return a mask (T,) of the ``empty`` steps whose demand is unknown rather than zero.
 
-        An empty step means zero demand in a log of events or jobs, and at times of the day or week that
-        usually have no row, such as nights or Sundays. If the table never records a 0, the same holds at
-        times when the ``total`` demand (T,) is usually low.
+        An empty step is a step without rows. Its demand is taken to be zero in these cases:
+
+        - The table is a log of events or jobs.
+        - The step is at a time of the day or week that usually has no row, such as at night or on a Sunday.
+        - The table never records a 0, and the ``total`` demand (T,) is usually low at that time of the day or
+          week.
         """
         unknown = empty & (self.form in (Form.STEPS, Form.LEVELS))
         low = 0.0 if (total[~empty] == 0.0).any() else _LOW_DEMAND_SHARE * total.mean()
@@ -116,9 +122,10 @@ class Grid:
 
 
 def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
-    """Return dates (J,) as months since 1970 if each series (J,) is monthly or rarer, or else None.
+    """Convert dates (J,) to months since 1970, or return None if the rows are not whole months apart.
 
-    The day may vary from month to month, as it does for bills.
+    Gaps between rows are measured within each series; ``series`` (J,) gives each row's series. The day of
+    the month may vary, as it does for bills.
     """
     gaps = gaps_within(times, series) / DAY
     gaps = gaps[gaps > 1]
@@ -133,10 +140,11 @@ def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
 
 
 def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float, readings: bool) -> Grid:
-    """Return a grid for times (J,), which are dates or multiples of ``unit`` seconds.
+    """Return a grid of steps for ``times`` (J,), which are dates or numbers in units of ``unit`` seconds.
 
-    ``series`` (J,) identifies each row's agent and resource. Uneven ``readings`` get a step about as long as
-    the interval between them. Events get a step length that yields a few hundred steps.
+    ``series`` (J,) identifies each row's agent and resource. If the rows are unevenly spaced ``readings``,
+    the step is about as long as the typical interval between readings. If the rows are events, the step
+    length is chosen to give a few hundred steps.
     """
     seen, rows = np.unique(times, return_counts=True)
     usual, share = usual_gap(seen)

@@ -1,6 +1,7 @@
-"""Detect columns and agents that are derived from others: sums, products, ratios and multiples.
+"""Detect columns or agents whose amounts are sums, products, ratios or multiples of other amounts.
 
-Over all rows, a sum may be off by 0.5 % of the total of its parts, excluding the largest part.
+A sum need not be exact. Its error, added up over all rows, may be up to 0.5 % of the total of its parts. The
+largest part is left out of that total when the tolerance is computed.
 
 Shapes: A columns or agents, J rows.
 """
@@ -23,9 +24,10 @@ _FEW_ROWS = 8  # this many rows or fewer are inconclusive
 
 
 def total_of(amounts: np.ndarray) -> int | None:
-    """Return the index of the series in amounts (A, J) that is the sum of the others, or None.
+    """Return the index of the series in amounts (A, J) that is the sum of all other series, or None.
 
-    If all series are proportional, for example if each is constant, a match may be chance and is ignored.
+    The result is also None if all series are proportional to each other (for example, all constant), because
+    the sum could then be a coincidence.
     """
     amounts = amounts if np.isfinite(amounts).all() else np.nan_to_num(amounts)  # no copy of a large table
     place = int(amounts.sum(axis=1).argmax())
@@ -48,9 +50,11 @@ def total_of(amounts: np.ndarray) -> int | None:
 
 
 def sums_among(amounts: np.ndarray) -> dict[int, list[int]]:
-    """Map the index of each sum in amounts (A, J) to the indices of its parts, with nested sums expanded.
+    """Find the series in amounts (A, J) that are sums of other series.
 
-    If no series is the sum of all the others, each is compared with combinations of the smaller ones.
+    Return a mapping from the index of each sum to the indices of its parts. A part that is itself a sum is
+    replaced by its own parts. The search first looks for one series that is the sum of all the others. If
+    there is none, it compares each series with combinations of smaller series.
     """
     place = total_of(amounts)
     if place is not None:
@@ -74,7 +78,10 @@ def sums_among(amounts: np.ndarray) -> dict[int, list[int]]:
 
 
 def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
-    """Return the series in amounts (A, J) that make up a total, omitting any that the sum does not need."""
+    """Return the indices of the series in amounts (A, J) that add up to the series at index ``total``.
+
+    A series is omitted if the sum matches much better without it.
+    """
     excess = amounts.sum(axis=0) - 2 * amounts[total]  # (J,)
     error = np.abs(excess).sum()
     return [
@@ -83,9 +90,10 @@ def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
 
 
 def _adjacent_parts(amounts: np.ndarray, one: int) -> list[int]:
-    """Return the adjacent series in amounts (A, J) that add up to the series at index ``one``, if any.
+    """Return the indices of neighbouring series in amounts (A, J) that add up to the series at ``one``.
 
-    This finds total costs even if each cost is a multiple of another column, which defeats least squares.
+    The list is empty if there are no such series. This search complements the least-squares search, which
+    fails on collinear columns, such as costs that are each a multiple of another column.
     """
     for run in ([*range(one - 1, -1, -1)], [*range(one + 1, len(amounts))]):
         error = np.abs(np.cumsum(amounts[run], axis=0) - amounts[one]).sum(axis=1)
@@ -96,7 +104,10 @@ def _adjacent_parts(amounts: np.ndarray, one: int) -> list[int]:
 
 
 def products_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
-    """Return the index triples in amounts (A, J) of an integer quantity, a price and their product."""
+    """Return the indices (quantity, price, product) of series in amounts (A, J) that form a product.
+
+    In each triple, the quantity is an integer, and the quantity times the price equals the product.
+    """
     amounts = amounts[:_MAX_PRODUCT_COLUMNS, :_SAMPLE]
     triples = []
     varied = [one for one, row in enumerate(amounts) if len(np.unique(row[row > 0])) > 2]
@@ -111,7 +122,10 @@ def products_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
 
 
 def shares_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
-    """Return the index triples in amounts (A, J) of a part, a whole and their ratio, possibly in percent."""
+    """Return the indices (part, whole, ratio) of series in amounts (A, J) that form a ratio.
+
+    In each triple, the part divided by the whole equals the ratio, which may be written in percent.
+    """
     amounts = amounts[:_MAX_PRODUCT_COLUMNS, :: 1 + amounts.shape[1] // _SAMPLE]
     triples = []
     for part, whole in permutations(range(len(amounts)), 2):
@@ -129,7 +143,7 @@ def shares_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
 
 
 def is_multiple(one: np.ndarray, other: np.ndarray) -> bool:
-    """Return whether amounts (J,) are the same as others, perhaps in another unit."""
+    """Return whether two series (J,) hold the same amounts, possibly in different units."""
     both = np.isfinite(one) & np.isfinite(other)
     one = one[both]
     other = other[both]

@@ -1,13 +1,22 @@
-"""Find the start and end time of each row, in one column or in several that form a date together.
+"""Find the start and end time of each row. A time may be in one column or be split over several.
 
-Start: a date, seconds since 1970 or since the start of the log, or separate columns for the year, quarter,
-month, week, day, hour and minute. If a row has several timestamps, demand begins at the first. Times of day
-without a date roll over at midnight. If they are unsorted, they are read as a single day, provided that they
-are evenly spaced or selected with ``--time``.
+Start times:
 
-End: two columns that fill each other's gaps, as for finished and failed jobs, are merged into one end time.
-A due, required or shipping date is not an end time, and an order has one only if the heading says so. If rows
-have no amounts and their end column has any other heading, counting the rows is offered as an alternative.
+- A start may be a date, or a number of seconds since 1970 or since the start of the log. It may also be split
+  into columns for the year, quarter, month, week, day, hour and minute.
+- If a row has several timestamps, its demand begins at the earliest timestamp.
+- If sorted times of day have no date, a new day begins whenever they pass midnight.
+- If unsorted times of day have no date, they are all assigned to one day. Such a column is accepted only if
+  its times are evenly spaced, or if the user selects it with ``--time``.
+
+End times:
+
+- Two end columns are merged if each is filled where the other is empty, as when finished jobs and failed jobs
+  have separate columns.
+- A due date, required date or shipping date is not an end time.
+- In a table of purchase orders, a column is an end time only if its heading contains a word such as "end".
+- If the rows have no amounts and the heading of the end column contains no such word, the user is offered the
+  alternative of ignoring the end and counting the rows.
 
 Shapes: J rows.
 """
@@ -64,7 +73,7 @@ class TimeCandidate:
     utc_offset: float = 0.0  # seconds by which dates are ahead of UTC, unless they are local
 
     def has_topic(self, topic: str) -> bool:
-        """Return whether any of the headings contains a word from a vocabulary topic."""
+        """Return whether the heading of any of the candidate's columns contains a keyword for ``topic``."""
         return any(has_topic(name, topic) for name in self.names)
 
 
@@ -147,7 +156,10 @@ def _candidates(
 
 
 def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandidate | None:
-    """Return the time in a single column, or None. Any numbers are accepted if the user ``selected`` it."""
+    """Return the time candidate that a single column forms, or None if the column holds no times.
+
+    If the user ``selected`` the column, any numbers in it are accepted as times.
+    """
     if column.kind is Kind.TIME:
         durations = None if column.until is None else column.rows(column.until - column.values)
         return TimeCandidate(
@@ -186,7 +198,10 @@ def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandi
 
 
 def number_as_date(column: Column) -> TimeCandidate | None:
-    """Return the dates that numbers stand for: 20240301, seconds since 1970, or days of a spreadsheet."""
+    """Interpret a numeric column as dates, or return None if its numbers are not dates.
+
+    The accepted notations are digits such as 20240301, Unix times, and spreadsheet serial dates.
+    """
     values = column.values
     low = np.nanmin(values[values != 0], initial=np.inf)
     high = np.nanmax(values, initial=0.0)
@@ -210,7 +225,10 @@ def _seconds(dates: pd.Series) -> np.ndarray:
 
 
 def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
-    """Return the date formed by a column of years and those of months and days, quarters or weeks."""
+    """Build dates from a year column plus a month (and optionally day), week or quarter column.
+
+    Return a list with one time candidate, or an empty list if the table has no such columns.
+    """
     by_part = dict[str, tuple[str, np.ndarray]]()  # by part: its column and numbers (J,)
     for part in _PARTS:
         free = [one for one in columns if one.name not in [name for name, _ in by_part.values()]]
@@ -234,7 +252,10 @@ def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
 
 
 def _part_of_date(column: Column, part: str) -> np.ndarray | None:
-    """Return a column's numbers (J,) if its heading or range identifies it as the given part of a date."""
+    """Return a column's numbers (J,) if the column holds the date field ``part``, such as the month.
+
+    The column is recognised by its heading or by the range of its values. Other columns give None.
+    """
     first, last = _PARTS[part]
     named = column.has_topic(part)
     if column.kind is Kind.NAME and part == "month" and column.distinct <= 2 * last:
@@ -261,7 +282,10 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
 def _combine_with_times_of_day(
     day: TimeCandidate, days: Sequence[TimeCandidate], columns: Sequence[Column], selection: Sequence[str]
 ) -> Iterator[TimeCandidate]:
-    """Yield a date combined with each time-of-day column, except those that belong to other ``days``."""
+    """Yield a time candidate for each time-of-day column that can be combined with the date ``day``.
+
+    A time-of-day column is skipped if it belongs to another of the date columns in ``days``.
+    """
     place = {column.name: number for number, column in enumerate(columns)}
 
     def distance(column: Column, one: TimeCandidate) -> tuple[bool, float]:
@@ -333,7 +357,10 @@ def _forms_even_grid(days: np.ndarray, clock: np.ndarray) -> bool:
 
 
 def _start_to_end(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
-    """Return the time from start to end (J,). If both share a date column, the end may be past midnight."""
+    """Return the time from start to end (J,).
+
+    If the start and the end share one date column, an end before the start is moved to the next day.
+    """
     gaps = end.times - start.times
     return gaps % DAY if len(start.names) > 1 and end.names[0] == start.names[0] else gaps
 
@@ -350,7 +377,10 @@ def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
 
 
 def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
-    """Whether a time is a later stage of the same row, rather than unrelated or in another time zone."""
+    """Return whether ``other`` is a later event than ``one`` in the same row, such as the end of a job.
+
+    The result is false if the two times are unrelated, or are the same moment in different time zones.
+    """
     named = other.has_topic("end") or other.has_topic("start")
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
         return False
@@ -380,14 +410,20 @@ def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
 
 
 def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Whether one date precedes the other in most rows; in the rest, day and month may be swapped."""
+    """Return whether the date ``one`` is at least a day before the date ``other`` in most rows.
+
+    Some exceptions are tolerated, because the day and the month may have been swapped in some rows.
+    """
     return one.dates and other.dates and bool((one.times + DAY <= other.times).mean() > _MIN_FILLED)
 
 
 def _add_durations(
     start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]
 ) -> TimeCandidate:
-    """Add durations to a start time: demand begins at that time, and lasts as long as the row ran."""
+    """Return the candidate ``start`` with each row's duration filled in, if one of ``later`` is an end time.
+
+    A row's demand begins at ``start``. Its duration is the time that it ran, excluding any time in a queue.
+    """
     ends = [one for one in later if one.names[-1] in selection] or [
         one
         for one in later
@@ -409,7 +445,10 @@ def _add_durations(
 
 
 def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
-    """Fill the gaps in one end column from another, as when finished and failed jobs each have their own."""
+    """Fill the empty cells of one end-time column with the values of another.
+
+    This handles logs that have separate end columns for finished jobs and failed jobs.
+    """
     own = np.isfinite(end.times)
     others = np.isfinite(other.times)
     either = other.has_topic("end") or (own & others).sum() <= _MAX_WRONG_SHARE * min(own.sum(), others.sum())
@@ -420,7 +459,7 @@ def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
 
 
 def _differs(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Return whether two time candidates give different demand, beyond a small shift."""
+    """Return whether two time candidates differ by more than a roughly constant offset."""
     if one.dates != other.dates:
         return True
     apart = np.abs(one.times - other.times)

@@ -58,17 +58,23 @@ class Unit:
 
     @property
     def is_consumed(self) -> bool:
-        """Whether amounts are measured per period: the one in the heading, or else the step."""
+        """Whether the amounts are totals over a period, such as kWh or money.
+
+        The period is one step, unless the heading names another period, as in "kWh per day".
+        """
         return self.measure in (Measure.USED_UP, Measure.MONEY)
 
     @property
     def adds_up(self) -> bool:
-        """Whether the amount of a long step is the sum of its parts, rather than their mean."""
+        """Whether amounts are summed, rather than averaged, when steps are merged into a longer step."""
         return self.is_consumed and self.period is None
 
 
 def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: bool) -> list[Unit]:
-    """Return the unit of each resource; ``metered`` amounts are the increases of a counter."""
+    """Return the unit of each resource.
+
+    ``metered`` is true if the amounts were computed as the increases of a cumulative counter.
+    """
     headings = [_with_cell_unit(one) for one in roles.amounts]
     measure = Measure.UNKNOWN
     if form in (Form.JOBS, Form.LEVELS):
@@ -101,7 +107,7 @@ def is_energy(column: Column) -> bool:
 
 
 def _with_cell_unit(column: Column) -> str:
-    """Return a column's heading, with the unit of energy that all its cells are written in, if any."""
+    """Return a column's heading. If every cell has the same energy unit, such as kWh, append that unit."""
     if column.unit is None or _kilowatt_hours(column.name):
         return column.name
     units = {re.sub(r"[^a-zA-Z]", "", text) for text in column.texts.to_pylist()}
@@ -110,7 +116,10 @@ def _with_cell_unit(column: Column) -> str:
 
 
 def _infer_unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
-    """Return the unit of the first heading that names one, unless it conflicts with the rows' ``measure``."""
+    """Return the first unit that is named in ``headings``.
+
+    If that unit conflicts with ``measure``, return a generic unit with the given ``measure`` instead.
+    """
     named = (_unit_from_heading(name, heading) for heading in headings)
     unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
     agrees = unit.adds_up if measure is Measure.USED_UP else unit.period is not None
@@ -120,7 +129,10 @@ def _infer_unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
 
 
 def _unit_from_heading(name: str, heading: str) -> Unit:
-    """Return the unit that a heading names. Throughput, such as tokens per second, is a level."""
+    """Return the unit that a heading names.
+
+    A throughput, such as tokens per second, is treated as a level (like GPUs in use), not as a consumable.
+    """
     if (per := rate(heading)) is None:
         return _unit_from_quantity(name, heading)
     quantity, seconds = per
@@ -134,7 +146,7 @@ def _unit_from_heading(name: str, heading: str) -> Unit:
 
 
 def _unit_from_quantity(name: str, heading: str) -> Unit:
-    """Return the unit of a heading without a period."""
+    """Return the unit named by a heading that has no "per day" or similar rate in it."""
     if has_topic(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
         return Unit(name, Measure.MONEY)
     if energy := _kilowatt_hours(heading):

@@ -90,10 +90,12 @@ def _stack_columns(columns: Sequence[Column]) -> Column:
 def _parse_time_headings(
     headings: pa.Array, *, numbered: bool, dated: bool
 ) -> tuple[Kind, np.ndarray] | None:
-    """Parse headings (C,) as times of day, years or months, with NaN for the rest; None if none is a time.
+    """Parse headings (C,) as times of day, years or months.
 
-    ``numbered`` means that the rows already have a time of day, so headings from 1 to 24 are not hours.
-    ``dated`` means that they have a date, so headings such as 2024 are not years.
+    Headings that are not times become NaN. If no heading is a time, return None.
+
+    If ``numbered`` is true, the rows already have a time of day, so headings from 1 to 24 are not read as
+    hours. If ``dated`` is true, the rows already have a date, so headings such as 2024 are not read as years.
     """
     hours = floats(parts(headings, _HOURS)["h"])
     # HE01 to HE24, and HE25 when clocks go back.
@@ -114,9 +116,10 @@ def _parse_time_headings(
 
 
 def _parse_week_headings(table: Table, headings: pa.Array) -> np.ndarray | None:
-    """Parse headings (C,) such as W0 to W51 as weeks, with NaN for the rest; None if they are not weeks.
+    """Parse headings (C,) such as W0 to W51 as week numbers; other headings become NaN.
 
-    If the table has a time column, such headings are more likely wards or workers.
+    Return None if the table has no week headings. Also return None if the table has a time column, because
+    W1, W2 and so on then more likely stand for hospital wards or workers.
     """
     weeks = floats(parts(headings, _WEEKS)["week"])
     numbers = weeks[np.isfinite(weeks)]
@@ -139,7 +142,10 @@ def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:
 
 
 def _id_column_kind(column: Column) -> Kind:
-    """Return the kind of a column that is not unpivoted: integers are names, unless they are dates."""
+    """Return the data type (`Kind`) of a column that is kept as an identifier during unpivoting.
+
+    Integer columns are treated as names, unless they hold dates.
+    """
     is_date = column.whole and (
         number_as_date(column) or any(map(column.has_topic, ("year", "month", "day")))
     )

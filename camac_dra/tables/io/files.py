@@ -34,7 +34,7 @@ class Cells:
     Attributes:
         names: the unique column names.
         columns: the dictionary-encoded texts (J,) of each column.
-        separator: the cell delimiter; a comma for typed formats, whose numbers have a decimal point.
+        separator: the cell delimiter; set to a comma for formats without a delimiter, such as Parquet.
         notes: messages for the user about how the file was read.
         roles: column names by role (time, agent, resource, amount, length), if the format defines them.
         place_of: maps a zero-based row index to its location in the file, for messages.
@@ -155,7 +155,10 @@ def _parse_delimited(
         raise TraceError(f"{path}: cannot be read as a table: {error}") from None
 
     def lines(*, whole: bool) -> Iterator[int]:
-        """Yield the numbers of the well-formed lines if ``whole`` is true, or else of the ragged ones."""
+        """Yield the line numbers of either the well-formed or the malformed lines.
+
+        If ``whole`` is true, select the lines with the right number of cells. If not, select the other lines.
+        """
         stream = io.BytesIO(text)
         stream.seek(begin)
         reader = csv.reader(map(bytes.decode, stream), delimiter=layout.separator)

@@ -82,9 +82,10 @@ def _to_strings(values: pa.Array) -> pa.Array:
 
 
 def _iso_texts(stamps: pa.Array) -> pa.Array:
-    """Return timestamps in ISO 8601 to the microsecond, with the offset if they have a zone.
+    """Format timestamps in ISO 8601 to the microsecond, with the UTC offset if they have a time zone.
 
-    Arrow's strftime needs a time zone database of its own, even for UTC, which Windows may lack.
+    Arrow's ``strftime`` is avoided because it needs a time zone database, even for UTC. That database may be
+    missing on Windows.
     """
     times = stamps.cast(pa.timestamp("us"), safe=False)
     suffixes = ""
@@ -100,7 +101,7 @@ def _iso_texts(stamps: pa.Array) -> pa.Array:
 
 
 def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
-    """Return the UTC offsets (T,), in minutes, of a timestamp type's zone at the UTC times (T,)."""
+    """Return the UTC offsets (T,), in minutes, of the time zone of ``kind`` at the times ``utc`` (T,)."""
     times = pd.DatetimeIndex(utc.clip(*_ZONED_YEARS))
     try:
         zone = kind.to_pandas_dtype().tz
@@ -190,9 +191,11 @@ def _from_swf(text: bytes) -> pa.Table:
 
 
 def _one_row_per_job(lines: pd.DataFrame) -> pd.DataFrame:
-    """Drop the partial executions of jobs that have a summary line, and join those of other jobs.
+    """Reduce a Standard Workload Format log to one row per job.
 
-    ``Preemption: Double`` logs have both; ``Preemption: Yes`` logs have only the parts.
+    A preempted job has one line for each partial run. If the job also has a summary line, as in
+    ``Preemption: Double`` logs, only the summary line is kept. If it has no summary line, as in
+    ``Preemption: Yes`` logs, its partial runs are merged into one row.
     """
     partial = lines["status"].isin(_SWF_PARTIAL)
     summaries = lines[~partial]
@@ -252,7 +255,8 @@ def _from_pbs(name: str, text: bytes) -> pa.Table:
 def from_nem12(name: str, text: bytes) -> pa.Table | None:
     """Return the readings in a NEM12 file (Australian meter data), or None for other files.
 
-    A 200 record gives the meter, its register and the interval in minutes. Each 300 record holds one day.
+    A record of type 200 gives the meter, its register and the reading interval in minutes. Each record of
+    type 300 holds the readings of one day.
 
     Raises:
         TraceError: a record is damaged.
@@ -281,9 +285,10 @@ def from_nem12(name: str, text: bytes) -> pa.Table | None:
 def with_tabs(text: str) -> str:
     """Convert space-aligned columns to tab-separated text.
 
-    A line of dashes below the headings, as ``sacct`` prints it, marks where the columns start. If the text is
-    the repeated output of a command such as ``kubectl top``, with a timestamp above each run, that timestamp
-    is prepended to each row.
+    If the headings are underlined with dashes, as in ``sacct`` output, the dashes mark where columns start.
+
+    The text may also be the output of several runs of a command such as ``kubectl top``, with a timestamp
+    above each run. Each row then gets the timestamp of its run as a first column.
     """
     lines = [line for line in text.splitlines() if line.strip()]
     if len(lines) > 1 and re.fullmatch(r"\s*-+(\s+-+)+\s*", lines[1]):

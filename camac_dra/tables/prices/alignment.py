@@ -1,4 +1,4 @@
-"""Align prices with the demand: each step gets its mean price, after converting to the same time zone.
+"""Compute the mean price in each step of the demand, after converting both to the same time zone.
 
 Shapes: T steps, R priced resources, P prices in a series.
 """
@@ -55,10 +55,12 @@ class _Steps:
 
 
 def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> Prices:
-    """Return the price in each step of the demand. ``zone`` applies to times without a UTC offset.
+    """Return the price in each step of the demand.
 
-    Finer prices are averaged, and coarser ones hold until the next. A single day or week repeats. If the
-    prices do not overlap the demand, the same dates of another year are used. Negative prices count as 0.
+    Times without a UTC offset are read as local times in ``zone``. If a step contains several prices, they
+    are averaged. If prices are further apart than steps, each price applies until the next price. A price
+    table that covers exactly one day or one week is repeated. If the prices do not overlap the demand in
+    time, the prices for the same dates of another year are used. Negative prices count as 0.
 
     Raises:
         TraceError: the times cannot be matched, too much of the demand has no price, or no price is above 0.
@@ -89,7 +91,10 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
 
 
 def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
-    """Return the demand's steps in seconds, or as plain numbers if neither table has dates."""
+    """Return the start times and the length of the demand's steps, in seconds.
+
+    If both the demand and the prices have plain numbers as times, those numbers are used unconverted.
+    """
     numbered = not table.dated and table.cycle is None
     if demand.dated and demand.step_seconds is not None:
         if numbered:
@@ -120,7 +125,10 @@ def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps
 def _to_common_zone(
     table: PriceTable, steps: _Steps, offset: float | None, zone: str | None, notes: list[str]
 ) -> tuple[PriceTable, _Steps]:
-    """Convert prices and steps to one time zone. ``offset`` is the steps' UTC offset, or None if local."""
+    """Convert prices and steps to the same time zone.
+
+    ``offset`` is the UTC offset of the steps, or None if the steps are in local time.
+    """
     own = table.utc_offset
     repeats_locally = zone is not None and _dated_cycle(table.series[0]) is not None
     if own is not None and offset is not None and not repeats_locally:
@@ -146,7 +154,10 @@ def _to_common_zone(
 
 
 def _in_zone(series: PriceSeries, offset: float, zone: str) -> PriceSeries:
-    """Convert prices to local time. A repeated hour gets two prices; a skipped one keeps the last price."""
+    """Convert the times of a price series to local time in ``zone``.
+
+    An hour that daylight saving repeats gets two prices. An hour that it skips gets the preceding price.
+    """
     starts = wall_clock(series.starts - offset, zone)
     ends = wall_clock(series.ends - offset, zone)
     ends = np.where(ends > starts, ends, starts + series.ends - series.starts)
@@ -200,7 +211,10 @@ def _align(
 
 
 def _dated_cycle(series: PriceSeries) -> float | None:
-    """Return the length of a day or a week if the dated prices span exactly that, ignoring a closing row."""
+    """Return a day or a week, in seconds, if the dated prices cover exactly that period, or else None.
+
+    An extra last row at the very end of the period, such as the next midnight, is ignored.
+    """
     first = series.starts[0]
     last = series.starts[-1] - first
     span = series.ends.max() - first
@@ -216,7 +230,10 @@ def _dated_cycle(series: PriceSeries) -> float | None:
 
 
 def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
-    """Return one cycle of prices, timed from ``origin``. A price that outlasts the cycle wraps around."""
+    """Return the prices of one daily or weekly cycle, with times measured from ``origin``.
+
+    If a price is still valid at the end of the cycle, it continues at the start of the cycle.
+    """
     inside = series.starts - origin < cycle
     starts = series.starts[inside] - origin
     ends = series.ends[inside] - origin
@@ -233,7 +250,7 @@ def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
 
 
 def _shift_to_priced_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _Steps:
-    """Shift the steps to the nearest year in which the prices cover them, if there is such a year."""
+    """Shift the demand's steps to the nearest year that has prices for those dates, if there is one."""
     dates = dates_of(steps.starts)
     year = dates[0].year
     first, last = dates_of(series.starts[[0, -1]]).year
@@ -266,7 +283,7 @@ def _integrals(series: PriceSeries, values: np.ndarray, steps: _Steps, cycle: fl
 
 
 def _coverage(series: PriceSeries, steps: _Steps, cycle: float | None = None) -> np.ndarray:
-    """Return the share (T,) of each step that has a price."""
+    """Return, for each step, the fraction (T,) of its duration that has a price."""
     return np.minimum(_integrals(series, np.ones(len(series.values)), steps, cycle) / steps.length, 1.0)
 
 

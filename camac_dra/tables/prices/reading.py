@@ -51,7 +51,7 @@ class PriceOptions:
 
 @dataclass(frozen=True)
 class PriceSeries:
-    """Prices, each with the interval in which it holds."""
+    """A series of prices, each with the time interval during which it applies."""
 
     name: str  # of the column
     resources: list[str]  # that have this price
@@ -142,7 +142,10 @@ def _long_table(cells: Cells, options: PriceOptions) -> Table:
 
 
 def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _Times:
-    """Find the times in ``columns``: dates if possible, then a daily or weekly cycle, then plain numbers."""
+    """Find the times of the prices in ``columns``.
+
+    Dates are tried first, then times within a daily or weekly cycle, and finally plain numbers.
+    """
     selection = RoleOverrides.of(replace(table, roles={}), Columns(time=options.time)).time
     columns = [table.column(name) for name in selection] or columns
     when = find_time(columns, selection)
@@ -183,7 +186,7 @@ def _price_rank(column: Column) -> int:
 
 
 def _choose_price_column(table: Table, numbers: Sequence[Column]) -> Column:
-    """Return the only column that can be the price."""
+    """Return the column that most clearly holds the price; raise `TraceError` if there is none, or a tie."""
     candidates = [
         one for one in numbers if _price_rank(one) or not (is_code(one.name) or is_calendar(one.name))
     ]
@@ -249,7 +252,10 @@ def _build_series(
 
 
 def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.ndarray) -> None:
-    """Reject conflicting prices (P,) for the same time. A few are allowed, as when clocks go back."""
+    """Raise `TraceError` if the prices (P,) include different values for the same time.
+
+    A table with dates may have a few such conflicts, since an hour repeats when daylight saving time ends.
+    """
     conflicts = np.flatnonzero((np.diff(times.starts[order]) == 0.0) & (np.diff(values) != 0.0))
     if not len(conflicts):
         return
@@ -270,7 +276,11 @@ def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.nd
 
 
 def _durations(starts: np.ndarray, cycle: float | None, *, dated: bool) -> np.ndarray:
-    """Return how long each price (P,) is valid: until the next price, unless rows are missing in between."""
+    """Return how long each price (P,) is valid.
+
+    A price is normally valid until the next price. If rows seem to be missing after a price, it is valid only
+    for the usual interval between prices.
+    """
     intervals = np.diff(starts if cycle is None else np.append(starts, starts[0] + cycle))
     if not len(intervals):
         return np.array([DAY if dated else 1.0])

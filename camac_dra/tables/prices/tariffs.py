@@ -38,7 +38,7 @@ _SLOTS = {24: HOUR, 48: 1800.0, 96: 900.0}  # seconds of the numbered parts of a
 
 @dataclass(frozen=True)
 class Cycle:
-    """The times at which the rows of a tariff begin."""
+    """The times within a repeating day or week at which the prices of a tariff take effect."""
 
     names: list[str]  # of the columns that give them
     length: float  # seconds: a day or a week
@@ -124,7 +124,10 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
-    """Reject rows (J,) with a number but no valid time, which would silently keep the previous price."""
+    """Raise `TraceError` if any row in the mask ``unread`` (J,) contains a number.
+
+    These rows have no valid time. Skipping them would silently leave the previous price in effect.
+    """
     numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
     rows = np.flatnonzero(unread & np.any(numbers, axis=0))
     if len(rows):
@@ -146,7 +149,10 @@ def _parse_day_name(name: str) -> list[int]:
 
 
 def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column | None, list[list[int]]]:
-    """Return the weekday column, and the days named by each distinct cell plus the empty cell (D + 1,)."""
+    """Return the weekday column, and a list (D + 1,) of the days that each of its distinct values names.
+
+    The last entry of the list stands for empty cells, and names no days.
+    """
     for column in columns:
         if column.kind is Kind.NAME and column.distinct <= WEEK / 60.0:
             days = [weekdays_of(text) for text in column.names()]
@@ -188,7 +194,7 @@ def _parse_times_of_day(texts: Sequence[str]) -> np.ndarray:
 
 
 def _range_ends(column: Column) -> np.ndarray:
-    """Return the ends (J,) in cells such as 07:00-22:00; NaN if a cell has none."""
+    """Return the end time (J,) of each time range, such as 07:00-22:00; NaN for cells without an end time."""
     halves = [re.split(_UNTIL, re.sub(r"^\D*", "", text)) for text in column.names()]
     return column.rows(_parse_times_of_day([both[1] if len(both) == 2 else "" for both in halves]))
 

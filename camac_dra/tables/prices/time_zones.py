@@ -53,7 +53,10 @@ def fixed_zone(offset: float | None) -> str | None:
 
 
 def in_zone(demand: Demand, zone: str) -> Demand:
-    """Shift demand to the UTC offset that a zone has at the first step. Local times are not changed."""
+    """Convert the demand's timestamps to the UTC offset that ``zone`` has at the first step.
+
+    If the timestamps have no UTC offset, the demand is returned unchanged.
+    """
     if demand.utc_offset is None:
         return demand
     utc = seconds_of(pd.DatetimeIndex(demand.times)) - demand.utc_offset

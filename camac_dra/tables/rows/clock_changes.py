@@ -1,7 +1,7 @@
 """Correct local times for daylight saving time, which repeats one hour and skips another.
 
-A repeated hour gets the mean of both occurrences, and a skipped hour the mean of its neighbours, whether
-steps are labelled by their start or their end.
+The demand in a repeated hour is set to the mean of its two occurrences. The demand in a skipped hour is set
+to the mean of the hours before and after it. Timestamps may mark either the start or the end of a step.
 
 Shapes: J rows, T steps, N agents, R resources.
 """
@@ -24,8 +24,9 @@ _FORWARD = "Clocks went forward on {}: the hour from {} is missing, and gets the
 def remove_clock_shifts(times: np.ndarray) -> np.ndarray | None:
     """Remove daylight saving shifts from times (J,) in seconds; return None if there are no such shifts.
 
-    Steps of several hours or days start an hour apart in summer and winter. Steps that divide an hour stay
-    aligned, and are handled by `even_out_clock_changes`.
+    If steps are several hours or days long, a clock change can shift the local start time of all later steps
+    by an hour. This function undoes that shift. If steps are an hour or a fraction of an hour long, they stay
+    aligned after a clock change, and `even_out_clock_changes` handles them instead.
     """
     seen = np.unique(times)
     gaps = np.diff(seen)
@@ -45,8 +46,8 @@ def even_out_clock_changes(
 ) -> list[str]:
     """Repair the demand in repeated and skipped hours, and return notes about the repairs.
 
-    A repeated hour gets the mean of both occurrences, and a skipped hour the mean of the hours around it.
-    Every day thus keeps 24 hours, and every step its time of day.
+    A repeated hour gets the mean of its two occurrences. A skipped hour gets the mean of the hours before and
+    after it. As a result, every day has 24 hours, and no step moves to another time of day.
 
     Args:
         times: (T,) the local time of each step.
@@ -87,11 +88,16 @@ def _dst_zones(year: int) -> list[str]:
 def _find_clock_changes(
     local: pd.DatetimeIndex, hour: int, rows: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return the steps that are repeated, and those that are skipped, because of daylight saving time.
+    """Return the steps that daylight saving time repeats, and the steps that it skips.
 
-    Tables do not state their time zone. A clock change is assumed if the agents have two rows or no row in a
-    step, hardly any other step is irregular, and some time zone changed its clocks at that hour. The zone
-    that explains the most steps wins.
+    Tables do not state their time zone, so clock changes are inferred. A step counts as a clock change if
+    all of these conditions hold:
+
+    - The agents have two rows in that step, or none.
+    - Almost all other steps have one row per agent.
+    - Some time zone changed its clocks at that hour.
+
+    If several time zones fit, the zone that explains the most steps is used.
     """
     twice = missing = np.zeros(0, int)
     max_rows = rows.max(axis=(1, 2))  # (T,)

@@ -1,4 +1,7 @@
-"""Meters and other counters, whose demand is the increase between readings. Shapes: J rows."""
+"""Detect cumulative counters, such as meters, and compute demand as the increase between readings.
+
+Shapes: J rows.
+"""
 
 from __future__ import annotations
 
@@ -58,9 +61,10 @@ def increases(values: np.ndarray, times: np.ndarray, series: np.ndarray) -> np.n
 def _consecutive_readings(
     values: np.ndarray, times: np.ndarray, series: np.ndarray
 ) -> tuple[np.ndarray, ...]:
-    """Return the rows that have a next reading in their series, their values, and the next values.
+    """Pair each reading with the next reading of the same series.
 
-    Readings of 0 after which the counter resumes at its old level are dropouts, and are skipped.
+    Return three arrays: the row index of the earlier reading, its value, and the value of the next reading.
+    A reading of 0 is skipped as a glitch if the counter then continues from its previous level.
     """
     order = np.lexsort((values, times, series))
     order = order[np.isfinite(values[order])]

@@ -15,7 +15,10 @@ from camac_dra.tables.rows.selection import Rows
 
 @dataclass(frozen=True)
 class JobLog:
-    """Jobs in the order of the table's rows; times are in seconds, or in the table's own unknown unit."""
+    """A list of jobs, in the order of the table's rows.
+
+    Times are in seconds if the table's time unit is known. Otherwise, they are left as the table gives them.
+    """
 
     submit: np.ndarray  # (J,)
     runtime: np.ndarray  # (J,)

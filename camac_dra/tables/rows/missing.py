@@ -1,8 +1,13 @@
 """Decide whether the empty cells of a wide table are missing readings or zero demand.
 
-Missing readings are interpolated from the same time of the nearest days. Empty cells mean 0 instead if
-over a fifth of the column is empty, if its smallest number is 1, if they fall at times that are usually
-empty or low, or if they form a run of three or more at the start or end of the column.
+An empty cell is taken to mean zero demand in any of these cases:
+
+- More than a fifth of its column is empty.
+- The smallest number in its column is 1, which suggests that zeros were left blank.
+- The column is usually empty or low at that time of the day or week.
+- The cell is one of three or more consecutive empty cells at the start or end of the column.
+
+Any other empty cell is a missing reading. It is interpolated from the same time of day on the nearest days.
 
 Shapes: T steps, N agents, R resources.
 """
@@ -19,9 +24,10 @@ _MAX_MISSING_AT_EDGE = 2  # missing readings at either end; a longer run means t
 
 
 def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[str]:
-    """Estimate missing readings in amounts (T, N, R), given the number of readings (T, N, R); return notes.
+    """Estimate the missing readings in ``amounts`` (T, N, R) in place, and return notes for the user.
 
-    Steps without any reading are gaps in the whole table, and are not changed.
+    ``number`` (T, N, R) is the number of readings in each cell. Steps in which no agent has a reading are
+    left unchanged.
     """
     read = number.sum(axis=(1, 2)) > 0  # (T,)
     empty = (number == 0) & (amounts == 0) & read[:, None, None]
@@ -47,7 +53,10 @@ def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[st
 
 
 def _active_steps(known: np.ndarray) -> np.ndarray:
-    """Return the steps (T,) during which a pod or meter exists, given the steps that have a reading (T,)."""
+    """Return a mask (T,) of the steps during which a data source, such as a pod or a meter, exists.
+
+    ``known`` (T,) marks the steps in which the source has a reading.
+    """
     before = ~np.logical_or.accumulate(known)
     after = ~np.logical_or.accumulate(known[::-1])[::-1]
     return ~(before & (before.sum() > _MAX_MISSING_AT_EDGE) | after & (after.sum() > _MAX_MISSING_AT_EDGE))

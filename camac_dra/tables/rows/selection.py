@@ -56,7 +56,7 @@ class Rows:
 
     @property
     def written_on_change(self) -> bool:
-        """Whether each row fills only the few columns whose amounts changed."""
+        """Whether the table records only changes, leaving a cell empty if its amount is unchanged."""
         return self.amounts.shape[1] > _FEW_SIZES and np.isfinite(self.amounts).mean() < 1 - _CHANGE_LOG_SHARE
 
     def only(self, mask: np.ndarray) -> Rows:
@@ -182,9 +182,10 @@ def _difference_counters(roles: Roles, rows: Rows, notes: list[str]) -> None:
 
 
 def held_until_changed(rows: Rows) -> np.ndarray | None:
-    """Return how long each amount holds (J,) if the rows report changes of state, or else None.
+    """Return the duration (J,) of each row's state if the rows report state changes, or else None.
 
-    A door sensor, for example, reports 1 and then 0. The last row of each series holds for ever (inf).
+    For example, a door sensor reports 1 when the door opens and 0 when it closes. Each state lasts until the
+    next row of the same agent and resource. If there is no next row, the duration is infinite.
     """
     if rows.amounts.shape[1] != 1 or not (rows.amounts[:SAMPLE_ROWS] == 0).mean() > _CHANGE_LOG_SHARE:
         return None
@@ -198,9 +199,11 @@ def held_until_changed(rows: Rows) -> np.ndarray | None:
 
 
 def _duplicate_rows(rows: Rows) -> np.ndarray:
-    """Flag the rows (J,) that duplicate another row with the same time, as in a table with a row per remark.
+    """Return a mask (J,) of the rows that repeat another row's time, agent, resource and amounts.
 
-    Independent requests of equal size are not flagged, because some simultaneous requests differ.
+    Such duplicates occur, for example, if a table repeats a reading once for each comment on it. Rows are
+    flagged only if nearly all simultaneous rows of an agent and resource have identical amounts. This
+    prevents independent requests that happen to have the same size from being flagged.
     """
     duplicates = np.zeros(len(rows.times), bool)
     order = np.lexsort((rows.series(), rows.times))
@@ -230,7 +233,10 @@ def _time_outliers(times: np.ndarray) -> np.ndarray:
 
 
 def _summary_rows(when: TimeCandidate, usable: np.ndarray) -> np.ndarray:
-    """Flag the rows (J,) that span most of a table whose other rows all have the same duration."""
+    """Return a mask (J,) of summary rows, whose duration covers most of the table's time range.
+
+    Rows are flagged only if nearly all other rows have the same, much shorter duration.
+    """
     if when.durations is None or not usable.any():
         return np.zeros(len(usable), bool)
     usual = np.median(np.nan_to_num(when.durations[usable], posinf=0.0))

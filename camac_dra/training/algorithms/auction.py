@@ -1,11 +1,13 @@
 """Learns the value of winning in winner-takes-all auctions, such as hosts bidding for a pod.
 
-The value of winning is the return after a win minus the return after a loss. After an episode, both the
-winners and everyone's returns are known. The critic predicts an agent's expected return, the bid predicts the
-gain from winning, and both are fitted to the returns by least squares.
+The value of winning is an agent's return after a win minus its return after a loss. Once an episode has
+ended, the winner of each auction and the return of each agent are known. The critic predicts an agent's
+expected return, and the agent's bid predicts its value of winning. Both predictions are fitted to the
+observed returns by least squares.
 
-On its own, this would teach agents to take wins from each other. The winner therefore pays the runner-up's
-gain, as in a second-price auction (Vickrey 1961), so that its net reward is the gain of the whole team.
+If winning were free, agents would learn to outbid each other even when the team gains nothing. The winner
+therefore pays the runner-up's value of winning, as in a second-price auction (Vickrey 1961). The winner's net
+reward then equals the gain of the whole team.
 
 Axes: T steps, B environments, N agents.
 """
@@ -73,14 +75,20 @@ class Auction(PPO):
 
     @staticmethod
     def watch(env: Any) -> tuple[np.ndarray, np.ndarray]:
-        """Return the resource each agent can bid for (-1 if none) and the previous winners, both (B, N)."""
+        """Return two arrays (B, N): each agent's biddable resource, and whether it won in the last step.
+
+        The resource index is -1 for an agent that cannot bid.
+        """
         max_request = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
         return np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1), env.state.last_grant.any(
             axis=2
         )
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Charge the winners, and train on the net rewards. The end of an episode counts as termination."""
+        """Subtract each auction's price from the winner's reward, and train on the resulting rewards.
+
+        The end of an episode is treated as termination, so no value is bootstrapped beyond it.
+        """
         for name in self.policies:
             self.initialize_return_scale(name, fragments)  # payments are in the critic's units
         charged = [
@@ -125,9 +133,11 @@ class Auction(PPO):
         return {column: values[rows] for column, values in batch.items()}
 
     def _sample_pairs(self, fragment: Fragment) -> np.ndarray:
-        """Return labels (T, B, N) float32: 0.5 for each winner, -0.5 for one random loser, and 0 otherwise.
+        """Pair each auction's winner with one random loser, and return float32 labels (T, B, N).
 
-        The labelled rows hold as many wins as losses, so the critic's errors cancel out of the difference.
+        The label is 0.5 for the winner, -0.5 for the chosen loser, and 0 for all other agents. Because
+        equally many wins and losses are labelled, the critic's errors cancel out in the estimated value of
+        winning.
         """
         auction, won = (column.ravel() for column in self._auctions(fragment))
         winners, losers = (np.flatnonzero((auction >= 0) & side) for side in (won, ~won))

@@ -36,9 +36,10 @@ ACTION_GAP_WEIGHT = 0.9  # fraction of the action gap that is subtracted from th
 class QNetworks(ReplayNetworks[QNetwork]):
     """An online `QNetwork`, its target network, and the scalers that they share.
 
-    The greedy action has the highest advantage, so the torso and the advantage layer form the policy network.
-    A discrete action has one branch, and a multi-discrete action one branch per component. Q-values are
-    normalised by ``return_scaler``, or in reward units if it is None.
+    Only the torso and the advantage layer are needed for acting, because the greedy action is the one with
+    the highest advantage. The network has one output branch for a discrete action, and one branch per
+    component for a multi-discrete action. Q-values are normalised by ``return_scaler``. If ``return_scaler``
+    is None, Q-values are in reward units.
     """
 
     head: EpsilonGreedyHead
@@ -78,18 +79,24 @@ class QNetworks(ReplayNetworks[QNetwork]):
         return q.masked_fill(impossible, MASKED_LOGIT) if self.head.padded else q
 
     def credited(self, values: torch.Tensor) -> torch.Tensor:
-        """Return per-component values (rows, D, 1) as (rows, D) with factored credit, or else their mean."""
+        """Reduce per-component values (rows, D, 1) to the shape of the TD targets.
+
+        With factored credit, each of the D action components keeps its own value, giving (rows, D).
+        Otherwise, the values are averaged over the components, and the result is (rows,).
+        """
         return values[..., 0] if self.head.by_component else values.mean((1, 2))
 
 
 class DQN(ReplayLearner[QNetworks]):
     """DQN with a Huber loss on the chosen actions' Q-values, and decaying epsilon-greedy exploration.
 
-    A transition cut short by the end of an episode is discounted by its actual length, or by 0 if the episode
-    terminated. With ``factored_credit``, each action component is trained separately on its own rewards.
-    Waiting one more step then barely changes a long return, and noise would hide the difference. The targets
-    therefore widen the gap between the best action and the others tenfold, which does not change the best
-    action (advantage learning, Bellemare et al. 2016).
+    If an episode is truncated within an n-step transition, the bootstrap value is discounted by the number of
+    steps actually taken. If the episode terminates, the bootstrap value is 0.
+
+    With ``factored_credit``, each action component is trained separately on its own rewards. In that mode,
+    the Q-values of different actions are very close, because delaying work by one step barely changes a long
+    return. To keep noise from hiding the best action, the targets widen the gap between its Q-value and the
+    other Q-values tenfold. This leaves the best action unchanged (advantage learning, Bellemare et al. 2016).
     """
 
     def make_policy(self, generator: torch.Generator) -> QNetworks:
@@ -184,7 +191,9 @@ class EpsilonGreedyHead(CategoricalHead):
 
     @classmethod
     def of(cls, space: Any, by_component: bool = False) -> Self:
-        """Return the head for an action space. With ``by_component``, each component is credited separately.
+        """Return the head for an action space.
+
+        If ``by_component`` is true, each component of the action is trained on its own reward.
 
         Raises ``CapabilityError`` for continuous actions.
         """
@@ -216,9 +225,10 @@ class EpsilonGreedyDistribution(CategoricalDistribution):
             self._choices = self._possible.sum(1)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
-        """Sample valid actions, using two uniform numbers per component: one to explore, one for the action.
+        """Sample valid actions, and return them with their log-probabilities set to 0.
 
-        The log-probabilities are not used for training, and are returned as 0.
+        Each action component uses two uniform random numbers. The first decides whether to explore, and the
+        second picks the random action. The log-probabilities are placeholders, since DQN does not use them.
         """
         best = self.logits.argmax(1)  # (D, rows)
         explore_draw, action_draw = torch.rand((2, *best.shape), generator=generator)

@@ -1,8 +1,8 @@
 """Evolution strategies (Salimans et al. 2017).
 
-Perturbed policies run the same episodes, and the weights move towards those with the higher team return. This
-needs no discounting, critic or credit assignment. It suits small networks, and problems such as job shops in
-which an action pays off much later.
+Randomly perturbed copies of a policy all run the same episodes. The policy's weights then move towards the
+copies that achieved a higher team return. The method needs no discounting, critic or credit assignment. It
+suits small networks, and problems in which an action pays off much later, such as job-shop scheduling.
 
 Axes: M population members, D weights of a policy.
 """
@@ -30,12 +30,14 @@ _MIN_ITERATIONS = 50
 
 
 class Population(Actor):
-    """A policy and its M perturbed copies (the members). During training, the members act instead.
+    """A policy and M perturbed copies of it, called members.
 
-    Observation rows are split evenly among the members, in order.
+    During training, the members choose the actions in place of the unperturbed policy. A batch of
+    observations is split into M equal, consecutive blocks, one for each member.
 
     Attributes:
-        noise: (M / 2, D) perturbations, which the first half of the members adds and the second subtracts.
+        noise: (M / 2, D) weight perturbations. Member i adds row i to the weights, and member M / 2 + i
+            subtracts the same row.
     """
 
     INFERENCE_PREFIXES = (*Actor.INFERENCE_PREFIXES, "noise")
@@ -50,7 +52,11 @@ class Population(Actor):
         return nn.utils.parameters_to_vector(self.parameters())
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the action head's inputs (O, rows), computed by the perturbed members in training mode."""
+        """Return the action head's inputs (O, rows).
+
+        In training mode, the perturbed copies compute the result. In evaluation mode, the unperturbed policy
+        computes it.
+        """
         if not self.training:
             return super().forward(observations)
         members = dict[str, torch.Tensor]()
@@ -112,7 +118,7 @@ class Evolution(Learner[Population]):
         return members * max(1, (requested + members - 1) // members), config.environment.max_episode_length
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Move the weights towards the members with higher returns on the same episodes."""
+        """Move the weights towards the perturbed policies that had the highest returns on shared episodes."""
         self.scale_observations(fragments)
         members = 2 * len(next(iter(self.policies.values())).noise)
         steps = self.sampled(self.config)[1]

@@ -1,11 +1,13 @@
-"""Waiting costs computed in hindsight from the public prices.
+"""Compute, in hindsight, the cost of postponing work, given the prices that were recorded.
 
-Waiting work runs in the first later step whose price is below its bid, or else misses its deadline. Applying
-that rule backwards through the recorded prices gives a target for every step and slack, as in the
+Queued work runs in the first later step in which the price is below the work's bid. If no such step comes in
+time, the work misses its deadline. Applying this rule backwards through the recorded prices gives a
+regression target for every step and every slack (the number of steps left until the deadline). This is the
 least-squares method of Longstaff and Schwartz (2001) for optimal stopping. Both training and online learning
-fit these targets.
+fit their networks to these targets.
 
-Axes: n networks, Q price sequences per network, T steps, C observation columns, K knots.
+Axes: n networks, Q price sequences per network, T steps, C observation columns, K knots (the slack values at
+which a network estimates the cost).
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
 
 @dataclass(frozen=True)
 class ObservationHistory:
-    """Consecutive observations, without their queue columns, and the realised price of each step."""
+    """A sequence of observations and the actual price in each step. Features of the queue are omitted."""
 
     columns: torch.Tensor  # (n, Q, T, C), zero in steps that are not valid
     prices: torch.Tensor  # (n, Q, T) tariff plus premium
@@ -45,14 +47,20 @@ class ObservationHistory:
         )
 
     def settled(self, patience: int) -> torch.Tensor:
-        """Return a mask (n, Q, T) of the steps for which all prices up to the deadline are known."""
+        """Return a mask (n, Q, T) of the steps that begin a run of ``patience`` steps with known prices.
+
+        ``patience`` is the number of steps in which newly arrived work can run before its deadline.
+        """
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)
 
 
 @dataclass(frozen=True)
 class Hindsight:
-    """The result of replaying a network's bids against recorded prices, in units of its price scale."""
+    """The costs found by replaying a network's bids against recorded prices.
+
+    All costs are divided by the network's ``price_scale``.
+    """
 
     targets: torch.Tensor  # (n, Q, T, K) the cost of work that waits in a step, by its slack
     known: torch.Tensor  # (n, Q, T) bool, whether a target is based on a recorded price
@@ -61,7 +69,10 @@ class Hindsight:
 
 @torch.no_grad()
 def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hindsight:
-    """Replay a network's bids against recorded prices; its own estimates stand in for missing prices."""
+    """Replay a network's bids against recorded prices, and return the resulting costs.
+
+    Where a price is missing, the network's own estimate of the cost of waiting is used instead.
+    """
     columns = history.columns
     prices = history.prices
     scale = network.price_scale[:, None, None]
@@ -89,5 +100,8 @@ def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hin
 
 
 def squared_error(network: SlackNetwork, columns: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-    """Return the loss (n, rows) of each network on columns (n, rows, C) with targets (n, rows, K)."""
+    """Return each network's mean squared error (n, rows) for each row of observations.
+
+    ``columns`` (n, rows, C) holds the observations, and ``targets`` (n, rows, K) the target costs.
+    """
     return (network.estimate(columns) - targets).square().mean(-1)

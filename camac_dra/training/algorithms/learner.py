@@ -160,8 +160,9 @@ class Learner(ABC, Generic[PolicyT]):
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Train on new fragments, and return the per-policy metrics.
 
-        ``env_steps`` is the run's total, including these fragments. Implementations must call `update` or
-        `set_schedules`, and also `scale_observations` if their networks normalise observations.
+        ``env_steps`` is the number of environment steps in the run so far, including these fragments.
+        Implementations must call either `update` or `set_schedules`. If their networks normalise
+        observations, they must also call `scale_observations`.
         """
 
     def remember(self, fragment: Fragment) -> None:
@@ -187,7 +188,7 @@ class Learner(ABC, Generic[PolicyT]):
         return (policy,)
 
     def after_step(self) -> None:
-        """Run after the optimiser steps of every minibatch. Does nothing by default."""
+        """A hook that is called after the optimiser steps of each minibatch. Does nothing by default."""
 
     # Shared machinery
 
@@ -209,7 +210,8 @@ class Learner(ABC, Generic[PolicyT]):
     def update(self, minibatches: Iterable[dict[str, Batch]], env_steps: int) -> dict[str, UpdateMetrics]:
         """Take an optimiser step on the `loss` of each minibatch, and return each policy's mean metrics.
 
-        ``env_steps`` is the run's total after this update. The update ends early at the time limit.
+        ``env_steps`` is the number of environment steps in the run so far. After the update, the schedules
+        are advanced to that step. If the run reaches its time limit, the remaining minibatches are skipped.
         """
         history: dict[str, list[UpdateMetrics]] = {name: [] for name in self.policies}
         for policy in self.policies.values():
@@ -238,7 +240,8 @@ class Learner(ABC, Generic[PolicyT]):
     def check_weights_finite(self) -> None:
         """Raise ``TrainingDivergedError`` if a weight is not finite.
 
-        No loss is computed after the last optimiser step, so its divergence would otherwise go unnoticed.
+        Divergence normally shows up in the next loss. No loss follows the last optimiser step of an update,
+        so the weights have to be checked directly.
         """
         for name, policy in self.policies.items():
             for parameter, value in policy.named_parameters():
@@ -269,7 +272,10 @@ class Learner(ABC, Generic[PolicyT]):
             self._observation_moments[name] = moments
 
     def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
-        """Return the reward scale: a policy's largest absolute reward if that is tiny but nonzero, else 1."""
+        """Return the scale of a policy's rewards.
+
+        The scale is the largest absolute reward if that reward is tiny but nonzero, and 1 otherwise.
+        """
         agents = self.team.members(name)
         largest = max(
             float(np.abs(fragment.rewards[:, :, agents]).max(initial=0.0)) for fragment in fragments
@@ -277,17 +283,20 @@ class Learner(ABC, Generic[PolicyT]):
         return largest if 0.0 < largest < TINY_REWARD else 1.0
 
     def initialize_return_scale(self, name: str, fragments: list[Fragment]) -> None:
-        """Scale a policy's untrained critic to the `reward_unit`. Call this before computing values.
+        """Set the output scale of a policy's untrained critic to the scale of the rewards (`reward_unit`).
 
-        Returns are bootstrapped from the critic, so tiny rewards would otherwise take hundreds of iterations
-        to have an effect.
+        Call this before computing values. Returns are bootstrapped from the critic, so without this scaling
+        its initial outputs would drown out tiny rewards for hundreds of iterations.
         """
         scaler = _return_scaler(self.policies[name])
         if scaler is not None and not self._return_moments[name].count:
             scaler.std.fill_(self.reward_unit(name, fragments))
 
     def scale_returns(self, name: str, returns: torch.Tensor, layers: Iterable[Sequence[nn.Linear]]) -> None:
-        """Update a policy's return scaler with new returns; see `ReturnScaler.set_moments`."""
+        """Update the running statistics of a policy's returns, and pass them to its return scaler.
+
+        ``layers`` are the critic's output layers, which `ReturnScaler.set_moments` adjusts to the new scale.
+        """
         new = RunningMoments.of(returns.reshape(-1, 1))
         max_count = RETURN_WINDOW * returns.numel()
         self._return_moments[name] = self._return_moments[name].merge(new, max_count=max_count)
@@ -365,12 +374,15 @@ def name_policy_in_errors(name: str) -> Iterator[None]:
 
 
 def total_env_steps(config: Config) -> int:
-    """Return the run's total number of steps over all environments, which is the length of its schedules."""
+    """Return the total number of environment steps in the run, which hyperparameter schedules span."""
     return config.training.num_episodes * config.environment.max_episode_length
 
 
 def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
-    """Return the learner class for a ``model.type``. Types that only name a network are trained with PPO."""
+    """Return the learner class for a ``model.type``.
+
+    If the type names a network architecture rather than an algorithm, the PPO learner is returned.
+    """
     path = SLACK_MARKET if bidding == "slack" else ALGORITHMS.get(kind, ALGORITHMS["actor_critic"])
     module, _, name = path.rpartition(".")
     return getattr(import_module(module), name)

@@ -1,13 +1,14 @@
-"""Learns the marginal value of waiting in a queue, from hindsight targets.
+"""Learns the marginal value of queued work, from targets that are computed in hindsight.
 
-Agents bid according to the value of one more waiting unit at each queue length (see
-``models/networks/bidding.py``). After an episode, the learner works out the fate of one extra waiting unit at
-every step: when it would have been served and at what gain over the price, or whether it would have been
-lost. The network is fitted to these targets by least squares, and then runs the next episodes. This is
-approximate policy iteration on the derivative of the value function, with no gradient through the
-environment.
+An agent's bids depend on the value of having one more unit of work in its queue, at each queue length (see
+``models/networks/bidding.py``). After an episode, the learner computes for every step what would have
+happened to one extra queued unit. The unit would either have been lost, or have been served at some later
+step for a gain equal to its value minus the price. These outcomes are the regression targets. The network is
+fitted to the targets by least squares, and then acts in the next episodes. This is approximate policy
+iteration on the derivative of the value function, with no gradient through the environment.
 
-The targets are finite differences: `Dynamics.settle` is run again with slightly longer queues.
+The targets are computed by finite differences: the environment's transition (`Dynamics.settle`) is run again
+with slightly longer queues.
 
 Axes: T steps, B environments, n agents of a policy, R resources, L queue lengths.
 """
@@ -138,9 +139,10 @@ class Market(Learner[Bidder]):
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
 
     def _calibrate_queue_unit(self, fragment: Fragment) -> None:
-        """Choose the length unit of unbounded queues, so that 95 % of queues are at most 8 units long.
+        """Choose the unit in which queue lengths are measured, if queues have no maximum length.
 
-        The unit is set before the first update.
+        The unit is chosen so that 95 % of the non-empty queues are at most 8 units long. It is set before the
+        first gradient update, and stays fixed afterwards.
         """
         if self.config.environment.backlog_limit is not None or any(
             policy.learned.has_learned for policy in self.policies.values()
@@ -186,7 +188,10 @@ class Market(Learner[Bidder]):
 
     @torch.no_grad()
     def _inputs_and_gains(self, name: str, fragment: Fragment) -> tuple[torch.Tensor, np.ndarray]:
-        """Return a policy's network inputs (T * B * n, R, S) and gains from service (T, B, n, R, L + 1)."""
+        """Return a policy's network inputs, and its agents' gains from having a queued unit served.
+
+        The inputs are (T * B * n, R, S), and the gains are (T, B, n, R, L + 1).
+        """
         network: BiddingNetwork = self.policies[name].torso
         x = as_tensor(fragment.observations[:-1, :, self.team.members(name)])  # (T, B, n, F)
         memory = x.new_zeros(x.shape[1] * x.shape[2], network.memory_size)
@@ -199,10 +204,10 @@ class Market(Learner[Bidder]):
         return torch.cat(inputs), torch.stack(gains).unflatten(1, x.shape[1:3]).double().numpy()
 
     def _compute_targets(self, fragment: Fragment, gain: np.ndarray) -> np.ndarray:
-        """Return the realised value of one more waiting unit after each step, at each queue length.
+        """Return the realised value of one more queued unit after each step, at each queue length.
 
-        ``gain`` is the agents' gain from being served. It and the result are (T, B, N, R, L + 1), in units of
-        the mean weight.
+        ``gain`` is the agents' gain from having a unit served. Both ``gain`` and the result have the shape
+        (T, B, N, R, L + 1). Both are divided by the agents' mean weight (``environment.mean_weight``).
         """
         targets = np.empty_like(gain)
         future = np.zeros_like(gain[0])
@@ -214,7 +219,10 @@ class Market(Learner[Bidder]):
         return targets
 
     def _premium(self, fragment: Fragment, t: int) -> np.ndarray:
-        """Return the price above the tariff in step ``t``, (B, N or 1, R), in units of the mean weight."""
+        """Return the amount (B, N or 1, R) by which the market price exceeds the tariff in step ``t``.
+
+        The amount is divided by the agents' mean weight (``environment.mean_weight``).
+        """
         state: EnvironmentState = fragment.seen[t]
         demand = demand_curves(fragment.actions[t], state.offer.most, state.pending)
         return clear_market(demand, state.capacity, self._constraints.groups)[1]
@@ -222,10 +230,11 @@ class Market(Learner[Bidder]):
     def _marginal_values(
         self, state: EnvironmentState, premium: np.ndarray, gain: np.ndarray | None, future: np.ndarray
     ) -> np.ndarray:
-        """Return the value of one more unit at each queue length (B, N, R, L + 1).
+        """Return the value (B, N, R, L + 1) of one more queued unit, at each queue length.
 
-        With ``gain``, the length is measured before the step, and agents are served as they would have bid.
-        Without it, the length is measured after the step. ``future`` is the marginal value in later steps.
+        If ``gain`` is given, queue lengths refer to the start of the step, and each agent is served according
+        to the bid that it would have made. If ``gain`` is None, queue lengths refer to the end of the step.
+        ``future`` is the value of one more queued unit in later steps.
         """
         problem = self.config.environment
         num_envs = len(state.weights)

@@ -1,7 +1,9 @@
 """PPO (Schulman et al. 2017) and the vanilla policy gradient (Williams 1992). The loss is `PPO.loss`.
 
-Axes: T steps, B environments, N agents of which n belong to one policy, D finished episodes. With factored
-credit, rewards, values, advantages and log-probabilities have an extra last axis for the action components.
+Axes: T steps, B environments, N agents of which n belong to one policy, D finished episodes.
+
+With ``factored_credit``, each component of an action gets its own reward. The arrays of rewards, values,
+advantages and log-probabilities then have an extra last axis for the components.
 """
 
 from __future__ import annotations
@@ -58,11 +60,14 @@ class ActorCritic(Actor):
         self.critic_uses_hidden_state = self.memory_size > 0 and not centralized_critic
 
     def evaluate(self, batch: Batch) -> tuple[ActionDistribution, torch.Tensor]:
-        """Return the action distribution and the values: (rows,), or (rows, D) with factored credit.
+        """Return the action distribution and the critic's values for a batch.
 
-        Columns are (rows, ...), and ``observations`` are already scaled. For a recurrent network, columns are
-        sequences (S, T, ...), ``memory`` (S, M) is the initial hidden state, and ``starts`` (S, T) marks the
-        episode starts. The results then cover only the steps in which ``active`` (S, T) is true.
+        The values have the shape (rows,), or (rows, D) if each of D action components has its own reward.
+        Each tensor in ``batch`` has the shape (rows, ...), and the observations must already be scaled.
+
+        For a recurrent network, the tensors hold S sequences and have the shape (S, T, ...). The batch then
+        also has ``memory`` (S, M), the initial hidden state, and ``starts`` (S, T), which marks the starts of
+        episodes. The results cover only the steps in which the batch's mask ``active`` (S, T) is true.
         """
         x = batch["observations"]
         masks = batch.get("masks")
@@ -137,9 +142,12 @@ class PPO(Learner[ActorCritic]):
     def build_batch(self, name: str, fragments: list[Fragment]) -> Batch:
         """Return one policy's training batch: scaled observations, actions, advantages and value targets.
 
-        See `ActorCritic.evaluate` for the layout. Advantages are standardised. With factored credit, each
-        component is centred on its own mean but all share one scale, so a component that matters little keeps
-        its small advantages. Targets are normalised by the running statistics of the returns (PopArt).
+        The shapes of the tensors are described in `ActorCritic.evaluate`. Advantages are standardised. Value
+        targets are normalised by the running statistics of the returns (PopArt).
+
+        With factored credit, each action component has its own advantages, which are centred on their own
+        mean. All components are divided by the same standard deviation, so that the small advantages of an
+        unimportant component stay small.
         """
         policy = self.policies[name]
         agents = self.team.members(name)
@@ -165,7 +173,10 @@ class PPO(Learner[ActorCritic]):
         return batch
 
     def _team_scaler(self) -> ObservationScaler | None:
-        """Return a scaler that normalises each agent with its own policy's moments; None without scaling."""
+        """Return a scaler that normalises each agent's observations with the statistics of its policy.
+
+        Return None if observations are not normalised.
+        """
         policies = [self.policies[self.team.policies[index]] for index in self.team.assignment]
         scalers = [policy.observation_scaler for policy in policies if policy.observation_scaler is not None]
         return stack_scalers(scalers) if scalers else None
@@ -175,9 +186,10 @@ class PPO(Learner[ActorCritic]):
 
         The loss is the clipped surrogate loss, plus the weighted value loss, minus the entropy bonus.
 
-        With factored credit over C action components, log-probabilities, values, advantages and targets are
-        (rows, C). The surrogate is clipped per component and summed, and the value loss is averaged. This is
-        the gradient with an action-dependent factored baseline (Wu et al. 2018), in which a component gets no
+        With factored credit, each of the C action components has its own reward. The log-probabilities,
+        values, advantages and targets then have the shape (rows, C). The surrogate loss is clipped for each
+        component and summed over the components. The value loss is averaged over the components. This gives
+        the policy gradient with an action-dependent factored baseline (Wu et al. 2018). A component gets no
         credit for rewards that it cannot influence (factored policy gradients, Spooner et al. 2021).
         """
         training = self.config.training
@@ -294,7 +306,10 @@ def compute_targets(
 
 
 def masked_column(batch: Batch, name: str) -> torch.Tensor:
-    """Return a column as rows. For a batch of sequences, only the active steps are included."""
+    """Return the tensor ``name`` of a batch, with one row per sample.
+
+    If the batch holds sequences, they are flattened, and steps in which the agent is inactive are dropped.
+    """
     return batch[name][batch["active"]] if "memory" in batch else batch[name]
 
 
@@ -341,7 +356,11 @@ def _episode_starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarra
 def _hidden_states(
     policy: ActorCritic, fragment: Fragment, x: torch.Tensor, finals: torch.Tensor, agents: slice | np.ndarray
 ) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return the hidden states after each observation (T + 1, B, n, M) and each final one (1, D, n, M)."""
+    """Return the recurrent network's hidden states after the fragment's observations.
+
+    The first result (T + 1, B, n, M) holds the state after each observation in ``x``. The second result
+    (1, D, n, M) holds the state after the final observation of each finished episode.
+    """
     assert fragment.memory is not None
     memory = as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)  # (B * n, M)
     starts = as_tensor(_episode_starts(fragment, agents), policy.device)
@@ -398,8 +417,9 @@ def minibatches(
 ) -> Iterator[dict[str, Batch]]:
     """Yield per-policy minibatches for ``num_epochs`` epochs, reshuffled with ``generator`` in each epoch.
 
-    Every row is used once per epoch. All policies get the same number of nearly equal minibatches, or fewer
-    if they have very few rows. The largest policy's minibatches have at most ``size`` rows.
+    Every row is used once per epoch. The policy with the most rows gets minibatches of at most ``size`` rows.
+    Every other policy's rows are split into the same number of minibatches, of nearly equal size. A policy
+    with very few rows gets fewer minibatches.
     """
     lengths = {name: len(batch["actions"]) for name, batch in batches.items()}
     per_epoch = max(math.ceil(length / size) for length in lengths.values())
