@@ -23,7 +23,7 @@ class RequestPolicy(Protocol):
     agreement: Agreement | None  # applied to the requests before contention, if any
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Reset the policy's state; called after every reset, before the first decision."""
+        """Reset the policy's state; called after every environment reset, before the first decision."""
         ...
 
     @abstractmethod
@@ -38,7 +38,7 @@ class Heuristic(RequestPolicy):
     Attributes:
         name: its name in configurations and result tables.
         description: a one-line description of the rule.
-        central: whether one planner sees all demand and decides for all agents. Otherwise each agent decides
+        central: whether one planner sees all demand and decides for all agents. If False, each agent decides
             alone.
         told: a description of any information that the heuristic uses but agents cannot observe, or None.
         agreement: the protocol by which agents coordinate their requests before submitting them, or None.
@@ -58,7 +58,7 @@ class Heuristic(RequestPolicy):
         """Fit the heuristic's parameters or forecasts to the ``training`` problem; by default, do nothing."""
 
     def field(self, env: VectorEnvironment) -> Any:
-        """Return the environment's dynamics, for a scenario-specific heuristic.
+        """Check that this heuristic applies to ``env``, and return the scenario's dynamics object.
 
         Raises:
             ConfigurationError: the scenario does not support this heuristic, or the problem does not meet
@@ -73,5 +73,5 @@ class Heuristic(RequestPolicy):
         return env.dynamics
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Reset the state and reseed the random generator; called after every reset."""
+        """Reset the heuristic's state and random generator; called after every environment reset."""
         self._rng = np.random.default_rng(0)

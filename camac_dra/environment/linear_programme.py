@@ -1,4 +1,4 @@
-"""Linear programmes, for planners and bounds."""
+"""A wrapper around SciPy's linear programming solver, used to compute plans and upper bounds."""
 
 from __future__ import annotations
 

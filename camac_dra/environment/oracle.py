@@ -45,7 +45,7 @@ class OracleSolution:
 
     @property
     def gap(self) -> float:
-        """The relative gap between the bound and the attained value, over all environments."""
+        """The relative gap between the upper bound and the value that the plan attains, over all episodes."""
         total = float(np.abs(self.efficiency).sum())
         return max(0.0, float((self.efficiency - self.attained).sum())) / total if total > 0.0 else 0.0
 

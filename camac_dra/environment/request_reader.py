@@ -132,7 +132,7 @@ class RequestReader:
     def _check_levels(
         self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
     ) -> np.ndarray:
-        """Validate discrete action levels and return them, with 0 for absent agents."""
+        """Validate and return the discrete action levels. The levels of absent agents are replaced by 0."""
         levels = np.asarray(actions)
         if levels.dtype.kind not in "iu":
             raise ActionError(f"discrete actions must have an integer dtype, got {levels.dtype}")
@@ -154,7 +154,10 @@ class RequestReader:
         present: np.ndarray | None,
         largest: float,
     ) -> np.ndarray:
-        """Validate numbers between 0 and ``largest`` and return them, with 0 for absent agents."""
+        """Check that ``values`` lie between 0 and ``largest``, and return them as an array.
+
+        The values of absent agents are replaced by 0 before the check.
+        """
         numbers = check_array(name, values, ActionError, shape)
         if present is not None:
             numbers = np.where(_broadcast_mask(present, numbers), numbers, 0.0)

@@ -16,14 +16,17 @@ STREAMS = ("exogenous", "mechanism", "communication", "preference")
 
 
 def coordination_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> CoordinationConfig:
-    """Return the ``coordination`` section, or its defaults if only ``environment`` is given."""
+    """Return the ``coordination`` section of ``config``.
+
+    If ``config`` is only an ``environment`` section, the default coordination settings are returned.
+    """
     if isinstance(config, Mapping) and "environment" in config:
         config, _ = settled(config)
     return config.coordination if isinstance(config, Config) else CoordinationConfig()
 
 
 def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> EnvironmentConfig:
-    """Return the validated ``environment`` section from a section, a full configuration or a dict.
+    """Return the validated ``environment`` section, given that section, a full configuration or a dict.
 
     If a full configuration specifies an agreement (a rule that reduces the agents' requests), that setting is
     copied into the returned section, so that the section can be used on its own.

@@ -20,7 +20,7 @@ World = dict[str, np.ndarray]
 class Offer:
     """The conditions under which agents make requests in one step, in resource units.
 
-    An array's environment axis (B) or agent axis (N) may have size 1 if its values are the same along it.
+    An array's environment axis (B) or agent axis (N) may have size 1 if the values do not vary along it.
     """
 
     most: np.ndarray  # (B, N, R) each agent's maximum request, such as its queue or a machine-hour

@@ -275,7 +275,7 @@ class Topology:
         return self._index[agent_id]
 
     def _explicit_graph(self) -> nx.Graph:
-        """Return the graph, first materialising the edges of an implicit complete graph."""
+        """Return the NetworkX graph. A complete graph stores no edges until this method first builds it."""
         if self._graph is None:
             _check_num_edges(self.num_edges)
             self._graph = nx.complete_graph(len(self.agents))

@@ -133,7 +133,10 @@ class Mailbox:
         return np.zeros((num_envs, *self.index.shape, width)), np.zeros((num_envs, *self.index.shape), bool)
 
     def _pairs(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return a unique key (2 E,) for each directed edge, and the edge's position (2, 2 E) in `index`."""
+        """Return a unique key for each directed edge, and each edge's row and column in `index`.
+
+        For E undirected edges, the keys have the shape (2 * E,) and the positions have the shape (2, 2 * E).
+        """
         agent, column = np.nonzero(self.known)
         return agent * len(self.known) + self.index[agent, column], np.stack([agent, column])
 
@@ -166,7 +169,7 @@ class NeighbourDemand:
         self._list_pairs()
 
     def begin(self, weights: np.ndarray) -> None:
-        """Prepare the sums for the weights (B, N) of new episodes."""
+        """Start new episodes, and classify each agent's neighbours by the agent ``weights`` (B, N)."""
         self._weights = weights
         self._previous = np.zeros(self._shape)
         if self._mailbox is not None:
@@ -224,7 +227,10 @@ class NeighbourDemand:
             self._class = group + np.arange(num_envs)[:, None] * len(values)  # (B, N)
 
     def sums(self, pending: np.ndarray, rng: np.random.Generator) -> np.ndarray:
-        """Return the pending demand (B, N, 3 R) of the neighbours with a higher, equal and lower weight."""
+        """Return each agent's sums (B, N, 3 R) of pending demand over three classes of neighbours.
+
+        The classes are the neighbours whose weight is higher than, equal to and lower than the agent's own.
+        """
         num_envs, agents, resources = self._shape
         if self._mailbox is not None:
             sums = self._masks @ self._mailbox.exchange(pending, rng)

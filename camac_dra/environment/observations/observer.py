@@ -71,9 +71,9 @@ _MIN_FEATURE = 1e-12
 
 
 def with_premium(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
-    """Return a copy of bidding agents' observations (n, F) with the premium ``paid`` (n or 1, R) filled in.
+    """Return a copy of the observations (n, F) with the premium feature set to ``paid`` (n or 1, R).
 
-    The premium is the market price per served unit, above the base price. When agents clear the market among
+    The premium is the market price per served unit, above the base price. When bidders clear the market among
     themselves by exchanging messages, the environment does not know the premium and cannot fill it in.
     """
     shown = observations.copy()
@@ -248,9 +248,10 @@ class PartialObserver:
     def __init__(
         self, own: OwnRow, demand: NeighbourDemand, fair_share: np.ndarray, topology: Topology, min_size: int
     ) -> None:
-        """Show agents the mean demand of their neighbours in ``topology``, in nominal fair shares (N, R).
+        """Set up observations that include the mean demand of each agent's neighbours in ``topology``.
 
-        Observations are padded to at least ``min_size`` features.
+        The demand is divided by the nominal ``fair_share`` (N, R). Observations are padded to at least
+        ``min_size`` features.
         """
         self._own = own
         self._demand = demand
@@ -262,7 +263,7 @@ class PartialObserver:
         self.shape: tuple[int, ...] = (max(self.used, min_size),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Prepare the sums over the neighbours."""
+        """Reset the agents' own features and the sums of their neighbours' demand for new episodes."""
         self._own.begin(weights, self.shape[0], self._inverse, preferences)
         self._demand.begin(weights)
 
@@ -291,7 +292,7 @@ class GraphObserver:
     """
 
     def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology) -> None:
-        """Show the rows that arrive in ``mailbox`` from neighbours in ``topology``."""
+        """Set up observations that include the neighbours' messages, which arrive in ``mailbox``."""
         self._own = own
         self._mailbox = mailbox
         self._topology = topology
@@ -336,10 +337,13 @@ class GraphObserver:
 
 
 class FullObserver:
-    """Observes the agent's own row, followed by all agents' rows in order, padded with zeros."""
+    """Builds observations of an agent's own features, followed by the features of every agent in order.
+
+    Observations are padded with zeros.
+    """
 
     def __init__(self, own: OwnRow, num_agents: int, min_size: int) -> None:
-        """Pad observations to at least ``min_size`` features."""
+        """Set up observations that are padded to at least ``min_size`` features."""
         self._own = own
         self.used = own.size * (1 + num_agents)
         self.shape: tuple[int, ...] = (max(self.used, min_size),)
@@ -359,10 +363,13 @@ class FullObserver:
 
 
 class ScenarioObserver:
-    """Observes only the scenario's features: (X,), or one row per action (L, X)."""
+    """Builds observations that contain only the features supplied by the scenario.
+
+    An agent's observation is either a single row of features (X,) or one row per action (L, X).
+    """
 
     def __init__(self, dynamics: Dynamics) -> None:
-        """Raise `ConfigurationError` if the scenario has no features."""
+        """Set the observation shape; raise `ConfigurationError` if the scenario supplies no features."""
         if not dynamics.num_features:
             raise ConfigurationError(
                 "environment.observation_type: 'field' needs a scenario with its own features, but "

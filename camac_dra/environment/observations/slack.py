@@ -80,13 +80,13 @@ def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
 
 
 class SlackObserver:
-    """Builds observations of each agent's queue by time to deadline, the prices and the pool's backlog.
+    """Builds observations of prices, the pool's backlog and each agent's queue, split by time to deadline.
 
     It also maintains the running averages of price and load that these observations include.
     """
 
     def __init__(self, constraints: Constraints, dynamics: Dynamics) -> None:
-        """Raise `ConfigurationError` if the problem has no deadlines."""
+        """Set up the observer; raise `ConfigurationError` if the problem has no deadlines."""
         patience = getattr(dynamics, "patience", None)
         if patience is None:
             raise ConfigurationError(
@@ -147,7 +147,7 @@ class SlackObserver:
         return due
 
     def _write_prices(self, state: EnvironmentState) -> None:
-        """Write the tariff, its averages, its daily profile and the last premium."""
+        """Write the price features: the tariff, its averages and daily profile, and the last premium."""
         tariff = state.price / self._problem.mean_weight  # (B or 1, 1, R)
         # A faulty reading must not distort the averages for days.
         bounded = np.clip(tariff[:, 0], -self._max_tariff, self._max_tariff)
@@ -176,7 +176,7 @@ class SlackObserver:
             self._table[:, :, SlackFeature.CLOCK + offset] = part
 
     def _write_pool(self, state: EnvironmentState, due: np.ndarray) -> None:
-        """Write the backlog, the arrivals and the load of each agent's fullest pool."""
+        """Write the pool features: backlog, arrivals and load, each as a maximum over the agent's groups."""
         groups = self._constraints.groups
         capacity = np.maximum(state.capacity, SMALLEST)
         slacks = len(self._slacks)

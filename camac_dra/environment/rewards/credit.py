@@ -74,7 +74,7 @@ def others_gain(
 def sample_others_gain(
     step: Step, step_outcome: StepOutcome, rewards: np.ndarray, query: RewardQuery
 ) -> np.ndarray:
-    """Estimate `others_gain` (B, N) for a reward function that evaluates one agent at a time.
+    """Estimate `others_gain` (B, N) when the reward function must be called once per agent.
 
     Each agent's request is removed in turn, and the reward function is called for the other agents whose
     grants change. If more than `_NUM_SAMPLED` agents are affected, only every k-th of them is evaluated, and

@@ -55,7 +55,7 @@ def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return a score (B,) that rewards both service and fairness, and the score without each agent (B, N).
+    """Return a score of service and fairness (B,), and the scores (B, N) with each agent left out in turn.
 
     The score is the total service times Jain's index of the agents' served / demanded ratios. To get the
     total service, ``served`` (B, N, R) is divided by each resource's reference amount ``unit`` (R,), averaged
@@ -86,7 +86,7 @@ class Totals:
         self.earned = np.zeros(num_envs)  # the sum of a custom reward function, before credit assignment
 
     def add(self, state: EnvironmentState, step_outcome: StepOutcome, values: np.ndarray) -> None:
-        """Add one step and its ``values`` (B, N) to the sums."""
+        """Add one step's amounts and the agents' objective ``values`` (B, N) to the running sums."""
         outcome = step_outcome.outcome
         resolution = step_outcome.resolution
         self.demanded += outcome.demanded

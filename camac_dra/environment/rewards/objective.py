@@ -17,7 +17,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True)
 class Objective:
-    """Coefficients of the objective over one batch of episodes, per unit of the resources."""
+    """The objective's values and costs per unit of each resource, for one batch of episodes."""
 
     served: np.ndarray  # (B, N, R) value of a unit served
     waiting: np.ndarray  # (B, N, R) cost of a unit that waits for a step
@@ -27,7 +27,7 @@ class Objective:
 
     @classmethod
     def of(cls, weights: np.ndarray, constraints: Constraints, config: EnvironmentConfig) -> Objective:
-        """Build the objective for agents with these ``weights`` (B, N), averaged over resources."""
+        """Build the objective from the agents' ``weights`` (B, N). The objective is a mean over resources."""
         per_unit = 1.0 / (constraints.unit * len(constraints.unit))  # (R,)
         scale = np.tile(per_unit, (1, weights.shape[1], 1))  # (1, N, R) multiplies faster than (R,)
         unit_value = weights[..., None] * scale  # (B, N, R)
@@ -78,7 +78,7 @@ class Objective:
         return value
 
     def total(self, values: np.ndarray) -> np.ndarray:
-        """Return the sum over resources (B, N) of values (B, N, R)."""
+        """Sum per-resource values (B, N, R) over the resources, and return the totals (B, N)."""
         return values @ self._ones
 
     @cached_property
@@ -93,7 +93,7 @@ class Objective:
 
     @cached_property
     def losing_matters(self) -> bool:
-        """Whether losing a unit and keeping it waiting differ in cost."""
+        """Whether the cost of losing a unit of demand differs from the cost of keeping the unit waiting."""
         return bool(self.lost_over_waiting.any())
 
     @cached_property

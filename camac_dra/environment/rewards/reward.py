@@ -117,7 +117,10 @@ def _mean(returned: Any) -> float:
 
 
 def _resource_shares(served: np.ndarray) -> np.ndarray:
-    """Return each resource's share (B, N, R) of an agent's service; equal shares if nothing was served."""
+    """Return each resource's share (B, N, R) of an agent's served demand.
+
+    If none of an agent's demand was served, all resources get equal shares.
+    """
     total = served.sum(axis=2, keepdims=True)
     return np.divide(served, total, out=np.full_like(served, 1.0 / served.shape[2]), where=total > 0.0)
 
@@ -163,8 +166,8 @@ class Preferences:
         """Fix the objective weights from the next reset on; see `VectorEnvironment.set_preference`."""
         if not self.shown:
             raise ConfigurationError(
-                "preference: requires environment.objective_weights 'sampled', so that agents observe it. "
-                "Train with that setting, or put fixed weights in environment.objective_weights"
+                "preference: requires environment.objective_weights='sampled', so that agents observe the "
+                "preference. Train with that setting, or put fixed weights in environment.objective_weights"
             )
         if weights is None:
             self.fixed = None
@@ -173,7 +176,7 @@ class Preferences:
         self.fixed = values / values.sum()
 
     def begin(self, rng: np.random.Generator) -> None:
-        """Choose the weights of new episodes, if the weights are sampled."""
+        """Choose the objective weights for new episodes; do nothing unless they are configured as sampled."""
         if not self.shown:
             return
         if self.fixed is not None:
@@ -183,7 +186,7 @@ class Preferences:
 
 
 def _configured_weights(config: EnvironmentConfig) -> np.ndarray | None:
-    """Return the fixed weights (O,) of a configuration, or None if it has none."""
+    """Return the fixed objective weights (O,) that the configuration specifies, or None if there are none."""
     if isinstance(config.objective_weights, ObjectiveWeights):
         return np.array([getattr(config.objective_weights, name) for name in OBJECTIVES])
     fairness = {"fairness": 1.0, "hybrid": 0.3}.get(config.reward_function)
@@ -306,7 +309,7 @@ class Rewarder:
     def _fair_service_increase(
         self, outcome: Outcome, totals: Totals, defers: bool
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return this step's increase in `fair_service` (B,), and the increase without each agent (B, N).
+        """Return this step's increase in `fair_service`: overall (B,), and with each agent left out (B, N).
 
         If ``defers`` is true, waiting demand counts as already served. In that case, only the demand lost in
         this step changes `fair_service`.

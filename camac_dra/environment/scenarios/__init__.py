@@ -1,1 +1,1 @@
-"""Application scenarios, one class each: dynamics, baselines and, if known, the optimal plan."""
+"""Application scenarios. Each defines its dynamics, its baseline policies and, if known, its optimal plan."""

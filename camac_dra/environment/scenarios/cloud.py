@@ -1,4 +1,4 @@
-"""GPU-sharing cluster: hosts bid for each arriving pod, which goes to the highest bidder that has room.
+"""A GPU-sharing cluster in which each arriving pod goes to the highest-bidding host that has room for it.
 
 A pod needs CPU cores, memory, and either a fraction of one GPU card or several whole cards. A pod runs for a
 limited time or until the episode ends.
@@ -75,7 +75,7 @@ class _ScoringScheduler(Heuristic):
         return np.floor(100.0 * self.score(offer, offer.features) + 1e-9)  # 50, not 49.999
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R)."""
+        """Return each host's bid as a request (B, N, R) that grows with the host's score."""
         self.field(env)
         offer = env.state.offer
         return offer.most * ((self.points(offer) + 1.0) / 101.0)[..., None]
@@ -184,7 +184,7 @@ class Cloud(Dynamics):
     heuristics: ClassVar[tuple[type[Heuristic], ...]] = (FirstFit, BestFit, DotProduct, FragmentationGradient)
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read hosts and pods."""
+        """Read the host file and the pod file."""
         super().__init__(problem, constraints, num_envs)
         # Features are zero-padded to match models with a fixed input size.
         self.num_features = max(len(FEATURES), problem.observation_size)
@@ -192,7 +192,7 @@ class Cloud(Dynamics):
         self._workload = Workload.read(options.hosts, options.pods)
         if options.stay == "trace" and self._workload.stay is None:
             raise TraceError(
-                f"{options.pods}: stay 'trace' needs the columns creation_time and deletion_time"
+                f"{options.pods}: stay='trace' needs the columns creation_time and deletion_time"
             )
         self._typical = TypicalPods(self._workload)
         self._default_tables = self._typical.tables(np.ones((1, len(self._workload.pods))))
@@ -201,7 +201,7 @@ class Cloud(Dynamics):
         self._downtime: np.ndarray  # (B, N) steps until a host that failed is back
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Sample empty hosts and the sequence of arriving pods."""
+        """Sample the hosts and the sequence of arriving pods. Every host starts empty."""
         num_envs, agents, _ = self.cells
         workload = self._workload
         options = self.settings
@@ -407,7 +407,7 @@ class Cloud(Dynamics):
 
 
 def _card_shares(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:
-    """Return the share of each GPU card (W, G) that each of the pods (W, 5) occupies.
+    """Return the share (W, G) of each GPU card that each pod in ``pod`` (W, 5) occupies.
 
     Among the cards that have room, a pod uses the fullest cards, or random cards if ``lot`` is given.
     """

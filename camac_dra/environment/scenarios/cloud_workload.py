@@ -111,7 +111,7 @@ def _read_integers(trace: Trace, column: str) -> np.ndarray:
 
 
 def _repeat_by_count(trace: Trace, rows: np.ndarray) -> np.ndarray:
-    """Repeat each of the ``rows`` (J, ...) by the file's ``count`` column, if it has one."""
+    """Repeat each of the ``rows`` (J, ...) as often as the file's optional ``count`` column specifies."""
     return np.repeat(rows, _read_integers(trace, "count"), axis=0) if "count" in trace.columns else rows
 
 
@@ -137,11 +137,12 @@ def sample_indices(rng: np.random.Generator, weights: np.ndarray, length: int) -
 
 
 def max_usable_gpus(cards: int, pods: np.ndarray) -> float:
-    """Return an upper bound on the GPUs that ``pods`` (J, 5) can use on ``cards`` cards.
+    """Return an upper bound on the GPU capacity that ``pods`` (J, 5) can use, given the number of ``cards``.
 
-    Other resources are ignored. Packing a card is modelled as a flow from 0 to 100 hundredths (Valério de
-    Carvalho 1999, "Exact solution of bin-packing problems using column generation and branch-and-bound"),
-    relaxed to allow fractional numbers of cards.
+    Resources other than GPUs are ignored. The bound is the linear relaxation of the arc-flow model of bin
+    packing, so the number of cards that are packed in a given way may be fractional. In this model, each way
+    of packing a card is a path from node 0 (empty) to node 100 (full). See Valério de Carvalho 1999, "Exact
+    solution of bin-packing problems using column generation and branch-and-bound".
 
     Raises:
         OracleError: the linear programme cannot be solved.
@@ -239,7 +240,10 @@ class TypicalPods:
     def rows(
         self, tables: dict[str, np.ndarray], env_index: np.ndarray, model: np.ndarray, cpu: np.ndarray
     ) -> np.ndarray:
-        """Return the hosts' rows in the flattened tables, by environment, model and free milli-cores."""
+        """Return each host's row index in the flattened lookup tables.
+
+        The index depends on the host's environment, its GPU ``model`` and its free ``cpu`` in millicores.
+        """
         num_envs, models, levels = tables["single"].shape[:3]
         level = np.searchsorted(self._levels, cpu, side="right")
         return ((env_index % num_envs) * models + model) * levels + level
@@ -247,7 +251,7 @@ class TypicalPods:
     def gpus(self, tables: dict[str, np.ndarray], rows: np.ndarray, cards: np.ndarray) -> np.ndarray:
         """Return the GPU capacity that typical pods can use on each host, given the hosts' table ``rows``.
 
-        ``cards`` (., G, ...) holds the free hundredths of each card.
+        ``cards`` (., G, ...) holds the free capacity of each card, in hundredths of a card.
         """
         single = tables["single"].ravel().take(rows[:, None] * (PARTS + 1) + cards).sum(axis=1)
         free = count_true(cards == PARTS)

@@ -63,7 +63,7 @@ class Nearest(_ServerRule):
     description = "the nearest server"
 
     def score(self, state: EnvironmentState) -> np.ndarray:
-        """Return the distances."""
+        """Return the distance from the user to each server as that server's score."""
         return state.draw["distance"]  # type: ignore[no-any-return]
 
 
@@ -76,11 +76,14 @@ class LeastLoaded(_ServerRule):
     """
 
     name = "least_loaded"
-    description = "users of an overloaded server move to the least loaded one in range with probability 0.15"
+    description = "with probability 0.15, a user moves from an overloaded server to the least loaded in range"
     MOVE_PROBABILITY = 0.15
 
     def score(self, state: EnvironmentState) -> np.ndarray:
-        """Return the servers' loads as scores. If a user is not moving, its current server scores -1."""
+        """Return the servers' loads as scores.
+
+        If a user must stay on its current server, that server gets the winning score of -1.
+        """
         load = last_load(state)
         on_server = is_last_server(state)
         stays = on_server & (
@@ -149,7 +152,7 @@ class Edge(Dynamics):
     num_choices = 6
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the map, if one is given."""
+        """Read the server and user positions from files, if any are configured."""
         super().__init__(problem, constraints, num_envs)
         self.num_choices = problem.action_size
         if self.num_choices > self.num_resources:
@@ -189,7 +192,7 @@ class Edge(Dynamics):
         return {}
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
-        """Return each user's nearest servers and demand, and the servers' capacities."""
+        """Return each user's demand, each user's nearest servers, and the servers' capacities."""
         if time:
             self._move(rng)
             noise = np.sqrt(1.0 - DEMAND_CORRELATION**2) * rng.normal(size=self._log_demand.shape)
@@ -252,7 +255,7 @@ class Edge(Dynamics):
         return np.stack(rows, axis=3)
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
-        """Serve the granted work. Unfinished work is lost, and attributed to the requested server."""
+        """Serve the granted work. Unfinished work counts as lost demand at the server that was requested."""
         demand = draw["demand"]  # (B, N)
         done = grants.sum(axis=2)  # (B, N)
         requested = done > 0.0
@@ -297,7 +300,7 @@ class Edge(Dynamics):
         return rng.random((self.num_envs, count, 2)) * self._size
 
     def _move(self, rng: np.random.Generator) -> None:
-        """Move all users, reflecting them at the city boundary."""
+        """Move all users; a user that reaches the city boundary bounces back."""
         noise = (
             np.sqrt(1.0 - VELOCITY_CORRELATION**2)
             * self.settings.speed

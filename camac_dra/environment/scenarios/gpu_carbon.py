@@ -61,7 +61,7 @@ def demand_by_day() -> tuple[list[str], np.ndarray]:
 
 @cache
 def hourly_carbon(year: int) -> np.ndarray:
-    """Return the marginal emission rate in kg of CO2 per kWh, by local hour from midnight on 1 May."""
+    """Return the hourly marginal emission rates in kg of CO2 per kWh, starting at local midnight on 1 May."""
     rows = pd.read_csv(_DATA / "ev_acn" / f"emissions_{year}.csv.gz", parse_dates=["time"], index_col="time")
     return rows["price"].resample("h").mean().to_numpy()[: _DAYS * _HOURS]
 
@@ -104,7 +104,7 @@ class GpuCarbon(Queues):
         self._sampled_days = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Sample each episode's start day in the carbon trace, and its demand days."""
+        """Sample each episode's first day in the carbon trace, and the days of demand that it replays."""
         spare_days = (len(self._carbon) - self.episode_length) // _HOURS
         self._starts = _HOURS * rng.integers(spare_days + 1, size=self.num_envs)
         self._sampled_days = rng.integers(len(self._days), size=self._sampled_days.shape)

@@ -53,11 +53,14 @@ class _ChannelRule(Heuristic):
 
     @abstractmethod
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Return actions (B, N): 0 stays silent, and c + 1 requests a quarter of channel c's airtime."""
+        """Return each node's action (B, N).
+
+        Action 0 means that the node stays silent. Action c + 1 requests a quarter of channel c's airtime.
+        """
 
 
 class RoundRobin(_ChannelRule):
-    """Channel hopping as in TSCH: every node cycles through all channels from its own offset."""
+    """Channel hopping as in TSCH: each node cycles through all channels, starting at its own offset."""
 
     name = "round_robin"
     description = "nodes are spread evenly over the channels and hop to the next one in every step"
@@ -72,7 +75,7 @@ class BestChannel(_ChannelRule):
     """Picks the channel with the highest delivery ratio, regardless of its load."""
 
     name = "best_channel"
-    description = "each node uses the channel with its lowest packet loss"
+    description = "each node uses the channel on which its packet loss is lowest"
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
         """Return each node's best channel, which is the same in every step."""
@@ -157,7 +160,7 @@ class Iot(Dynamics):
     num_choices = 1 + len(AIRTIME_SHARES) * len(CHANNELS)
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the links, if a trace is given."""
+        """Read the links' delivery ratios from a trace file, if one is configured."""
         super().__init__(problem, constraints, num_envs)
         channels = self.num_resources
         self.num_choices = 1 + len(AIRTIME_SHARES) * channels
@@ -206,7 +209,7 @@ class Iot(Dynamics):
         }
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """Let nodes request airtime for all their packets on each channel, limited by their charge."""
+        """Let each node request airtime on any channel, for as many packets as its charge allows."""
         max_request = np.repeat(self._sendable(world, draw)[..., None], self.num_resources, axis=2)
         return Offer(
             max_request, menu=np.broadcast_to(self._menu, (*max_request.shape[:2], *self._menu.shape))

@@ -134,7 +134,10 @@ class TardinessCost(DispatchingRule):
 
 
 class Manufacturing(Dynamics):
-    """N orders on M machines. See the module docstring for the dynamics and `shop_floor` for the state."""
+    """A job shop with N orders and M machines.
+
+    The docstring of this module describes the dynamics, and the module `shop_floor` describes the state.
+    """
 
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, MostWork, FirstInFirstOut, EarliestDue, TardinessCost)
@@ -271,7 +274,10 @@ class Manufacturing(Dynamics):
         )
 
     def plan(self, weights: np.ndarray, draws: Sequence[None]) -> Plan | None:
-        """Return a plan that replays the optimal schedule in the orders file, or None if none applies."""
+        """Return a plan that replays the optimal schedule given in the orders file.
+
+        Returns None if no such schedule was read, if the objective is tardiness, or if machines can fail.
+        """
         if self._starts is None or self.settings.minimise == "tardiness" or "failures" in self._initial_floor:
             return None
         objective = Objective.of(weights, self.constraints, self.problem)
@@ -296,7 +302,10 @@ class Manufacturing(Dynamics):
         return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
 
     def _at_next_machine(self, world: World, mask: np.ndarray) -> np.ndarray:
-        """Return a one-hot encoding (B, N, M) of each order's next machine; 0 where ``mask`` is False."""
+        """Return a one-hot encoding (B, N, M) of each order's next machine.
+
+        The encoding is all zeros for orders whose ``mask`` entry is False.
+        """
         out = np.zeros(mask.size * self.num_resources)
         out[np.arange(0, out.size, self.num_resources).reshape(mask.shape) + world["machine"]] = mask
         return out.reshape(*mask.shape, -1)

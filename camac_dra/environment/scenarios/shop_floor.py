@@ -153,8 +153,9 @@ def _next_event_time(floor: World) -> np.ndarray:
 
     If no operations remain, the end of the schedule is returned.
 
-    If an order could have started but was not chosen, the end of any running operation also counts as an
-    event. If no operation is running in that case, the clock advances by one time unit.
+    An order may have been skipped: it could have started an operation now, but was not chosen. In that case,
+    the end of any running operation also counts as an event. If an order was skipped and no operation is
+    running, the clock advances by one time unit.
     """
     clock = floor["clock"][:, None]
     left = floor["left"] > 0.0
@@ -170,7 +171,10 @@ def _next_event_time(floor: World) -> np.ndarray:
 
 
 def _after_failures(floor: World) -> World:
-    """Return the shop state with newly failed machines under repair and their operations interrupted."""
+    """Return the shop state after the machine failures that are due at the current time.
+
+    Each failed machine goes under repair, and its running operation is delayed by the repair time.
+    """
     clock = floor["clock"][:, None]
     now = floor["failures"] <= clock[..., None]  # (B, M, F)
     pause = (floor["repairs"] * now).sum(axis=2)  # (B, M)

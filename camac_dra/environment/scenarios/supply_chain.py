@@ -53,7 +53,8 @@ class OrderWhatWasSold(Heuristic):
 class BaseStock(Heuristic):
     """Echelon base-stock policy: every stage orders up to its own target inventory position.
 
-    The levels maximise profit in simulated episodes, which are independent of the evaluation seed.
+    The targets, called base-stock levels, are chosen to maximise profit in simulated episodes. These episodes
+    do not depend on the evaluation seed.
     """
 
     name = "base_stock"
@@ -78,11 +79,14 @@ class BaseStock(Heuristic):
         return self.orders(self.field(env), env.state.world, self.levels)[..., None]
 
     def orders(self, chain: SupplyChain, world: World, levels: np.ndarray) -> np.ndarray:
-        """Return the order quantities (B, N) for ``levels`` (N,) or (B, N)."""
+        """Return the order quantities (B, N), given the base-stock ``levels`` (N,) or (B, N)."""
         return np.maximum(levels - chain.position(world), 0.0)
 
     def compute_levels(self, chain: SupplyChain) -> np.ndarray:
-        """Return the most profitable levels (N,), evaluating all candidates on the same demand."""
+        """Return the most profitable base-stock levels (N,).
+
+        All candidate levels are simulated with the same customer demand.
+        """
         simulated = type(chain)(chain.problem, chain.constraints, TUNING_EPISODES)
         rng = np.random.default_rng(0)
         start = simulated.begin(rng, 0)
@@ -164,7 +168,7 @@ class RollingOrderPlan(Heuristic):
 
 
 class SupplyChain(Dynamics):
-    """N serial stages and one product; see the module docstring."""
+    """A supply chain of N stages in series, with one product. The module docstring describes the dynamics."""
 
     class Settings(Section):
         """The options of the supply chain. Lists have one entry per stage, starting with the retailer.
@@ -253,7 +257,10 @@ class SupplyChain(Dynamics):
         return Offer(max_order[..., None], price=price, features=self._features(world, max_order))
 
     def settle(self, world: World, demand: np.ndarray, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Ship, receive and sell. The outcome is in money, discounted to the start of the episode."""
+        """Simulate one period's shipments, deliveries and sales.
+
+        The outcome is measured in money, discounted to the start of the episode.
+        """
         settings = self.settings
         sent = grants[..., 0]
         money_value = self._money_value(world)

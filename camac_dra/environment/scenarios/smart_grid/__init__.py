@@ -1,1 +1,1 @@
-"""The smart grid scenario: charging sessions with deadlines at stations."""
+"""The smart grid scenario, in which vehicles at charging stations must be charged before they leave."""

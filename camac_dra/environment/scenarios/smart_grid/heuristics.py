@@ -54,7 +54,10 @@ class EarliestDeadline(FirstCome):
 
 
 class LeastLaxity(FirstCome):
-    """Serves the session with the least laxity first: the time left minus the time needed at full rate."""
+    """Serves the session with the least laxity first.
+
+    Laxity is the time until the announced departure, minus the time needed to finish charging at full rate.
+    """
 
     name = "least_laxity"
     description = "the session with the least slack before its announced departure goes first"
@@ -64,7 +67,8 @@ class LeastLaxity(FirstCome):
 class ExperiencedLaxity(FirstCome):
     """Serves the session with the least laxity first, after correcting the announced departure times.
 
-    Each announced stay is scaled by how actual stays compared with announced stays in the previous two weeks.
+    Each announced stay is multiplied by a correction factor. The factor is estimated from the ratios of
+    actual to announced stays in the previous two weeks.
     """
 
     name = "experienced_laxity"
@@ -86,18 +90,18 @@ class EqualShare(Heuristic):
 
 
 class OwnPlan(Heuristic):
-    """Every station charges in its most profitable slots before its announced departure.
+    """Every station charges in the most profitable slots before its session's announced departure.
 
     This policy uses the same forecasts and assumptions as `RollingPlan`, but ignores capacities and
-    other stations. `SessionsDynamics.waiting` compares the slots. If the requests exceed a capacity, the
-    environment's allocation mechanism reduces them.
+    other stations. The profit of each slot is computed by `SessionsDynamics.waiting`. If the requests exceed
+    a capacity, the environment's allocation mechanism reduces them.
     """
 
     name = "own_plan"
     description = "each station replans independently in every step and charges in its most profitable slots"
 
     def __init__(self, stay: float = STAY) -> None:
-        """Expect sessions to stay for another step with probability ``stay``."""
+        """Store ``stay``, the assumed probability that a vehicle stays for one more step."""
         self._stay = stay
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
@@ -126,7 +130,7 @@ class RollingPlan(Heuristic):
     central = True
 
     def __init__(self, stay: float = STAY) -> None:
-        """Expect sessions to stay for another step with probability ``stay``."""
+        """Store ``stay``, the assumed probability that a vehicle stays for one more step."""
         self._stay = stay
 
     @classmethod

@@ -43,9 +43,9 @@ class SessionTable:
     stations: list[str]  # one per agent
 
     def kept(self) -> np.ndarray:
-        """Estimate, for each day (D,), the fraction of its announced stay that a session will actually last.
+        """Estimate, for each day (D,), the ratio of a session's actual stay to its announced stay.
 
-        The estimate is the fraction that 70 % of the sessions in the previous two weeks reached or exceeded.
+        The estimate is the ratio that 70 % of the sessions in the previous two weeks reached or exceeded.
         If those two weeks have too few sessions, the estimate is 1.
         """
         has_estimate = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
@@ -103,7 +103,7 @@ def read_sessions(
     days = np.maximum((departure - arrival).dt.total_seconds() / 86_400.0, 1.0)
     for name, capacity in zip(amounts, capacities.values(), strict=True):
         requested = trace.numbers(name)
-        rule = f"must be in unit-hours (such as kWh) and at most the site's {24.0 * capacity:g} per day"
+        rule = f"must be in unit-hours (such as kWh) and at most {24.0 * capacity:g} per day (site capacity)"
         trace.refuse(requested > 24.0 * capacity * days, name, rule)
         rows[name] = requested * (60.0 / config.slot_minutes)
     first = pd.Timestamp(config.start or day.min())

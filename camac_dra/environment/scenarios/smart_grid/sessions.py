@@ -45,7 +45,11 @@ class SessionsDraw(Draw):
 
     @property
     def expected_steps_left(self) -> np.ndarray:
-        """(B, N) steps until the expected departure, with the announced stay scaled by ``kept``."""
+        """(B, N) steps until the expected departure.
+
+        The expected stay is the announced stay times ``kept``, the estimated ratio of actual to announced
+        stays.
+        """
         assert self.announced is not None
         known = np.isfinite(self.announced)
         stayed = np.where(known, self.time - self.arrived, 0.0)
@@ -167,7 +171,10 @@ class SessionsDynamics(Queues):
         )
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Let agents request their sessions' remaining demand, or pick a configured charging plan."""
+        """Let each agent request up to its session's remaining demand.
+
+        If the option ``plan.choices`` is set, each agent instead picks one of several charging plans.
+        """
         assert isinstance(draw, SessionsDraw)
         offer = super().offer(world, draw)
         plan = self.settings.plan
@@ -258,7 +265,9 @@ class SessionsDynamics(Queues):
     def waiting(
         self, draw: SessionsDraw, stays: Sequence[float], worth: float
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Compare serving each session now with waiting, for each stay probability in ``stays`` (L,).
+        """Compare the profit of serving each session now with the profit of serving it later.
+
+        The comparison is made once for each value of ``stay`` in ``stays`` (L,).
 
         ``worth`` is the value of one served unit, and ``stay`` is the probability that a session remains for
         one more step. Serving a unit h steps from now therefore earns ``stay^h * (worth - price_h)``.
