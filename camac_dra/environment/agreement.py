@@ -1,4 +1,4 @@
-"""Agreements: array functions that let agents coordinate their requests before contention applies.
+"""Agreements: array functions that let agents coordinate their requests before capacity is allocated.
 
 Axes, always in this order: B environments, N agents, L prices, R resources, K capacity groups.
 """
@@ -26,7 +26,7 @@ def in_fair_shares(amounts: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
 
 @dataclass(slots=True)
 class AgreementContext:
-    """The information that a protocol may use in addition to the intended requests."""
+    """The information that an agreement protocol may use, besides the agents' intended requests."""
 
     capacity: np.ndarray  # (B, K, R) or (1, K, R) of this step, before contention
     groups: Groups
@@ -133,7 +133,7 @@ AGREEMENTS = {
 def apply_agreement(
     agreement: Agreement, context: AgreementContext, requests: np.ndarray, repeats: int
 ) -> np.ndarray:
-    """Apply an agreement to stacked batches of requests (repeats * B, N, R), never raising a request."""
+    """Apply an agreement to stacked batches of requests (repeats * B, N, R); no request is increased."""
     arrays = (context.capacity, context.weights, context.queues)
     capacity, weights, queues = (repeated(array, repeats, len(context.weights)) for array in arrays)
     stacked = AgreementContext(capacity, context.groups, weights, queues)

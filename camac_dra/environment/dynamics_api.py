@@ -56,7 +56,7 @@ class Dynamics(ABC):
     num_choices: int | None = None
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Set up ``num_envs`` environments of ``problem`` under its ``constraints``."""
+        """Set up ``num_envs`` parallel environments for ``problem``, subject to ``constraints``."""
         if problem.patience is not None and not self.has_patience:
             raise ConfigurationError(
                 f"environment.patience: must be null, got {problem.patience!r}. The scenario "
@@ -80,7 +80,7 @@ class Dynamics(ABC):
 
     @abstractmethod
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Start new episodes in all environments; ``episode`` counts from 0 since the last seeding."""
+        """Start new episodes in all environments; ``episode`` is the episode index, 0 after each seeding."""
 
     @abstractmethod
     def draw(self, rng: np.random.Generator, time: int) -> Any:
@@ -142,7 +142,7 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
     """Return the class of the scenario that ``problem`` names.
 
     Raises:
-        ConfigurationError: the path does not lead to a `Dynamics`.
+        ConfigurationError: the scenario's dotted path does not name a `Dynamics` subclass.
     """
     kind = problem.dynamics.kind
     cls = import_callable(KINDS.get(kind, kind), "environment.dynamics.kind")

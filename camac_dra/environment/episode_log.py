@@ -1,7 +1,7 @@
-"""The log behind `VectorEnvironment.get_state`: the episodes' initial state and every later step.
+"""A log of the running episodes' initial state and of every step since then.
 
-It is saved as plain data (dicts, arrays, numbers and strings) and replayed on restore, so scenarios and
-observers need no serialisation code.
+`VectorEnvironment.get_state` saves the log as plain data (dicts, arrays, numbers and strings). Restoring a
+state replays the log, so scenarios and observers need no serialisation code.
 """
 
 from __future__ import annotations

@@ -33,8 +33,9 @@ def check_finite(
 ) -> None:
     """Check that observations or rewards (B, N, ...) are finite in float32.
 
-    One agent's NaN spreads to the other agents through shared features and credit assignment. If an array in
-    ``state`` or ``outcome`` is also not finite, the error message therefore names that array as the source.
+    One agent's NaN spreads to the other agents through shared features and credit assignment, which hides its
+    origin. The check therefore also searches ``state`` and ``outcome`` for a non-finite array. If there is
+    one, the error message names that array as the source.
 
     Raises:
         ConfigurationError: a value is not finite.
@@ -52,7 +53,7 @@ def check_finite(
 
 
 def _dynamics_arrays(state: EnvironmentState, outcome: Outcome | None) -> Iterator[tuple[str, np.ndarray]]:
-    """Yield the arrays (B or 1, N or 1, ...) that the dynamics returned, by name."""
+    """Yield the name and value of each array (B or 1, N or 1, ...) that the dynamics returned."""
     for name in ("most", "pending", "price", "features"):
         if (array := getattr(state.offer, name)) is not None and np.ndim(array):
             yield f"Offer.{name}", np.asarray(array, np.float64)

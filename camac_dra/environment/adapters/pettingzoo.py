@@ -65,7 +65,9 @@ class ParallelEnvironment(ParallelEnv):
         return self._env.action_space
 
     def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[Observations, Infos]:
-        """Start an episode. A `seed` makes it and all later ones reproducible; `options` is ignored.
+        """Start an episode.
+
+        Passing a `seed` makes this episode and all later episodes reproducible. `options` is ignored.
 
         Raises:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
@@ -102,7 +104,10 @@ class ParallelEnvironment(ParallelEnv):
         self.agents = []
 
     def _build_infos(self) -> Infos:
-        """Return each agent's presence flag and action mask, in the format that `Space.sample` takes."""
+        """Return each agent's info dict, which holds its presence flag and, for discrete actions, its mask.
+
+        The action mask has the format that `Space.sample` accepts.
+        """
         core = self._env.core
         space = self._env.action_space
         present = core.present[0]  # (N,)

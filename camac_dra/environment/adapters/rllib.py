@@ -46,7 +46,9 @@ class RLlibEnvironment(MultiAgentEnv):
     vectorized: ClassVar[Callable[..., VectorMultiAgentEnvironment]] = VectorEnvironment
 
     def __init__(self, config: Mapping[str, Any], agreement: Agreement | None = None) -> None:
-        """Build the environment from `env_config`, a full configuration or its `environment` section.
+        """Build the environment from RLlib's `env_config`.
+
+        The mapping may be either a full configuration or only its `environment` section.
 
         Raises:
             ConfigurationError: a setting is invalid.
@@ -73,10 +75,12 @@ class RLlibEnvironment(MultiAgentEnv):
     def reset(  # type: ignore[override]  # RLlib's own signature contradicts gymnasium's
         self, *, seed: int | None = None, options: dict | None = None
     ) -> tuple[MultiAgentDict, MultiAgentDict]:
-        """Start an episode. A `seed` makes it and all later ones reproducible; `options` is ignored.
+        """Start an episode.
 
-        If no seed is given and an episode has just finished, the new episode continues the same random number
-        stream. In any other reset without a seed, an environment that RLlib created generates a new seed.
+        Passing a `seed` makes this episode and all later episodes reproducible. `options` is ignored.
+
+        Without a seed, a reset that follows a finished episode continues the current random number stream.
+        Any other reset without a seed generates a new seed, provided that RLlib created this environment.
 
         Raises:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
@@ -89,7 +93,7 @@ class RLlibEnvironment(MultiAgentEnv):
     def step(  # type: ignore[override]  # RLlib's own signature contradicts gymnasium's
         self, action_dict: dict[Any, Any]
     ) -> tuple[MultiAgentDict, MultiAgentDict, MultiAgentDict, MultiAgentDict, MultiAgentDict]:
-        """Advance by one step with an action for every agent in the last observations.
+        """Advance by one step, given an action for each agent that received an observation in the last call.
 
         Raises:
             ActionError: see `Environment.step`.

@@ -110,7 +110,7 @@ class SequentialEnvironment:
     def get_state(self) -> dict[str, Any]:
         """Return an empty state, because the user's environment object cannot be saved.
 
-        Apart from that object, a round of episodes depends only on its seed.
+        Nothing else needs saving: a round of episodes depends only on that object and the round's seed.
         """
         return {}
 
@@ -208,7 +208,7 @@ class SequentialEnvironment:
         return terminated, over or out_of_time
 
     def _episode_metrics(self) -> dict[str, float]:
-        """Return the metrics of the episode that has ended, with the rewards that ``env.step`` returned."""
+        """Return the finished episode's metrics, using the rewards that ``env.step`` returned."""
         core = self._env.core
         # At time 0 the override has never stepped the core, or has reset it already.
         metrics = core.measures()[0] if core.state.time else dict(getattr(self._env, "episode_measures", {}))

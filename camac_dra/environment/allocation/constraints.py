@@ -17,7 +17,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig, GroupConfig
 
 @dataclass(frozen=True, eq=False)
 class Constraints:
-    """Capacity groups, per-agent limits and access."""
+    """The limits on an allocation: group capacities, per-agent limits and access rights to resources."""
 
     membership: np.ndarray  # (K, N) 0/1, the members of each group
     capacity: np.ndarray  # (K, R) nominal, per step, in each resource's unit; infinite where it does not bind
@@ -65,7 +65,7 @@ class Constraints:
         """Build the constraints that ``config`` describes.
 
         Raises:
-            ConfigurationError: there are both racks and explicit groups.
+            ConfigurationError: both ``num_groups`` (equal racks) and ``groups`` (explicit) are set.
         """
         pool = pool_capacities(config)  # (R,)
         section = config.constraints
@@ -126,7 +126,7 @@ def _explicit_groups(
 
 
 def lending_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
-    """Return the K' groups that lend their unused quota to other groups, and their pool shares (K', R).
+    """Return the K' groups that lend out their unused quota, and each group's share of the pool (K', R).
 
     Agents that belong to no lending group form one extra group, whose share is zero.
     """

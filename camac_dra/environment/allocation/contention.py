@@ -31,7 +31,7 @@ class Resolution:
 
 
 class ContentionModel:
-    """Resolves requests into grants, under the configured contention and allocation mechanism.
+    """Turns requests into grants, using the configured contention losses and allocation mechanism.
 
     Attributes:
         mechanism: the name of the allocation mechanism, or a user-defined function.
@@ -83,7 +83,8 @@ class ContentionModel:
     ) -> Resolution:
         """Resolve requests (B, N, R) into grants.
 
-        ``capacity`` is (B or 1, K, R), or None for the nominal one. ``max_request`` is (B, N, R).
+        ``capacity`` has shape (B or 1, K, R); None selects the nominal capacity. ``max_request`` has shape
+        (B, N, R).
         """
         load = self.groups.load(requests) * self.inverse(capacity)  # (B, K, R)
         overload = np.maximum(load, 1.0) - 1.0
@@ -103,7 +104,10 @@ class ContentionModel:
         return Resolution(load, overload, share, grants)
 
     def inverse(self, capacity: np.ndarray | None) -> np.ndarray:
-        """Return 1 / capacity (B or 1, K, R): 0 for an infinite capacity, very large for a zero one."""
+        """Return 1 / capacity (B or 1, K, R).
+
+        The result is 0 where the capacity is infinite, and very large where the capacity is zero.
+        """
         return self._nominal_inverse if capacity is None else _inverse(capacity)
 
     def granted_share_at(self, load: np.ndarray) -> np.ndarray:

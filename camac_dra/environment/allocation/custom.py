@@ -45,8 +45,8 @@ class CustomMechanism:
         """Call the user's function on sample requests, so that errors surface before training starts.
 
         Raises:
-            ConfigurationError: the function raises, returns invalid grants, or exceeds a request or a
-                capacity.
+            ConfigurationError: the function raises an exception, returns invalid grants, or grants more than
+                a request or a capacity allows.
         """
         extras = {"weights": np.ones(requests.shape[:2]), "order": None, "most": requests}
         granted = self._call(requests, capacity, groups, extras)

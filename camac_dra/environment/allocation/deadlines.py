@@ -39,9 +39,9 @@ def deferrable_backlog(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
 
 
 def slacks(patience: np.ndarray | None) -> np.ndarray:
-    """Return the bin edges (C,) used to observe a queue by slack, the steps that work can still wait.
+    """Return the bin edges (C,) that observations use to group queued work by its slack.
 
-    The bins are wider for larger slacks.
+    Slack is the number of steps that work can still wait. The bins are wider for larger slacks.
     """
     steps = [0, 1, 2, 3]
     while patience is not None and steps[-1] < patience.max():
@@ -52,7 +52,7 @@ def slacks(patience: np.ndarray | None) -> np.ndarray:
 def due_within(
     pending: np.ndarray, recent: np.ndarray, patience: np.ndarray, steps: np.ndarray
 ) -> np.ndarray:
-    """Return, for each threshold in ``steps`` (C,), the pending work that can wait at most that long.
+    """Return the amount of pending work that can wait at most s more steps, for each s in ``steps`` (C,).
 
     The result has the shape (B, N, C, R).
     """
@@ -83,7 +83,9 @@ def max_waiting(
 
 @dataclass(frozen=True)
 class Order:
-    """A priority order for queued work, based on the work's agent and age, and optionally on the load.
+    """A priority order for queued work.
+
+    The priority depends on the agent that owns the work, on the work's age, and optionally on the load.
 
     The order divides the work into ranks, which are served one after another. Let ``s`` be
     ``newest[load, k, agent]``. The first k ranks then contain all of that agent's work, except the work that
@@ -125,17 +127,17 @@ Keys = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
 def least_slack(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
-    """Return keys that serve the work with the least slack first."""
+    """Return sort keys that put the work with the least slack first."""
     return np.tile(np.arange(int(patience.max())), (len(patience), 1))
 
 
 def oldest_first(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
-    """Return keys that serve work in order of arrival."""
+    """Return sort keys that put the work in order of arrival."""
     return least_slack(patience, value) - patience[:, None]
 
 
 def worth_first(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
-    """Return keys that serve the most valuable work first, breaking ties by least slack."""
+    """Return sort keys that put the most valuable work first, breaking ties by least slack."""
     rank = np.searchsorted(np.unique(-value), -value)  # (N,) 0 is the most valuable
     return least_slack(patience, value) + rank[:, None] * int(patience.max())
 
@@ -147,8 +149,8 @@ QueuePrefix = Callable[[np.ndarray], np.ndarray]
 class Pools:
     """Distributes each group's capacity over its members' work, in priority order.
 
-    If the capacity covers only part of a priority rank, every member of the group gets the same fraction of
-    its work in that rank.
+    If the capacity is enough for only part of the work in a priority rank, each member of the group has the
+    same fraction of its work in that rank served.
     """
 
     def __init__(self, groups: Groups) -> None:

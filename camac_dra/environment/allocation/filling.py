@@ -149,7 +149,9 @@ def _fill(
     groups: Groups,
     bundled: bool = False,
 ) -> FloatArray:
-    """Run progressive filling; return each agent's final level, or infinity if its request is met.
+    """Run progressive filling and return the water level at which each agent's grant stops growing.
+
+    The returned level is infinite for an agent whose request is met in full.
 
     Args:
         top: level at which the request is met, (B, N, R), or (B, N, 1) with `bundled`.
@@ -232,7 +234,10 @@ class _Filling:
         return held, stop
 
     def among(self, kept: NDArray[np.intp]) -> _Filling:
-        """Return the state for only the ``kept`` agents, with the others' grants deducted from capacity."""
+        """Return the filling state of only the ``kept`` agents.
+
+        The grants of all other agents are deducted from the capacity.
+        """
         gone = self.used.copy()  # (B, N, R)
         gone[:, kept] = 0.0
         return _Filling(

@@ -150,7 +150,10 @@ class Groups:
         return least if self.covered else np.where(np.isfinite(least), least, default)
 
     def highest(self, values: FloatArray) -> FloatArray:
-        """Return each agent's highest value over its groups (B, N or 1, R), 0 for an agent in no group."""
+        """Return the maximum of ``values`` over each agent's groups, with shape (B, N or 1, R).
+
+        An agent in no group gets 0.
+        """
         return values if self.single else -self.min_or_default(-values, 0.0)
 
     def min_over_members(self, values: FloatArray) -> FloatArray:
@@ -200,7 +203,11 @@ def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
 def _groups_by_slot(
     pair_groups: IndexArray, pair_agents: IndexArray, per_agent: NDArray[Any]
 ) -> tuple[tuple[IndexArray | slice, IndexArray], ...]:
-    """Return two index arrays for each g: the agents in more than g groups, and each agent's g-th group."""
+    """Return a pair of index arrays for each position g = 0, 1, ... in the agents' lists of groups.
+
+    The first array selects the agents that belong to more than g groups. The second array holds the group at
+    position g for each of those agents.
+    """
     groups = pair_groups[np.argsort(pair_agents, kind="stable")]  # (P,) by agent
     first = np.cumsum(per_agent) - per_agent  # (N,)
     columns: list[tuple[IndexArray | slice, IndexArray]] = []

@@ -1,4 +1,7 @@
-"""Entry points: `allocate` validates its arguments, and `get_mechanism` returns the unchecked fast path."""
+"""Entry points for allocating capacity.
+
+`allocate` validates its arguments. `get_mechanism` returns a faster function that skips the validation.
+"""
 
 from __future__ import annotations
 
@@ -131,7 +134,7 @@ def allocate(
 
     Args:
         requests: (N, R) or (B, N, R), finite and not negative.
-        capacity: (R,), (K, R) or (B, K, R), not negative; infinite where a group does not bind.
+        capacity: (R,), (K, R) or (B, K, R), not negative; infinite where a group has no limit.
         strategy: one of `STRATEGIES`; each ignores the arguments that it does not need.
         weights: (N,) or (B, N), positive; all 1 by default.
         membership: (K, N), 0 or 1; by default, a single group. An agent in no group is unconstrained.
@@ -185,6 +188,6 @@ def _check_numbers(
             f"{name} must have the shape {expected} to match the other arguments, got {values.shape}"
         )
     fits = ((values >= low) & (values <= high)) | (infinite & (values == np.inf))
-    rule = f"from {low:g} to {high:g}" + ", or infinite where a group does not bind" * infinite
+    rule = f"from {low:g} to {high:g}" + ", or infinite where a group has no limit" * infinite
     check_each(name, values, fits, rule, AllocationError)
     return values

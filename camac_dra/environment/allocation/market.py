@@ -30,7 +30,7 @@ def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
 
     Args:
         total: (..., P, R) total demand at each price, non-increasing.
-        capacity: (..., R), infinite where it does not bind.
+        capacity: (..., R), infinite where there is no limit.
 
     Returns:
         A level from 0 (all demand is met) to P (none is met). Demand is interpolated linearly between prices.
@@ -79,7 +79,7 @@ class Clearing:
     @classmethod
     @lru_cache(maxsize=16)
     def of(cls, groups: Groups) -> Clearing:
-        """Build the clearing for these capacity groups; the result is cached."""
+        """Build the `Clearing` for these capacity groups; the result is cached."""
         if groups.disjoint:
             return cls(groups, None)
         members, which = np.unique(groups.members.T, axis=0, return_inverse=True)  # (C, K), (N,)
@@ -87,11 +87,11 @@ class Clearing:
         return cls(Groups.from_membership(inside, groups.access), Groups.from_membership(members.T))
 
     def among(self, agents: np.ndarray) -> Clearing:
-        """Return a clearing whose classes are restricted to ``agents``."""
+        """Return a `Clearing` for only the given ``agents``, each of which stays in its class."""
         return Clearing(self.classes.among(agents), self.groups)
 
     def total(self, demand: FloatArray) -> FloatArray:
-        """Return the demand of each class (B, C, P, R) from that of its agents (B, N, P, R)."""
+        """Sum the agents' demand (B, N, P, R) into the total demand of each class (B, C, P, R)."""
         num_envs, _, prices, resources = demand.shape
         flat = self.classes.load(demand.reshape(num_envs, self.classes.num_agents, -1))
         return flat.reshape(num_envs, self.classes.num_groups, prices, resources)
@@ -154,10 +154,13 @@ def _class_price_levels(
 
 
 def demand_curves(shares: FloatArray, max_request: FloatArray, pending: FloatArray) -> FloatArray:
-    """Convert bids, given as fractions ``shares`` of the pending demand, to demand curves (B, N, P, R).
+    """Convert bids to demand curves (B, N, P, R).
 
-    ``pending`` and ``max_request`` are (B, N, R), and the curves are clipped to ``max_request``. If serving
-    one unit of demand takes k units of capacity, each bid is read at k times the price of capacity.
+    ``shares`` holds the bids as fractions of the ``pending`` demand (B, N, R). The curves are clipped to
+    ``max_request`` (B, N, R).
+
+    If serving one unit of demand takes k units of capacity, a served unit costs k times the price of
+    capacity. The curve at price p therefore uses the agent's bid for price k * p.
     """
     needed = capacity_per_served_unit(max_request, pending)
     if shares.shape[2] > 1 and (needed > 1.0).any():

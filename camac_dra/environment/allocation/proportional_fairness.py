@@ -120,7 +120,7 @@ class _Programme:
         return shares
 
     def start(self) -> _Point:
-        """Return the starting point: half of the proportional allocation."""
+        """Return the solver's starting point, where each agent gets half of its proportional allocation."""
         fit = 1.0 / np.maximum(self.load(np.ones_like(self.requests)), 1.0)  # (P, K)
         point = _Point(len(self.live), self.groups)
         point.share[:] = 0.5 * self.groups.min_or_default(fit[:, :, None], 1.0)[:, :, 0]

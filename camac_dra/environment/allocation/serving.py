@@ -231,7 +231,7 @@ class _ServiceQueue:
         self.requested = np.maximum(of_rank.take(rank, axis=0), SMALLEST)
 
     def grants(self, amounts: FloatArray) -> FloatArray:
-        """Return the grants (B, N, R), assuming that earlier agents take `amounts` (B, N, R)."""
+        """Return the grants (B, N, R), assuming that the agents served earlier use `amounts` (B, N, R)."""
         num_envs, num_agents, resources = amounts.shape
         # (B, P, R)
         line = amounts.reshape(-1, resources).take(self.agent, axis=0).reshape(num_envs, -1, resources)

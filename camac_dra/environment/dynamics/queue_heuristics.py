@@ -40,7 +40,7 @@ class LeastSlack(Heuristic):
         return None if problem.patience is not None else "needs environment.patience"
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Compute a service order per environment, since agent weights can differ between them."""
+        """Compute a service order for each environment, since environments can differ in agent weights."""
         patience = self.field(env).patience
         unique_weights, inverse = np.unique(env.state.weights, axis=0, return_inverse=True)
         order = Order.of(patience, [self.sort_keys(patience, weights) for weights in unique_weights])
@@ -74,7 +74,7 @@ class LeastSlack(Heuristic):
 
 
 class OldestFirst(LeastSlack):
-    """Serves work first come, first served."""
+    """Serves work in order of arrival."""
 
     name = "first_come"
     description = "one pool, first come first served"

@@ -61,7 +61,7 @@ class Queues(Dynamics):
     assumptions: tuple[str, ...] = ()
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Precompute the backlog and per-agent limits."""
+        """Precompute each agent's backlog limit and usage limit."""
         super().__init__(problem, constraints, num_envs)
         self._leontief = problem.coupling == "leontief"
         # Operations are faster if these arrays have the same number of axes as the per-step arrays.
@@ -110,7 +110,11 @@ class Queues(Dynamics):
         return offer
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Serve pending demand, then drop expired demand, overflow and the backlog of leaving agents."""
+        """Serve pending demand, then drop the demand that cannot stay in the queues.
+
+        Demand is dropped if it misses its deadline, exceeds the backlog limit, or belongs to an agent that
+        is leaving.
+        """
         pending = world["waiting"] + draw.arrivals
         served = self._served(pending, grants, draw.service_yield)
         rest = pending - served  # (B, N, R)

@@ -108,7 +108,7 @@ class ReplayDynamics(Queues):
         return phase[:, :1], phase[:, 1:]
 
     def _load_demand(self) -> pd.DataFrame:
-        """Return the demand with a row for each timestamp and a column for each agent and resource."""
+        """Return a demand table with one row per timestamp and one column per (agent, resource) pair."""
         config = self.settings
         problem = self.problem
         access = self.constraints.access

@@ -35,7 +35,7 @@ class SyntheticDynamics(Queues):
     Settings = SyntheticConfig
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Prepare the generator; ``constraints`` give the fair shares that the demand is scaled with."""
+        """Set up the demand generator; each agent's demand is scaled by its fair share in ``constraints``."""
         super().__init__(problem, constraints, num_envs)
         settings = self.settings
         length = self.episode_length
@@ -61,7 +61,10 @@ class SyntheticDynamics(Queues):
         return np.maximum(self.settings.price_base + self.settings.price_amplitude * swing, 0.0)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Draw base demands, phases and yields of new episodes."""
+        """Sample the base demands, daily-cycle phases and yields for new episodes.
+
+        A yield is the fraction of a grant that is usable.
+        """
         settings = self.settings
         shape = self.cells[:2]
         base = np.ones(self.cells)  # (B, N, R)
@@ -121,7 +124,7 @@ class SyntheticDynamics(Queues):
         np.maximum(left - 1, 0, out=left)
 
     def _churn(self, rng: np.random.Generator, draw: Draw) -> None:
-        """Sample the agents that leave at the end of this step and those that rejoin at the next."""
+        """Sample which agents leave at the end of this step and which agents rejoin in the next step."""
         present = self._arrays["present"]
         chance = rng.random(present.shape)  # (B, N)
         draw.present = present

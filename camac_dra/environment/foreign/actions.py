@@ -1,4 +1,4 @@
-"""Conversion of actions into an agent's own space, in that space's type and within its bounds.
+"""Conversion of actions to the dtype and bounds of each agent's own action space.
 
 Axes: B parallel environments, D components of the common action.
 """
@@ -47,7 +47,7 @@ def _float_bounds(space: spaces.Box) -> tuple[np.ndarray, np.ndarray]:
 
 
 def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) -> list[Any]:
-    """Return actions (B,) or (B, D) of the ``common`` space as B values of an agent's own ``space``.
+    """Convert actions (B,) or (B, D) from the ``common`` space to B actions in an agent's own ``space``.
 
     With ``unit_scale``, continuous actions are rescaled from [-1, 1] to the agent's bounds.
     """
@@ -126,7 +126,7 @@ def fit_action(agent: Hashable, space: Any, action: Any) -> tuple[Any, bool]:
 
 
 def _is_action(space: Any, numbers: np.ndarray) -> bool:
-    """Return whether ``numbers`` (D,) is a valid action of a space, possibly after clipping."""
+    """Return whether ``numbers`` (D,) is a valid action in ``space``, or would be valid after clipping."""
     if numbers.size != math.prod(space.shape):
         return False
     return (

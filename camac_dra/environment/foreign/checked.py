@@ -245,7 +245,7 @@ class CheckedEnvironment:
         return earned
 
     def _parse_reward(self, name: Hashable, reward: Any) -> float:
-        """Return a reward of any type as a float."""
+        """Convert a reward to a float; raise an error unless it represents a single finite number."""
         try:
             number = float(reward.item() if isinstance(reward, np.ndarray) else reward)
         except (TypeError, ValueError, OverflowError, RuntimeError):  # the last from a tensor
@@ -347,7 +347,8 @@ class CheckedEnvironment:
         for name in cut:
             if name not in self.observations:
                 self._warn(
-                    "cut", f"{name!r} was truncated without a final observation; its previous one is used"
+                    "cut",
+                    f"{name!r} was truncated without a final observation; its previous observation is used",
                 )
 
     def _read_mask(self, index: int, observation: Any, info: Any) -> None:
@@ -358,21 +359,26 @@ class CheckedEnvironment:
             self._warn("mask", f"{MASK!r} in infos has no effect with continuous actions")
 
     def _check_finite(self, participants: list[Hashable]) -> None:
-        """Handle non-finite observations: raise for the ``participants``, and use zeros for other agents."""
+        """Check that the stored observations are finite.
+
+        A non-finite observation raises an error if its agent is one of the ``participants``. For any other
+        agent, the observation is replaced with zeros.
+        """
         for name, row in zip(self._index, self.rows, strict=True):
             if all_finite(row):
                 continue
             if name in participants:
                 raise non_finite_error(name, row)
             row[...] = 0.0
-            self._warn("cleared", f"the observation of absent agent {name!r} is not finite; it is set to 0")
+            self._warn("cleared", f"the observation of absent agent {name!r} is not finite and is set to 0")
 
     # Messages
 
     def _report_unknown(self, label: str, key: Hashable, entries: ByAgent) -> None:
-        """Report a key that is not an agent's name.
+        """Report a key of ``entries`` that is not an agent's name.
 
-        Raise an error if a present agent is also missing from ``entries``. Otherwise log a warning.
+        If ``entries`` also lacks the key of a present agent, raise an error. If every present agent has an
+        entry, only log a warning.
         """
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
@@ -403,7 +409,10 @@ class CheckedEnvironment:
 
 
 def _check_mapping(label: str, part: Any) -> ByAgent:
-    """Check that part of a result is a mapping; for infos, any empty value is accepted too."""
+    """Check that one part of a ``reset`` or ``step`` result is a mapping, and return that part.
+
+    The infos may also be any empty value, such as None, which is converted to an empty dict.
+    """
     if isinstance(part, Mapping):
         return part
     if label == "infos" and not isinstance(part, np.ndarray) and not part:

@@ -71,7 +71,8 @@ class ForeignVectorEnvironment:
             num_envs: the number of environments, B.
             seed: seeds the generator from which episode seeds are drawn.
             max_steps: episodes are truncated after this many steps; None for no limit.
-            autoreset: start a new episode when one ends; otherwise that environment is idle until `reset`.
+            autoreset: if true, an environment starts a new episode as soon as its current episode ends.
+                If false, the environment stays idle until `reset`.
 
         Raises:
             ConfigurationError: the factory does not return a ParallelEnv, a space is unsupported, or the
@@ -218,7 +219,7 @@ class ForeignVectorEnvironment:
         )
 
     def get_state(self) -> dict[str, Any]:
-        """Return the generator's state, and seeds, actions and observations of the running episodes."""
+        """Return the random generator's state and each running episode's seed, actions and observations."""
         shape = (0, len(self._names), *(self.single_action_space.shape or ()))
         return {
             "rng": json.dumps(self._rng.bit_generator.state),
@@ -339,7 +340,7 @@ class ForeignVectorEnvironment:
         return numbers if isinstance(space, spaces.Box) else numbers.astype(space.dtype)
 
     def _fit_actions(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:
-        """Return the actions of the present agents in the types and bounds of their own spaces."""
+        """Convert each present agent's action to the dtype and bounds of that agent's own action space."""
         try:
             actions = dict(actions)
         except (TypeError, ValueError):
@@ -383,7 +384,7 @@ class ForeignFactory:
 
     @classmethod
     def of(cls, config: EnvironmentConfig) -> ForeignFactory:
-        """Return the factory that an ``environment`` section names.
+        """Return the factory specified in the ``environment`` section of a configuration.
 
         Raises:
             ConfigurationError: the section has no factory.

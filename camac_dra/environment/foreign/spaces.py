@@ -86,7 +86,9 @@ class CommonSpaces:
         self._set_actions(names, list(actions))
 
     def mask_of(self, index: int, observation: Any, info: Any) -> np.ndarray:
-        """Return the action mask of agent ``index`` from its observation and info, as a row of ``masks``.
+        """Read the action mask of agent ``index`` from the agent's observation and info.
+
+        The returned mask has the same layout as a row of ``masks``.
 
         Raises:
             ConfigurationError: a mask does not fit the agent's actions.
@@ -113,7 +115,10 @@ class CommonSpaces:
             raise non_finite_error(self.names[index], row)
 
     def fill(self, row: np.ndarray, index: int, value: Any) -> None:
-        """Like `write`, but skip the finiteness check, so that the caller can check all rows at once."""
+        """Write an agent's observation into its row, as `write` does, but without checking for finiteness.
+
+        The caller can then check all rows at once.
+        """
         name = self.names[index]
         if self.masked:
             value = get_observation_part(name, value, OBSERVATION)

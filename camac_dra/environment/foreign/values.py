@@ -17,7 +17,7 @@ _MIN_CHARSET_SIZE = 10  # characters; a shorter charset could match its set orde
 
 
 def to_real_array(value: Any) -> np.ndarray | None:
-    """Return a value as an array of real numbers, or None if it is something else."""
+    """Convert a value to an array of real numbers; return None if the value cannot be converted."""
     try:
         array = np.asarray(value)
         if array.dtype.kind == "O" and value is not None:
@@ -37,7 +37,7 @@ def is_valid_discrete(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np
 
 
 def describe_value(value: Any) -> str:
-    """Return a short description of a value for a message."""
+    """Return a short description of a value, for use in error messages."""
     if isinstance(value, np.ndarray) and value.size > 1:
         return f"an array of shape {value.shape}: {reprlib.repr(value.ravel()[:7].tolist())}"
     return reprlib.repr(value.tolist() if isinstance(value, np.ndarray | np.generic) else value)
@@ -115,7 +115,7 @@ def _is_sequence(value: Any) -> bool:
 
 
 def get_observation_part(agent: Hashable, observation: Any, key: Any, path: str = "") -> Any:
-    """Return an entry of an observation of a Dict or Tuple space.
+    """Return the entry ``key`` of a Dict or Tuple observation.
 
     Raises:
         ConfigurationError: the observation has no such entry.
