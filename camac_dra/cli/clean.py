@@ -9,7 +9,10 @@ from camac_dra.utils.command_line import Command, check_no_settings, option
 
 OPTIONS = {
     "--plant": option(
-        "PLANT", "Clean this plant: cgroups:FOLDER or kubernetes:CONTEXT, as passed to deploy.", required=True
+        "PLANT",
+        "Remove the limits from this plant (cgroups:FOLDER or kubernetes:CONTEXT). Use the same value that "
+        "you passed to deploy.",
+        required=True,
     )
 }
 

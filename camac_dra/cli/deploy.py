@@ -35,8 +35,9 @@ OPTIONS = {
     ),
     "--interval": option(
         "SECONDS",
-        "Start decisions at least this many seconds apart. The default is 0. On a real plant, agents "
-        "trained with model.bidding=slack default to the step length used in training.",
+        "Start decisions at least this many seconds apart. The default is 0. However, if the plant is real "
+        "and the agents were trained with model.bidding=slack, the interval defaults to the step length used "
+        "in training.",
         type=float,
         default=0.0,
     ),
@@ -44,8 +45,8 @@ OPTIONS = {
     "--seed": option("S", "Use this random seed for the simulated plant and for sampled actions.", type=int),
     "--quorum": option(
         "SHARE",
-        "Require this fraction of the agents to respond to each decision. If fewer do, every agent gets "
-        "its fair share instead. The default is 0.5.",
+        "Require this fraction of the agents to respond to each decision. If fewer agents respond, every "
+        "agent gets its fair share of the capacity. The default is 0.5.",
         type=float,
         default=0.5,
     ),
@@ -65,14 +66,16 @@ OPTIONS = {
         "Control this real system: http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted path "
         "of a function that returns a custom plant. By default, the plant is simulated.",
     ),
-    "--evict": flag("On Kubernetes, evict any new pod that was admitted above its team's quota by mistake."),
+    "--evict": flag(
+        "Evict any new pod that Kubernetes admitted by mistake and that exceeds its team's quota."
+    ),
     "--price": path_option(
         "FILE",
         "Read the plant's current price from this file, which holds one number or a table of times and "
         "prices. The file is reread during the deployment.",
     ),
     "--learn": flag(
-        "Let each agent keep learning while it is deployed. This requires agents trained with "
+        "Let each agent keep learning while it is deployed. This option requires agents trained with "
         "model.bidding=slack."
     ),
     "--log": path_option(
@@ -117,7 +120,7 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
-    """Return the configuration and the deployment request for the parsed options."""
+    """Build the configuration and the deployment request from the parsed command-line options."""
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, log_folder, persistent_log_folder
     from camac_dra.deployment.runtime.deployment import Options

@@ -64,7 +64,7 @@ class Check:
 
 
 def run_doctor(config: Config) -> list[Check]:
-    """Check this machine against the needs of a run with this configuration, without changing anything.
+    """Check whether this machine can run the given configuration. The checks change nothing.
 
     Ray is started and stopped in a subprocess, which takes several seconds.
     """
@@ -150,7 +150,7 @@ def check_gpu(needed: float) -> Check:
 
 
 def check_shared_memory() -> Check:
-    """Check that enough shared memory is free. If it runs short, Ray stores objects on the slower disk."""
+    """Check that enough shared memory is free. Without enough, Ray stores objects on disk, which is slow."""
     if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
     remedy = (
@@ -187,7 +187,7 @@ def _check_size(name: str, size: int, recommended: int, where: str, remedy: str)
 
 
 def check_running_rays() -> Check:
-    """Warn about running Ray servers that do not require token authentication.
+    """Warn if a Ray server on this machine is running without token authentication.
 
     Anyone who can connect to such a server can execute code on this machine.
     """
@@ -203,7 +203,7 @@ def check_running_rays() -> Check:
     if not unguarded:
         return Check("running Rays", Severity.OK, "no unauthenticated Ray server is running")
     found = f"{', '.join(unguarded)}: no token is required, so anyone who can connect can run code"
-    remedy = "stop Ray, export RAY_AUTH_MODE=token, run `ray get-auth-token --generate`, and restart it"
+    remedy = "stop Ray, export RAY_AUTH_MODE=token, run `ray get-auth-token --generate`, then start Ray"
     return Check("running Rays", Severity.WARNING, found, remedy)
 
 
@@ -219,7 +219,7 @@ def _default_auth_mode(server: str) -> str:
 
 
 def check_ray() -> Check:
-    """Check that Ray starts and runs a task, in a subprocess."""
+    """Use a subprocess to check that Ray can start and run a task."""
     environment = {**os.environ, "PYTHONWARNINGS": "ignore"}
     command = [sys.executable, "-c", _START_RAY]
     logs = "check the logs under /tmp/ray/session_latest/logs"

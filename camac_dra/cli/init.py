@@ -15,16 +15,18 @@ OPTIONS = {
     "--price": path_option(
         "FILE",
         "Read prices from this table of times and prices, such as a tariff, a spot price or carbon "
-        "intensity. A table that covers one day or week is repeated. This requires --patience.",
+        "intensity. If the table covers one day or one week, its prices repeat every day or week. The "
+        "--price option requires --patience.",
     ),
     "--price_column": option(
         "COLUMN",
-        "Read prices from this column of the price table (a name or a number). By default, it is detected.",
+        "Read prices from this column of the price table (a name or a number). By default, the column is "
+        "detected automatically.",
     ),
     "--price_time": option(
         "COLUMN",
-        "Read timestamps from this column of the price table. By default, it is detected. The syntax is "
-        "the same as for --time.",
+        "Read timestamps from this column of the price table. By default, the column is detected "
+        "automatically. The syntax is the same as for --time.",
     ),
     "--timezone": option(
         "ZONE", "Use this time zone, such as Europe/Berlin, for timestamps without a UTC offset."
@@ -44,4 +46,4 @@ def _init(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return 0
 
 
-COMMAND = Command(_init, "Create a configuration from a table of demand.", OPTIONS)
+COMMAND = Command(_init, "Create a configuration from a demand table.", OPTIONS)

@@ -35,8 +35,9 @@ from camac_dra.utils.errors import ConfigurationError
 
 _PRICE_OPTIONS = ("price", "price_column", "price_time")
 _NO_PATIENCE = (
-    "--price: needs --patience, because only work that can wait can move to a cheaper time. Set how long it "
-    "can wait, as in --patience 4h, or by team or kind: --kind jobs --patience large=12h,small=1h"
+    "--price: needs --patience, because only work that can wait can move to a cheaper time. Set how long "
+    "work can wait, as in --patience 4h. You can also set a time for each team or kind of work, as in "
+    "--kind jobs --patience large=12h,small=1h"
 )
 
 
@@ -119,7 +120,7 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
 def _derive(
     demand: Demand, source: Source, known: WorkloadOptions, options: Mapping[str, Any], zone: str | None
 ) -> Derived:
-    """Derive the settings that depend on the options, and align any prices with the demand's time steps."""
+    """Derive settings from the command-line options, and align any prices with the demand's time steps."""
     if source.patience is None:
         return Derived(timezone=zone)
     patience = int(known.patience.max())
@@ -134,8 +135,8 @@ def _derive(
             else (f" (the table has one step every {format_step(demand.step_seconds)})")
         )
         raise ConfigurationError(
-            f"--patience: {source.patience!r} lets no work wait longer than one step{step}, so nothing can "
-            "move to a cheaper time. Allow at least two steps, or use a table with shorter steps"
+            f"--patience: {source.patience!r} does not allow any work to wait longer than one step{step}, so "
+            "nothing can move to a cheaper time. Allow at least two steps, or use a table with shorter steps"
         )
     reading = PriceOptions(
         options["price"], options["price_column"], options["price_time"], options["decimal"]

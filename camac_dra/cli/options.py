@@ -15,7 +15,7 @@ CONFIG = {
     ),
     "--scenario": path_option(
         "NAME",
-        "Load a built-in scenario instead of a --config file. The scenarios command lists them.",
+        "Load a built-in scenario instead of a --config file. The 'scenarios' command lists the names.",
         dest="config",
     ),
     "--size": option(
@@ -27,7 +27,8 @@ CONFIG = {
 POLICY = {
     "--checkpoint": path_option(
         "RUN_OR_CHECKPOINT",
-        "Load trained agents from this checkpoint. For a run folder, its best checkpoint is used.",
+        "Load trained agents from this checkpoint. If you pass a run folder, the run's best checkpoint is "
+        "used.",
     ),
     "--policy": option(
         "NAME",
@@ -100,11 +101,20 @@ DEMAND_TABLE = {
         "time. Pass gpu_teams to use the built-in example.",
     ),
     "--time": option(
-        "COLUMN", "Read timestamps from this column (a name or a number). By default, it is detected."
+        "COLUMN",
+        "Read timestamps from this column (a name or a number). By default, the column is detected "
+        "automatically.",
     ),
-    "--agent": option("COLUMN", "Read team or agent names from this column. By default, it is detected."),
-    "--resource": option("COLUMN", "Read resource names from this column. By default, it is detected."),
-    "--amount": option("COLUMN", "Read requested amounts from this column. By default, it is detected."),
+    "--agent": option(
+        "COLUMN",
+        "Read team or agent names from this column. By default, the column is detected automatically.",
+    ),
+    "--resource": option(
+        "COLUMN", "Read resource names from this column. By default, the column is detected automatically."
+    ),
+    "--amount": option(
+        "COLUMN", "Read requested amounts from this column. By default, the column is detected automatically."
+    ),
     "--kind": option(
         "COLUMN",
         "Split each team's demand by the kind of work in this column, given by name or number. Each kind "
@@ -112,7 +122,8 @@ DEMAND_TABLE = {
     ),
     "--decimal": option(
         "SIGN",
-        "Set the decimal separator, a comma or a period, if it cannot be detected.",
+        "Set the decimal separator to either a comma or a period. Use this option if the separator cannot be "
+        "detected automatically.",
         choices=[",", "."],
     ),
     "--sheet": option(

@@ -10,7 +10,7 @@ from camac_dra.utils.command_line import module_command
 
 
 def print_location(folder: Path, url: str | None = None) -> None:
-    """Print the host and path of the results, since the output may be read on another machine."""
+    """Print the host name and path of the results. The user may be reading this on another machine."""
     if url is not None:
         print(f"Stored:      {url}")
     print(f"Results:     {socket.gethostname()}:{folder.resolve()}")

@@ -29,8 +29,8 @@ OPTIONS = {
     ),
     "--late_cost": option(
         "MONEY",
-        "Set the cost of late work, in the same unit as --cost. The plan then also finds the cheapest "
-        "capacity.",
+        "Set the cost of late work, in the same unit as --cost. The plan then also finds the capacity "
+        "with the lowest total cost.",
         type=float,
     ),
     "--growth": option("PERCENT", "Assume that demand grows by this percentage per year.", type=float),
@@ -54,8 +54,8 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             page = plan.write(args.output, args.json, current_command())
     except MemoryError:
         raise TraceError(
-            f"{args.file}: there is not enough memory to plan this table. Use fewer teams (--agent), fewer "
-            "columns (--amount) or longer steps (--step), or export a shorter period"
+            f"{args.file}: there is not enough memory to compute a plan from this table. Use fewer teams "
+            "(--agent), fewer columns (--amount) or longer steps (--step), or export a shorter period"
         ) from None
     print(f"Report:      {page}")
     return 0
@@ -63,6 +63,6 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 COMMAND = Command(
     _plan,
-    "Compute the capacity that a table of demand needs, and how long each team would wait.",
+    "Read a demand table, and compute how much capacity the teams need and how long each team would wait.",
     {**OPTIONS, **JSON_OUTPUT},
 )

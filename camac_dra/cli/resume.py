@@ -15,7 +15,8 @@ from camac_dra.utils.errors import ConfigurationError
 
 OPTIONS = {
     "path": path_option(
-        "RUN_OR_CHECKPOINT", "Resume from this checkpoint. For a run folder, its latest checkpoint is used."
+        "RUN_OR_CHECKPOINT",
+        "Resume from this checkpoint. If you pass a run folder, the run's latest checkpoint is used.",
     )
 }
 
@@ -23,7 +24,8 @@ OPTIONS = {
 def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if is_url(args.path):
         raise ConfigurationError(
-            "resume: takes a folder, not a URL. To resume a run at a URL, repeat its command with --storage"
+            "resume: takes a folder, not a URL. To resume a run that is stored at a URL, repeat the "
+            "original training command, including --storage"
         )
     display = prepare_session(quiet=args.quiet)
     from camac_dra.training.experiment import Experiment, SessionOptions

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def prepare_session(*, quiet: bool) -> Display:
-    """Load torch, and return the progress display."""
+    """Import torch, and return the display that shows a command's progress."""
     os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # Ray must only start explicitly
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # idle threads sleep instead of spinning
     if not quiet:
@@ -34,7 +34,7 @@ def prepare_session(*, quiet: bool) -> Display:
 
 
 def cluster_address(args: argparse.Namespace) -> str | None:
-    """Return ``--address`` or, inside a Ray job, the address of the job's cluster."""
+    """Return the value of ``--address``. Inside a Ray job, it defaults to the job's cluster address."""
     return args.address or job_address()
 
 
@@ -96,5 +96,5 @@ def _check_no_training_settings(overrides: dict[str, Any]) -> None:
         if re.match(r"(model|training)\.(?!evaluation_|report$)", name):
             raise ConfigurationError(
                 f"--{name}: is a training setting and has no effect on a trained policy. "
-                "Remove it, or train a new policy with it"
+                "Remove it, or train a new policy with this setting"
             )

@@ -1,4 +1,4 @@
-"""The ``train`` command, and the training steps that ``resume`` and the main job reuse."""
+"""The ``train`` command, and helper functions that the ``resume`` command and the main job also use."""
 
 from __future__ import annotations
 
@@ -59,7 +59,8 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
     """Run the training, and return the exit code.
 
-    If training is interrupted, a command for resuming it is printed. ``resume`` overrides that command.
+    If training is interrupted, this function prints a shell command that resumes the run. If the ``resume``
+    argument is given, it is printed instead of the default command.
     """
     from camac_dra.training.training_loop import Status
 

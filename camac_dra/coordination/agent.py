@@ -154,7 +154,7 @@ class Agent:
 
     @property
     def _is_active(self) -> bool:
-        """Whether the agent is still in its environment. A closed agent must not publish."""
+        """Whether the agent is still in its environment. If not, it is closed and must not publish."""
         return self.env.agents.get(self.agent_id) is self
 
     def act(self, observation: np.ndarray) -> Any:
@@ -240,7 +240,7 @@ class Agent:
         """Send a message to another agent; see `MessageBus.send` for the delivery guarantees.
 
         Returns:
-            True if the bus admitted the message, False if the recipient's queue stayed full until the
+            True if the bus accepted the message, False if the recipient's queue stayed full until the
                 timeout.
 
         Raises:
@@ -270,7 +270,7 @@ class Agent:
         self._counts["received"] += 1
 
     def poll(self, timeout: float = 0.0, max_messages: int | None = None) -> int:
-        """Pass the pending messages on the bus to `receive_message`, and return their number.
+        """Pass each of this agent's pending messages to `receive_message`, and return the message count.
 
         If `receive_message` raises, that message becomes a dead letter and the others are still handled.
 

@@ -52,7 +52,7 @@ class ConflictResolver:
         self._rng = np.random.default_rng(seed)
 
     def get_available_strategies(self) -> list[str]:
-        """Return the names of all mechanisms."""
+        """Return the names of the allocation mechanisms that can be passed as ``strategy``."""
         return list(STRATEGIES)
 
     def resolve(self, conflicts: Sequence[Conflict]) -> dict[str, float]:

@@ -65,7 +65,7 @@ class LivePrice:
     """
 
     def __init__(self, problem: EnvironmentConfig) -> None:
-        """Start without a price."""
+        """Create the tracker. The price counts as unknown until the first valid reading."""
         self.value = np.full(problem.num_resources, problem.mean_weight)
         self.known = False
         self.incidents: Counter[str] = Counter()
@@ -95,9 +95,9 @@ class LivePrice:
             if price.max() > self._cap:
                 self._record_fault(
                     Fault.CAPPED,
-                    f"The price {price.max():g} was capped at {self._cap:g}, because missing deadlines would "
-                    "otherwise be cheaper than running work. Check that the price has the same unit as the "
-                    "prices used in training",
+                    f"The price {price.max():g} was capped at {self._cap:g}, because at a higher price it "
+                    "would be cheaper to miss deadlines than to run the work. Check that the price has the "
+                    "same unit as the prices used in training",
                 )
             return
         self._record_fault(price.fault, f"{price.message}. Decisions continue without a current price")

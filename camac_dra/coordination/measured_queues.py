@@ -48,10 +48,11 @@ class MeasuredQueues(Queues):
         constraints: Constraints,
         num_envs: int,
     ) -> None:
-        """Create the queues, using the length of a day and the time zone from the ``training`` clock.
+        """Create the queues. The ``training`` clock supplies the number of steps per day and the time zone.
 
-        If the observation type is ``slack`` (time left until a deadline), deadlines are measured with the
-        step length used in training. For other observation types, the step length is ``interval``.
+        Deadlines are converted to steps using a step length that depends on the observation type. For the
+        ``slack`` type (time left until a deadline), this is the step length used in training. For all other
+        types, it is ``interval``.
         """
         # The options of the problem's configured dynamics do not apply to this class.
         super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)

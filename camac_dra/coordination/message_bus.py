@@ -1,4 +1,4 @@
-"""The message bus: reliable messages between agents, and topics that hold their latest published value.
+"""The message bus, which delivers messages reliably between agents and stores their published values.
 
 A message travels as follows:
 

@@ -1,4 +1,4 @@
-"""Plants. A plant is the simulated or real system whose capacity the agents allocate.
+"""Interfaces to the *plant*: the simulated or real system whose capacity the agents allocate.
 
 Axes: N agents, R resources, K capacity groups.
 """
@@ -88,7 +88,7 @@ class Effect:
 
 
 class Plant(ABC):
-    """Base class for a system whose capacity N agents share, one decision at a time.
+    """Base class for a system whose capacity is divided among N agents in each step.
 
     In each step the runtime calls `observe`, `allocate` and `apply`, in that order and from a single
     background thread. A call that raises is retried, so `apply` must be safe to call twice with the same
@@ -365,7 +365,7 @@ class MeasuredPlant(Plant):
     def set_interval(self, seconds: float) -> None:
         """Set the step length in seconds. Call this before the first step.
 
-        Deadlines are counted in steps, and this method does not change the number of steps.
+        Work may still wait the same number of steps, so its deadline in seconds scales with the step length.
         """
         self._next += seconds - self.interval
         self.interval = self._measured_queues.interval = seconds
@@ -389,9 +389,9 @@ class MeasuredPlant(Plant):
 
     @abstractmethod
     def actuate(self, grants: np.ndarray) -> None:
-        """Enforce the grants (N, R) on the real plant until the next call.
+        """Enforce the grants (N, R) on the real plant. They stay in force until this method is called again.
 
-        A retried step calls this again with the same grants, so it must be idempotent.
+        This method must be idempotent, because the runtime passes the same grants when it retries a step.
         """
 
     def apply(self, grants: np.ndarray) -> Effect:
@@ -449,7 +449,7 @@ class MeasuredPlant(Plant):
         return np.minimum(np.maximum(used, grants - waiting), self.env.state.pending)
 
     def _reset_model(self) -> None:
-        """Start the model from the last measurement."""
+        """Reset the plant's model, using the last measurement as its initial state."""
         self._live_price = LivePrice(self.env.config)
         self._publish_measurement(first=True)
         self.env.reset(0)
@@ -473,7 +473,8 @@ class MeasuredPlant(Plant):
     def _measure_and_validate(self, *, first: bool = False) -> Measurement:
         """Take and validate a measurement.
 
-        If ``first`` is true, an invalid price raises `PlantError`. Otherwise, it is replaced by NaN.
+        An invalid price raises `PlantError` if ``first`` is true. If ``first`` is false, an invalid price is
+        replaced by NaN.
         """
         measurement = self.measure()
         groups = self.env.constraints.capacity.shape
@@ -494,7 +495,10 @@ class MeasuredPlant(Plant):
 
 
 def _check_amounts(name: str, value: Any, shape: tuple[int, ...]) -> np.ndarray:
-    """Return a validated copy of an array. Capacities may be infinite, and prices may be negative."""
+    """Validate an array of measured values, and return a copy.
+
+    Infinite values are allowed for capacities, and negative values are allowed for prices.
+    """
     values = check_array(name, value, PlantError, shape).copy()  # plants may reuse their buffers
     if name.endswith("price"):
         check_each(name, values, np.isfinite(values), "finite", PlantError)

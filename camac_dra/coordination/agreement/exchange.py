@@ -55,7 +55,9 @@ class MessageFaults(Section):
 
 
 class Channel:
-    """One party's connection to the bus topic on which all parties publish once per round.
+    """One party's connection to the bus topic that all parties use to exchange data.
+
+    Each party publishes on the topic once per round.
 
     A party is one process, however many agents the process hosts. If a party stops responding, the other
     parties wait for it during one decision only. In later decisions they skip the silent party, until it
@@ -175,7 +177,7 @@ class Channel:
         return received
 
     def _draw_delay(self) -> float:
-        """Draw a message's injected delay in seconds, which is infinite if the message is dropped."""
+        """Sample the delay to inject into a message, in seconds. A dropped message has infinite delay."""
         if self._faults.drop and self._rng.random() < self._faults.drop:
             return math.inf
         return float(self._rng.exponential(self._faults.delay)) if self._faults.delay else 0.0
@@ -292,7 +294,7 @@ class Exchange:
         self._channel.tell(version, message)
 
     def _merge(self, received: Mapping[int, VersionedMessage]) -> None:
-        """Merge newer entries from the received tables, ignoring malformed messages."""
+        """Copy newer entries from other parties' demand tables into this one. Skip malformed messages."""
         known = self._channel.steps
         for _, message in received.values():
             step, parties, demand = (message.get(name) for name in ("step", "parties", "demand"))

@@ -143,7 +143,7 @@ def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[
 
 
 def gossip_rounds(parties: int) -> int:
-    """Return how many rounds gossip needs to reach all parties, if each party reads one peer per round."""
+    """Return the number of gossip rounds needed to reach all parties, at one peer per party per round."""
     return math.ceil(math.log2(parties))
 
 
@@ -189,7 +189,7 @@ class Partners:
 
     @property
     def is_single_round(self) -> bool:
-        """Whether every party reads all the others in the first round."""
+        """Whether one round is enough, because every party reads from all the others in the first round."""
         return self.protocol != "gossip" and all(
             len(neighbors_of_party) == len(self.neighbors) - 1 for neighbors_of_party in self.neighbors
         )

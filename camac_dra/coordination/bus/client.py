@@ -182,7 +182,10 @@ class BusClient:
     # -- receiving ----
 
     def take(self, inbox: Inbox, max_count: int) -> list[tuple[Delivery, dict[str, Any]]]:
-        """Return up to ``max_count`` decoded messages, rejecting any that cannot be decoded."""
+        """Return up to ``max_count`` unpickled messages from an inbox.
+
+        Messages that cannot be unpickled are rejected.
+        """
         while True:
             with inbox.lock:
                 if not inbox.unreported:  # safe to enqueue first: the collector needs this lock
@@ -216,7 +219,7 @@ class BusClient:
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
-        """Mark the calling thread as waiting on the bus for the duration of the block."""
+        """Mark the calling thread as waiting on the bus, for the duration of the ``with`` block."""
         token = object()
         self.waiters.add(token)
         try:
@@ -225,13 +228,13 @@ class BusClient:
             self.waiters.discard(token)
 
     def reject(self, inbox: Inbox, delivery: Delivery, reason: str) -> None:
-        """Return a delivered message to its sender as a dead letter."""
+        """Reject a delivered message, so that it becomes a dead letter in its sender's process."""
         with inbox.lock:
             inbox.reject(delivery, reason)
         self.schedule_acks(inbox)
 
     def schedule_acks(self, inbox: Inbox) -> None:
-        """Include an inbox's acknowledgements in the next upload."""
+        """Schedule an inbox's acknowledgements to be sent with the next upload to its shard."""
         self.links[inbox.shard].inboxes.append(inbox)
         self._wake(inbox.shard)
 

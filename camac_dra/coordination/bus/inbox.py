@@ -102,7 +102,7 @@ class Inbox:
             self._rejections[sender_session].setdefault(number, Rejection(number, reason))
 
     def accept(self, segment: Segment) -> bool:
-        """Store the messages in a segment, skipping duplicates.
+        """Add the messages of an incoming batch (``segment``) to the inbox, skipping duplicates.
 
         Returns False, and stores nothing, if earlier messages from the same sending process are missing.
         """
@@ -169,7 +169,10 @@ class Inbox:
             self.waiting -= 1
 
     def reject(self, delivery: Delivery, reason: str) -> None:
-        """Mark a delivered message as rejected. It becomes a dead letter once it is acknowledged."""
+        """Mark a delivered message as rejected.
+
+        The message becomes a dead letter when the rejection is sent with the message's acknowledgement.
+        """
         sender_session, number, envelope = delivery
         self._rejections[sender_session][number] = Rejection(number, reason, envelope)
         self._streams[sender_session].reported = min(self._streams[sender_session].reported, number - 1)
@@ -214,7 +217,7 @@ class Inbox:
         return acks
 
     def peek(self) -> list[bytes]:
-        """Return the pickled messages that have arrived but have not been delivered."""
+        """Return the undelivered messages, still pickled, without removing them from the inbox."""
         return [payload for arrived in self._arrived for _, payload in arrived.envelopes[arrived.index :]]
 
     def accepted(self, sender_session: str) -> int:

@@ -1,4 +1,4 @@
-"""An on-disk journal of sent messages, which lets the messages survive a crash of both sender and bus.
+"""An on-disk journal that preserves sent messages even if both the sender and the bus crash.
 
 Each process keeps its unacknowledged messages in its own SQLite database in the journal folder. The process
 holds a lock on that database for as long as it runs. When a process starts, it takes over the databases of
@@ -89,7 +89,7 @@ def _load_tensor_storage(stored: bytes) -> Any:
 
 
 class RecoveredStream(NamedTuple):
-    """The unacknowledged messages from a dead process to one recipient."""
+    """The unacknowledged messages that a process sent to one recipient before the process died."""
 
     recipient: str
     runs: list[EnvelopeRun]
@@ -339,7 +339,7 @@ def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dic
 
 
 def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, BinaryIO]:
-    """Lock and return the journal files in the legacy (non-SQLite) format that dead processes left."""
+    """Lock and return the journal files of dead processes that used the legacy (non-SQLite) format."""
     files: dict[Path, BinaryIO] = {}
     for path in folder.glob(f"*{LEGACY_SUFFIX}"):
         try:
@@ -405,6 +405,6 @@ def _parse_streams(
 
 def _invalid_file_error(problem: str) -> JournalError:
     return JournalError(
-        f"journal: expected valid journal files, got an unreadable one: {problem}; have the version that "
-        "wrote the file deliver its messages, or move the file out of the folder"
+        f"journal: expected valid journal files, got an unreadable one: {problem}; have the version of "
+        "camac-dra that wrote the file deliver the stored messages, or move the file out of the folder"
     )

@@ -90,7 +90,7 @@ class LocalTransport:
         return status, link.session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
-        """Return the latest values from this process, which is the only publisher on a local bus."""
+        """Return the given topics' latest values. On a local bus, they are all stored in this process."""
         topics = self.client.topics
         with self._lock:
             self._lock.wait_for(lambda: topics.have_version(slots, at_least), timeout)

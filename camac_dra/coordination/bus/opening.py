@@ -69,7 +69,10 @@ class BusSettings:
         return _start_shards(count, max(self.timeout, START_SECONDS))
 
     def join(self, handle: Any) -> Transport:
-        """Return a transport to an existing bus, given the `handle` of another process's transport."""
+        """Return a transport that connects to an existing bus.
+
+        ``handle`` comes from the `handle` method of that bus's transport in another process.
+        """
         if self.backend == "local":
             raise BusClosedError(
                 f"a local bus works only in the process that created it (PID {handle}), and only while open. "
@@ -81,7 +84,11 @@ class BusSettings:
 
 
 def _start_shards(count: int, seconds: float) -> RayTransport:
-    """Start ``count`` shard actors. If Ray is not running, join ``RAY_ADDRESS`` or start a local cluster."""
+    """Start ``count`` shard actors.
+
+    If this process is not connected to Ray, it first joins the cluster at ``RAY_ADDRESS``. If that
+    environment variable is not set, it starts a local cluster instead.
+    """
     import ray
 
     from camac_dra.coordination.bus.ray_transport import RayTransport, ShardActor
@@ -218,7 +225,9 @@ class OpenBus:
         self._transport.kill(number)
 
     def dead_letters(self, sender_id: str | None = None) -> list[DeadLetter]:
-        """Return the dead letters, oldest first: messages that this process sent but no recipient handled.
+        """Return the dead letters, oldest first.
+
+        A dead letter is a message that this process sent but that its recipient never handled.
 
         The bus keeps the newest 10,000 dead letters, up to 64 MiB in total. They remain available after
         `close`.

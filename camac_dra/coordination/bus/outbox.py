@@ -37,7 +37,7 @@ MAX_DEAD_LETTER_BYTES = 64 * 2**20  # total over all dead letters
 
 
 def encode(message: dict[str, Any], portable: bool = False) -> bytes:
-    """Pickle a message. If ``portable``, other processes can unpickle it too.
+    """Pickle a message. If ``portable`` is true, other processes can also unpickle the result.
 
     Raises:
         MessageError: the message is not a dict, cannot be pickled, or is too large.
@@ -65,13 +65,13 @@ def _describe_unpicklable(message: dict[str, Any], portable: bool) -> str:
 
 
 def pack(envelopes: Sequence[RawEnvelope]) -> Block:
-    """Pickle envelopes into one opaque block."""
+    """Pickle a batch of envelopes into one block of bytes, which shards forward without unpickling."""
     block = pickle.dumps(envelopes, 5)
     return block if len(block) < LARGE_BYTES else np.frombuffer(block, np.uint8)
 
 
 class DeadLetter(NamedTuple):
-    """A message that the bus accepted but its recipient never handled, and the reason why."""
+    """A message that was sent but never handled by its recipient, with the reason for the failure."""
 
     sender: str
     recipient: str
@@ -249,7 +249,7 @@ class Outbox:
         self._dead_letter_bytes = 0
 
     def announce(self, name: str) -> None:
-        """Announce a sending agent to the bus, unless it is already known."""
+        """Queue a sending agent's name for upload to its shard, unless the name was queued before."""
         if name not in self.names:
             self.unannounced[shard_of(name, len(self.unannounced))].append(name)
             self.names.add(name)
@@ -325,7 +325,7 @@ class Outbox:
             self._dead_letter_bytes -= len(oldest)
 
     def dead_letters(self, sender: str | None = None) -> list[DeadLetter]:
-        """Return the stored dead letters, oldest first. If ``sender`` is given, filter by that sender."""
+        """Return the stored dead letters, oldest first: all of them, or only those sent by ``sender``."""
         return [
             DeadLetter(name, recipient, reason, _try_decode(payload))
             for (recipient, _, _), (reason, (name, payload)) in list(self._dead_letters.items())

@@ -39,7 +39,7 @@ class _MessagePickler(pickle.Pickler):
         super().__init__(SimpleNamespace(write=self.chunks.append), PROTOCOL)
 
     def reducer_override(self, value: Any) -> Any:
-        """Return a custom reduce value, or `NotImplemented` to use the default."""
+        """Return a custom ``__reduce__`` value for an object, or `NotImplemented` to pickle it normally."""
         if type(value) in self._ordinary_types:
             return NotImplemented
         if isinstance(value, _DEFINITIONS):
@@ -117,7 +117,7 @@ def _pickles_its_storage(tensor: torch.Tensor) -> bool:
 
 
 def _element_bytes(tensor: torch.Tensor) -> int:
-    """Return the size in bytes of a tensor's elements, counting an expanded dimension only once."""
+    """Return the size of a tensor's elements in bytes. Elements repeated by ``expand`` count only once."""
     size = tensor.element_size()
     for length, stride in zip(tensor.shape, tensor.stride(), strict=True):
         size *= length if stride else min(length, 1)
@@ -125,7 +125,10 @@ def _element_bytes(tensor: torch.Tensor) -> int:
 
 
 def _compact(tensor: torch.Tensor) -> torch.Tensor:
-    """Return a copy of a tensor without unused storage. Expanded dimensions stay expanded."""
+    """Return a copy of a tensor that has no unused storage.
+
+    Dimensions that were broadcast with ``expand`` still take no extra memory in the copy.
+    """
     if 0 not in tensor.stride():
         return tensor.clone()
     distinct = tuple(slice(None) if stride else slice(1) for stride in tensor.stride())

@@ -52,7 +52,7 @@ class RayConnection:
     def in_use(self) -> Iterator[None]:
         """Mark this thread as using Ray, so that `ray.shutdown` waits until the ``with`` block ends.
 
-        Only a shutdown that is called from another thread waits.
+        If this same thread calls `ray.shutdown`, the shutdown does not wait for the block to end.
         """
         thread = threading.get_ident()
         try:
@@ -78,7 +78,7 @@ class RayConnection:
 
 
 def _wrap_disconnect(disconnect: Callable[..., None]) -> Callable[..., None]:
-    """Wrap Ray's ``disconnect`` so that it ends all bus connections first."""
+    """Wrap Ray's ``disconnect`` function so that every bus stops using Ray before Ray disconnects."""
 
     @functools.wraps(disconnect)
     def wrapper(*arguments: Any, **options: Any) -> None:

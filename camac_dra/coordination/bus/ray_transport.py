@@ -176,7 +176,7 @@ class RayTransport:
             self.client.close(SHUT_DOWN)
 
     def _push(self, index: int) -> None:
-        """Push uploads one at a time, so that they arrive in order."""
+        """Send the client's uploads to a shard one at a time, so that they arrive in order."""
         event = self._events[index]
         client = self.client
         busy = False
@@ -267,7 +267,7 @@ class RayTransport:
         return False
 
     def _ray_is_shutting_down(self) -> bool:
-        """Return whether `ray.shutdown` has begun; no new call to Ray may start then."""
+        """Return whether `ray.shutdown` has begun. Once it has, no thread may start a new Ray call."""
         return self._connection.ended
 
     def _interrupt(self) -> None:
@@ -298,7 +298,10 @@ class RayTransport:
     # -- queries ----
 
     def _query(self, indices: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
-        """Run an idempotent query with retries; return the replies that arrive in time, by shard."""
+        """Send an idempotent query to shards, retrying if it fails.
+
+        Returns the replies that arrive before the timeout, keyed by shard.
+        """
         with self._connection.in_use():  # around the call: dropping an object reference enters Ray too
             return self._gather(indices, call, timeout)
 
@@ -327,7 +330,7 @@ class RayTransport:
         return replies
 
     def _wait_for(self, replies: list[Any], deadline: float) -> None:
-        """Wait for all replies, in short steps so that closing the bus ends the wait."""
+        """Wait for all replies. The wait is split into short intervals, so closing the bus can end it."""
         while True:
             remaining = max(deadline - time.monotonic(), 0.0)
             _, pending = ray.wait(replies, num_returns=len(replies), timeout=min(remaining, CHECK_SECONDS))

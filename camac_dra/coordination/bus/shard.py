@@ -87,7 +87,7 @@ class Shard:
     # -- sessions ----
 
     def hello(self, now: float, hello: Hello) -> None:
-        """Start a new session for a client: discard the client's old state, and record its agents."""
+        """Start a new session for a client. Discard its old state, and record which agents it hosts."""
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
@@ -268,7 +268,10 @@ class Shard:
         return True
 
     def _forward(self, client: str, segment: Segment) -> None:
-        """Forward a batch of messages to the recipient's client, unless earlier messages may be missing."""
+        """Forward a batch of messages to the client that holds the recipient's inbox.
+
+        If earlier messages may be missing, the batch is dropped, and the sender resends it later.
+        """
         recipient = self._recipient(segment.recipient)
         host = self._sessions.get(recipient.host or "")
         if host is None:
@@ -305,7 +308,7 @@ class Shard:
         return {"recipients": len(self.recipients()), "queued": queued, "topics": len(self.topics)}
 
     def _pending_download(self, client: str) -> Download:
-        """Return the download being assembled for a client, and wake that client."""
+        """Return the download being assembled for a client, and mark that client as having new data."""
         session = self._sessions.get(client)
         if session is None:
             return Download(-1)

@@ -121,11 +121,11 @@ class TopicStore:
         return all((value := self.get(slot)) is not None and value.version >= at_least for slot in slots)
 
     def slots(self) -> list[Slot]:
-        """Return all (sender, topic) pairs, oldest first for each sender."""
+        """Return all (sender, topic) pairs. Each sender's topics are listed from oldest to newest."""
         return [(sender, topic) for sender, topics in list(self._senders.items()) for topic in list(topics)]
 
     def forget_sender(self, sender: str, keep_client: str = "") -> None:
-        """Drop a sender's topics, except those last published by ``keep_client``."""
+        """Drop a sender's topics, but keep any whose latest value came from the client ``keep_client``."""
         topics = self._senders.pop(sender, OrderedDict())
         if kept := OrderedDict(
             (topic, value) for topic, value in topics.items() if value.client == keep_client
@@ -133,7 +133,7 @@ class TopicStore:
             self._senders[sender] = kept
 
     def forget_client(self, client: str) -> None:
-        """Drop all topics that were last published by a client."""
+        """Drop every topic whose latest value came from the given client."""
         for sender, topics in list(self._senders.items()):
             self._senders[sender] = OrderedDict(
                 (topic, value) for topic, value in topics.items() if value.client != client
