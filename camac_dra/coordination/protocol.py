@@ -69,7 +69,7 @@ class Protocol:
             objective: how to reduce requests that exceed the capacity. `proportional` scales them all
                 equally, `weighted` cuts low-weight agents more, and `max_weight` favours agents with a high
                 product of weight and queue length.
-            timeout: time limit for one decision, in seconds. Agents that have not had their turn by then
+            timeout: time limit for one decision, in seconds. Agents that have had no turn within this limit
                 request their fair share. A model that is already running is not interrupted.
             resolver: the resolver for `resolve_conflicts`; None uses `weighted_random`.
             scheduler: the order in which agents act; None uses `simultaneous`.
@@ -240,7 +240,7 @@ class Protocol:
         return intended, faults, late
 
     def _agree(self, env: Environment, intended: np.ndarray) -> np.ndarray:
-        """Return the agreed requests (N, R)."""
+        """Apply the agreement protocol to the intended requests, and return the agreed requests (N, R)."""
         core = env.core
         state = env.core.state
         context = AgreementContext.build(core.constraints, state.capacity, state.weights, state.offer.most)

@@ -57,7 +57,7 @@ class StateSync:
         return None if state is None else dict(state)
 
     def tick(self, step: int, others: Iterable[str] = ()) -> None:
-        """Publish the local state and read the states of ``others``, once every `sync_interval` steps.
+        """On every `sync_interval`-th step, publish the local state and read the states of ``others``.
 
         Args:
             step: the current step. The exchange runs if it is a multiple of `sync_interval`.

@@ -53,9 +53,9 @@ def assumptions(config: Config) -> tuple[str, ...]:
 
 
 def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray], command: str) -> Comparison:
-    """Compare the learning agents' grants with frozen agents and baselines, and write the report.
+    """Compare the performance of the learning agents with that of the frozen agents and the baselines.
 
-    The report goes to the log folder.
+    The learning agents are scored by replaying their ``grants``. The report is written to the log folder.
     """
     assert request.checkpoint is not None
     config = config.with_value("training.evaluation_episodes", 1)

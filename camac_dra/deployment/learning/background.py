@@ -15,7 +15,10 @@ from camac_dra.training.online_learning import LearnerState, OnlineLearner, Upda
 
 @dataclass(frozen=True)
 class LearningProgress:
-    """An actor's report on its learning. The driver stores the reported state, since the actor may die."""
+    """An actor's report on its online learning.
+
+    The report includes the learner's state. The driver keeps that state in case the actor dies.
+    """
 
     state: LearnerState | None = None  # None if the update failed
     update: Update | None = None
@@ -44,7 +47,7 @@ class BackgroundLearner:
 
     @contextmanager
     def deciding(self) -> Iterator[None]:
-        """Pause learning during the block; afterwards, start an update if one is due."""
+        """Pause learning inside the ``with`` block. After the block, start an update if one is due."""
         self._idle.clear()
         try:
             yield
@@ -70,7 +73,10 @@ class BackgroundLearner:
         return finished.result()
 
     def finish(self, seconds: float) -> LearningProgress | None:
-        """Wait for the running update like `collect`; if no update is running, return the current state."""
+        """Return the running update's result, or the learner's current state if no update is running.
+
+        The result is None if the running update does not finish within ``seconds``.
+        """
         return self.collect(seconds) if self.updating else LearningProgress(self._learner.get_state())
 
     def _update(self) -> LearningProgress:

@@ -1,7 +1,8 @@
 """The driver's record of online learning: every agent's latest state, in memory and as checkpoints.
 
-Actors may die, and may run on nodes that share no folder with the driver, so they send their state after
-every update. The checkpoints have the usual format, with one policy per agent.
+Each actor sends its state to the driver after every update, because an actor may die and its node may share
+no folder with the driver. The checkpoints have the same format as training checkpoints, with one policy per
+agent.
 """
 
 from __future__ import annotations
@@ -38,8 +39,9 @@ from camac_dra.utils.schema import Config
 LEARNED = "learned"  # in the deployment's log folder
 ONLINE_LEARNING_CAVEAT = (
     "These agents kept learning during a deployment. If that deployment covered the same period as this "
-    "evaluation, the data is no longer held out, and both rows of agent results are too optimistic. For a "
-    "fair test, run init on newer tables and pass the resulting file to evaluate as --config."
+    "evaluation, the data is no longer held out, and the results for both the frozen and the learning "
+    "agents are too optimistic. For a fair test, run init on newer tables and pass the resulting file to "
+    "evaluate as --config."
 )
 _DECISIONS_KEY = "online_decisions"  # in a checkpoint's metrics
 _CHECKPOINTS_KEPT = 2  # so that a save never deletes a checkpoint that is being read
@@ -53,7 +55,7 @@ def weights_digest(checkpoint: Path) -> str:
 
 
 def has_learned_online(checkpoint: Path) -> bool:
-    """Return whether a checkpoint's agents have learned in a deployment."""
+    """Return whether the agents in a checkpoint were updated by online learning during a deployment."""
     with reporting_corruption(checkpoint):
         return bool(json.loads(read_part(read_manifest(checkpoint), METRICS)).get(_DECISIONS_KEY))
 
@@ -133,11 +135,11 @@ class LearningStore:
                 learner.set_state(tensors_to_arrays(stored.state["online"]))
 
     def get_agent_state(self, agents: np.ndarray) -> LearnerState:
-        """Return a copy of the latest state of these agents (n,)."""
+        """Return a copy of the latest learner state of the agents with the indices ``agents`` (n,)."""
         return {name: values[agents] for name, values in self._state.items()}
 
     def add(self, agents: np.ndarray, progress: LearningProgress) -> None:
-        """Record the progress of these agents (n,)."""
+        """Record the learning progress of the agents with the indices ``agents`` (n,)."""
         if progress.error is not None:
             self._record_problem(progress.error)
         if progress.state is None:

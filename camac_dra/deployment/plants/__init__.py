@@ -28,7 +28,7 @@ and the interval in seconds."""
 
 
 def clean(plant: str) -> list[str]:
-    """Remove the limits left by any `deploy`, and return the groups or namespaces that were cleaned.
+    """Remove the limits that `deploy` runs left on a plant; return the cleaned cgroups or namespaces.
 
     Raises:
         ConfigurationError: ``plant`` is neither ``cgroups:FOLDER`` nor ``kubernetes:CONTEXT``, is

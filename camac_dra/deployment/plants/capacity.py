@@ -22,7 +22,10 @@ class Capacity:
     amounts: np.ndarray  # (K, R) infinite if the group does not limit the resource
 
     def ceiling(self, agent: int, taken: np.ndarray) -> np.ndarray:
-        """Return an agent's largest feasible amount (R,), given the others' amounts in ``taken`` (N, R)."""
+        """Return the largest amount (R,) that an agent can have without exceeding a shared capacity.
+
+        ``taken`` (N, R) holds the amounts that the other agents occupy.
+        """
         groups = self.membership[:, agent] > 0
         others = self.membership[groups].astype(float)  # (K', N)
         others[:, agent] = 0.0

@@ -154,7 +154,7 @@ class CgroupPlant(MeasuredPlant):
             )
 
     def _take_ownership(self) -> None:
-        """Start the cleanup guard process, and save each group's original limits before changing them."""
+        """Start the cleanup guard process, and save each group's original limits under this run's id."""
         first = self._guard is None
         if first:
             self.check_writable()
@@ -172,8 +172,10 @@ class CgroupPlant(MeasuredPlant):
     def _raise_limits(self, limits: np.ndarray, targets: np.ndarray, new: np.ndarray) -> np.ndarray:
         """Return limits (N, R) raised towards the targets, leaving room for memory that is still in use.
 
-        Without swap, a group's memory usage can stay above its limit. The mask ``new`` marks the limits
-        that are being set for the first time. Such a limit is raised starting from the group's usage.
+        The room is needed because, without swap, a group's memory usage can stay above the group's limit.
+
+        The mask ``new`` marks the limits that are being set for the first time. For these limits, the
+        increase starts from the group's current usage.
         """
         held = np.zeros_like(limits)
         if "memory" in self._resources:
@@ -183,7 +185,7 @@ class CgroupPlant(MeasuredPlant):
         return capacity.raise_limits(safe, targets, np.maximum(safe, held), range(len(limits)))
 
     def _write_limits(self, limits: np.ndarray, before: np.ndarray) -> None:
-        """Write the limits (N, R) that differ from ``before``."""
+        """Write each entry of ``limits`` (N, R) that differs from its previous value in ``before``."""
         for row, column in np.argwhere(limits != before):
             amount = limits[row, column]
             file = self._files[column]

@@ -24,7 +24,7 @@ else:
 
 
 class Guard:
-    """Calls ``undo(*arguments)`` in a child process when this process exits, unless `finish` ran first.
+    """Starts a child process that calls ``undo(*arguments)`` if this process exits before `finish`.
 
     ``undo`` must be an idempotent module-level function, and its arguments must be JSON-serializable.
     """

@@ -1,7 +1,8 @@
-"""The script that `Guard` starts. It is run by path, and imports only the standard library while it waits.
+"""The script that `Guard` runs as a child process, to clean up after the parent process exits.
 
-It prints an empty line when it is ready, reads its job as a line of JSON, and runs the job when stdin
-closes. The operating system closes that pipe no matter how the parent exits.
+The script is run by its file path, and imports only the standard library until the cleanup starts. It prints
+an empty line to signal that it is ready, and reads the cleanup job from stdin as one line of JSON. It runs
+the job when stdin closes. The operating system closes stdin no matter how the parent exits.
 """
 
 from __future__ import annotations

@@ -177,7 +177,7 @@ class HttpClient:
             ) from None
 
     def _exchange(self, request: _Request, attempt: _Attempt) -> HttpResponse:
-        """Send one request and read its response. The connection ends up closed or back in the pool."""
+        """Send one request and read its response. Then close the connection or return it to the pool."""
         url = self._display_url(request.path)
         with attempt, contextlib.closing(self._urlopen(request)) as response:
             if request.on_line is not None and response.status == 200:
@@ -236,9 +236,10 @@ class HttpClient:
 
 
 class _Attempt:
-    """One attempt at a request. At the deadline, it shuts down the socket and raises `TimeoutError`.
+    """One attempt at a request. At the deadline, the socket is shut down and `TimeoutError` is raised.
 
-    urllib3's timeouts apply to each read, so they never expire while a server trickles bytes.
+    urllib3's own timeouts are not sufficient. They apply to each read separately, so they never expire while
+    a server keeps sending a few bytes at a time.
 
     Attributes:
         reused: whether the connection had served an earlier request.
@@ -278,7 +279,7 @@ class _Attempt:
 
 
 class _Connection(HTTPConnection):
-    """A connection that puts its socket under the deadline of the current `_Attempt`."""
+    """An HTTP connection whose socket is shut down when the current `_Attempt` reaches its deadline."""
 
     attempt: _Attempt | None = None  # the latest one on the open socket
 
@@ -297,7 +298,7 @@ class _Connection(HTTPConnection):
 
 
 class _TlsConnection(_Connection, HTTPSConnection):
-    """A `_Connection` over TLS. The server is verified only as the caller's SSL context specifies."""
+    """A `_Connection` over TLS. The caller's SSL context alone determines how the server is verified."""
 
     def connect(self) -> None:
         super().connect()
@@ -364,7 +365,7 @@ def _proxy_auth_headers(proxy: SplitResult) -> dict[str, str]:
 
 
 def _parse_retry_after(header: str) -> float:
-    """Return the delay in seconds that a Retry-After header requests, or 0 if it is missing or invalid."""
+    """Return the seconds to wait according to a Retry-After header; 0 if the header is missing or invalid."""
     try:
         return min(RETRY.parse_retry_after(header), MAX_RETRY_AFTER)
     except (InvalidHeader, ValueError, OverflowError):

@@ -62,7 +62,7 @@ class PriceFile:
         return np.full(self._problem.num_resources, content)
 
     def _look_up(self, table: PriceTable, now: float) -> np.ndarray | NoPrice:
-        """Return a table's price (R,) for the step that begins at a Unix time."""
+        """Return a table's price (R,) for the step that begins at the Unix time ``now``."""
         local = datetime.fromtimestamp(now, self._training.timezone)
         time = local.replace(tzinfo=UTC).timestamp() if table.utc_offset is None else now + table.utc_offset
         prices = dict.fromkeys(self._problem.resource_ids, base_price(self._problem))

@@ -104,13 +104,13 @@ class WebPlant(MeasuredPlant):
         )
 
     def _parse_amounts(self, key: str, value: Mapping[str, Any]) -> np.ndarray:
-        """Convert a mapping by agent and resource to an array (N, R)."""
+        """Convert a nested dict ``{agent: {resource: amount}}`` to an array (N, R)."""
         self._check_names(key, "agents", value, self._agents)
         no_demand = np.zeros(len(self._resources))
         return np.array([self._parse_row(key, value.get(agent, {}), no_demand) for agent in self._agents])
 
     def _parse_row(self, key: str, value: Any, defaults: np.ndarray) -> list[float]:
-        """Convert a mapping by resource to a list (R,), taking missing entries from ``defaults`` (R,)."""
+        """Convert ``{resource: amount}`` to a list (R,). Missing amounts come from ``defaults`` (R,)."""
         self._check_names(key, "resources", value, self._resources)
         try:
             row = [float(value.get(name, u)) for name, u in zip(self._resources, defaults, strict=True)]
@@ -123,7 +123,10 @@ class WebPlant(MeasuredPlant):
         return row
 
     def _check_names(self, key: str, kind: str, value: Any, valid_names: Sequence[str]) -> None:
-        """Raise `PlantError` for an unknown name, since a typo would otherwise count as zero demand."""
+        """Raise `PlantError` if the service's response names an unknown agent or resource.
+
+        Without this check, a misspelled name would be read as zero demand.
+        """
         if not isinstance(value, Mapping):
             raise PlantError(f"{self._url}/state: {key} must be an object keyed by {kind}, got {value!r:.80}")
         if unknown := [name for name in value if name not in valid_names]:

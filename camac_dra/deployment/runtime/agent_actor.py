@@ -228,7 +228,7 @@ def _make_learner(spec: HostSpec) -> BackgroundLearner | None:
 
 @ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would store 100,000 task events
 class AgentActor(AgentHost):
-    """`AgentHost` as a Ray actor with one thread. It is ready as soon as it has started."""
+    """An `AgentHost` that runs as a Ray actor with one thread. It needs no setup call after it starts."""
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
         torch.set_num_threads(1)

@@ -16,7 +16,10 @@ from camac_dra.utils.schema.base import NonNegative
 
 
 class ChaosSpec(MessageFaults):
-    """The rates of injected faults. Times between events are exponential, seeded by ``seed``."""
+    """The rates of injected faults.
+
+    The times between faults are drawn from exponential distributions, using the random seed ``seed``.
+    """
 
     kill_agents: NonNegative = 0.0  # fraction of agent processes killed per minute
     kill_bus: NonNegative = 0.0  # bus actors killed per minute

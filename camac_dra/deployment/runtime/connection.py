@@ -101,7 +101,7 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
 def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: bool) -> None:
     """Make the price file the plant's price source, if there is a price file.
 
-    Without a price file, check that the plant itself reports a price if the agents need a price.
+    If there is no price file and the agents need a price, check that the plant itself reports one.
     """
     environment = plant.env.config
     if prices is not None:
@@ -143,7 +143,7 @@ def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
 
 
 def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: float, evict: bool) -> Plant:
-    """Open the built-in plant from `PLANTS` that ``path`` (``KIND:ADDRESS``) names."""
+    """Open a built-in plant. ``path`` has the form ``KIND:ADDRESS``, where KIND is a key of `PLANTS`."""
     kind, _, address = path.partition(":")
     if kind not in PLANTS:
         prefixes = ", ".join(f"{name}:..." for name in PLANTS)
@@ -171,7 +171,8 @@ def _open_custom_plant(path: str, environment: EnvironmentConfig, seed: int) -> 
     if plant.env.agent_ids != environment.agent_ids:
         raise ConfigurationError(
             f"{call} returned a plant whose agents do not match the environment's. It must have the same "
-            f"{environment.num_agents} agent names, and has {plant.env.num_agents} agents"
+            f"{environment.num_agents} agent names as the environment. The returned plant has "
+            f"{plant.env.num_agents} agents"
         )
     return plant
 

@@ -59,7 +59,7 @@ class AgentAnswer:
 
 @dataclass(slots=True)
 class Decision:
-    """The requests of all agents, with their sources and communication cost."""
+    """The requests of all agents in one step, the source of each request, and the communication cost."""
 
     requests: np.ndarray  # (N, R), finite, from 0 to each agent's maximum request
     fallbacks: Counter[str] = field(default_factory=Counter)  # agents without a usable answer, by reason

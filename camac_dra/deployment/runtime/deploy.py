@@ -204,7 +204,8 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
         reason = "bid based on queue length" if kind == "market" else f"use model.type {kind!r}"
         raise CapabilityError(
             f"--learn: these agents {reason}, so they can learn only from whole episodes in a simulator. "
-            "Online learning needs agents that bid based on deadline slack, which learn from prices alone. "
+            "Online learning needs agents that bid based on deadline slack, because such agents can learn "
+            "from prices alone. "
             "Train with model.type market and environment.patience (`init --patience` sets both), or omit "
             "--learn"
         )
@@ -242,7 +243,10 @@ def _close_store(store: LearningStore, failures: list[CamacError]) -> None:
 
 @contextmanager
 def _plant_lock(plant: str | None) -> Iterator[None]:
-    """Hold a cluster-wide write lock on the plant, as a named actor that dies with this process."""
+    """Hold a cluster-wide lock, so that no other deployment writes to the plant.
+
+    The lock is a named Ray actor, which dies when this process exits.
+    """
     if plant is None:
         yield
         return
@@ -311,7 +315,8 @@ def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:
 def persistent_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
     """Return a log folder whose name depends on the checkpoint and the plant, and not on the time.
 
-    A later deployment of the same agents on the same plant gets the same folder, and so resumes learning.
+    A later deployment of the same agents on the same plant gets the same folder. The agents can therefore
+    resume their online learning from that folder.
     """
     key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
     return (find_run_directory(checkpoint) or Path("runs")) / f"deployed_{key}"

@@ -125,14 +125,16 @@ class Deployment:
         folder: Path | None = None,
         learning: LearningStore | None = None,
     ) -> None:
-        """Start the bus and the agents. A heuristic needs neither and runs in this process.
+        """Start the message bus and the agent processes.
 
-        ``say`` is called with a message when agent processes start, are lost or recover. A `DecisionLog` is
-        written to ``folder``. If a ``learning`` store is given, the agents keep learning and report their
+        If the policy is a heuristic, it runs in this process, and no bus or agent process is started.
+
+        ``say`` is a callback for status messages about started, lost and recovered processes. A `DecisionLog`
+        is written to ``folder``. If a ``learning`` store is given, the agents keep learning and report their
         progress to the store.
 
         Raises:
-            FleetError: processes do not start.
+            FleetError: the agent processes fail to start.
         """
         self.options = options or Options()
         self.plant = plant
@@ -400,7 +402,8 @@ class Deployment:
     def _baseline_requests(self, baseline: Heuristic, state: PlantState) -> np.ndarray:
         """Return a baseline's requests (1, N, R).
 
-        While the price is unknown, a baseline that normally waits for low prices requests its work at once.
+        Some baselines defer work until the price is low. While the price is unknown, these baselines request
+        resources for their work immediately instead.
         """
         env = self.plant.env
         if env.state.time == 0:

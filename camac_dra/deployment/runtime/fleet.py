@@ -165,11 +165,11 @@ class Fleet:
     def request_decisions(
         self, inputs: Mapping[int, DecisionInputs], seconds: float
     ) -> dict[int, AgentAnswer]:
-        """Request a decision from the idle processes in ``inputs``; return the answers within ``seconds``.
+        """Ask the idle processes in ``inputs`` to decide; return the answers that arrive within ``seconds``.
 
         The call normally does not wait for processes that are still busy with the previous decision. If no
-        process is idle, however, it waits for the busy processes. That wait ends at most 1.5 times
-        ``seconds`` after the previous decision was requested.
+        process is idle, however, the call waits for the busy processes. That wait ends no later than
+        ``1.5 * seconds`` after the previous decision was requested.
         """
         busy = [index for index in range(len(self)) if index not in inputs]
         end = max(

@@ -1,6 +1,7 @@
-"""Ray gauges that stay visible at every scrape.
+"""Ray gauges that are present in every Prometheus scrape.
 
-Ray drops a gauge that is not set again within two export periods, so a thread repeats the latest values.
+Ray drops a gauge that is not set again within two metrics export periods. A background thread therefore
+keeps setting each gauge to its latest value.
 
 Axes: G gauges, N agents, R resources.
 """
@@ -27,12 +28,12 @@ def refresh_seconds() -> float:
 
 
 class Gauges:
-    """Gauges by agent and resource, which keep their values from the first `show` until `close`."""
+    """Ray gauges tagged by agent and resource. They are exported from the first `show` until `close`."""
 
     def __init__(
         self, descriptions: Mapping[str, str], agents: Sequence[str], resources: Sequence[str]
     ) -> None:
-        """Declare a gauge ``camac_dra_NAME`` for each name and description."""
+        """Declare a gauge ``camac_dra_NAME`` for each NAME in the dict ``descriptions``."""
         self._gauges = [
             metrics.Gauge(f"camac_dra_{name}", text, tag_keys=("agent", "resource"))
             for name, text in descriptions.items()

@@ -74,7 +74,7 @@ class DecisionRecord:
 
 @dataclass(frozen=True)
 class Shortfall:
-    """An agent with unmet demand or, if work has deadlines, with late work."""
+    """One agent's unmet demand and its main cause. If work has deadlines, unmet demand means late work."""
 
     agent: str
     resource: str  # the resource with the largest shortfall
@@ -119,7 +119,7 @@ class Shortfalls:
         self._attribute(record, missed, np.minimum(missed, unmet_share(record.grants)))
 
     def _add_late_work(self, record: DecisionRecord, on_time: np.ndarray, late: np.ndarray) -> None:
-        """Accumulate late work (N, R), attributing it to the decision made at its deadline."""
+        """Add the work that just missed its deadline (N, R) to the totals, blaming the current decision."""
         self._demand += on_time + late
         if late.any():
             available = record.available if record.used is None else np.minimum(record.available, record.used)
@@ -155,7 +155,7 @@ class Shortfalls:
         return GRANT_UNUSABLE
 
     def worst(self, count: int = 3) -> list[Shortfall]:
-        """Return up to ``count`` agents with unmet demand, the worst served first."""
+        """Return the shortfalls of up to ``count`` agents, starting with the least served agent."""
         if not self._missed:
             return []
         reasons = list(self._missed)

@@ -1,4 +1,4 @@
-"""Exchanges learned messages over the bus: all agents send, then act on the messages received.
+"""Exchanges learned messages over the bus. Each agent sends its message and receives others before acting.
 
 Axes: N agents in total, n in this process, M neighbours, D steps of message history, C message size.
 """
@@ -20,7 +20,7 @@ MESSAGES = "messages"
 
 @dataclass(frozen=True, slots=True)
 class ReceivedMessages:
-    """The latest message from each neighbour, subject to the configured delay."""
+    """The latest message from each neighbour that has arrived, given the configured message delay."""
 
     messages: np.ndarray  # (n, M, C)
     mask: np.ndarray  # (n, M) bool, false where none was received in this episode, and for padding

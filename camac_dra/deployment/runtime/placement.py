@@ -56,7 +56,7 @@ class Placement:
                 self._probes[node["NodeID"]] = self._threads.submit(node_responds, node)
 
     def unreachable_processes(self, processes: list[int]) -> list[int]:
-        """Return those of ``processes`` whose node has failed a `probe` since the last call."""
+        """Return each process in ``processes`` whose node has failed a `probe` since the last call."""
         results = {
             key: self._probes.pop(key).result() for key in list(self._probes) if self._probes[key].done()
         }
@@ -68,7 +68,10 @@ class Placement:
 
 
 def is_head_reachable() -> bool:
-    """Return whether Ray's head node is reachable. While it is down, Ray calls that depend on it block."""
+    """Return whether Ray's head node is reachable.
+
+    While the head node is down, any Ray call that needs it will block.
+    """
     host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
     return node_responds({"NodeManagerAddress": host.strip("[]"), "NodeManagerPort": int(port)})
 

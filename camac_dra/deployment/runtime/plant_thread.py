@@ -24,9 +24,9 @@ _log = logging.getLogger(__name__)
 
 
 def count_problem(problems: Counter[str], problem: str) -> bool:
-    """Count a problem message and return whether it is new.
+    """Increment the count of the message ``problem`` in ``problems``; return whether the message is new.
 
-    Once there are 100 distinct messages, further ones are counted as ``others``.
+    Once ``problems`` holds 100 distinct messages, any further message is counted under the key ``others``.
     """
     new = problem not in problems and len(problems) < _MAX_DISTINCT_PROBLEMS
     problems[problem if new or problem in problems else "others"] += 1
@@ -52,7 +52,8 @@ class PlantThread:
         """Return the result of ``call()``, retrying on errors for at most ``seconds``.
 
         Raises:
-            PlantError: the call still fails or hangs at the deadline, or after a stop request.
+            PlantError: the call has not succeeded within ``seconds``, or it fails or hangs after a stop
+                has been requested.
         """
         end = time.monotonic() + seconds
         while True:

@@ -196,7 +196,7 @@ class Telemetry:
         return {name: dict(zip(self._agents, column, strict=True)) for name, column in columns}
 
     def _by_name(self, prefix: str, grants: np.ndarray) -> dict[str, float]:
-        """Return the total of the grants (N, R) for each resource, keyed by ``prefix`` plus its name."""
+        """Sum the grants (N, R) over the agents; key each sum by ``prefix`` plus the resource's name."""
         totals = grants.sum(axis=0).tolist()
         return {prefix + name: total for name, total in zip(self._resources, totals, strict=True)}
 
@@ -257,7 +257,10 @@ def _format_shortfall(shortfall: Shortfall, has_deadlines: bool) -> str:
 
 
 def _format_on_time(share: float) -> str:
-    """Format a share as a percentage, rounded down so that any late work shows as less than 100%."""
+    """Format the share of on-time work as a percentage.
+
+    The percentage is rounded down, so that it is below 100% if any work was late.
+    """
     return f"{math.floor(1000.0 * share + 1e-3) / 10.0:g}%"
 
 

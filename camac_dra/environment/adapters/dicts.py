@@ -118,8 +118,8 @@ class Environment:
 
     If the configuration names a coordination protocol, every step first reduces the agents' requests to fit
     the capacity, as in training. A model that learned to request its full demand relies on this reduction.
-    The reduction also happens if only the `environment` section of a loaded configuration is passed. Running
-    a `Protocol` in your own loop as well changes nothing, because the reduced requests already fit.
+    The reduction happens even if you pass only the `environment` section of a loaded configuration. If your
+    own loop runs a `Protocol`, the requests already fit, so the reduction leaves them unchanged.
 
     Attributes:
         config: the `environment` section as a dict, including defaults.
@@ -143,8 +143,9 @@ class Environment:
         """Build the environment from a full configuration or its `environment` section.
 
         Args:
-            config: a dict (or the typed section).
-            agreement: adjusts the requests before contention; defaults to the one set in ``config``.
+            config: a dict, or an `EnvironmentConfig`.
+            agreement: the rule that adjusts the agents' requests before the resources are allocated.
+                Defaults to the rule set in ``config``.
 
         Raises:
             ConfigurationError: a setting is invalid.
@@ -249,7 +250,7 @@ class Environment:
         return self._keep(self.core.step(rows.astype(space.dtype)[None]))
 
     def observations(self, everybody: bool = False) -> Observations:
-        """Return the current observations of the present agents, or of all agents.
+        """Return the current observations of the present agents, or of all agents if ``everybody`` is true.
 
         The arrays are copies, so modifying them does not affect other callers.
         """
@@ -357,7 +358,8 @@ class Environment:
 def _format_step(env: VectorEnvironment, result: StepResult) -> str:
     """Format a step of the first environment as text, with amounts in resource units.
 
-    There is one row per agent, then one per finite capacity. Long tables omit their middle rows.
+    One table has a row per agent, and a second table has a row per finite capacity.
+    Long tables omit their middle rows.
     """
     import pandas as pd  # slow to load, and training does not need it
 

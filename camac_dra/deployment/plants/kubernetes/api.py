@@ -47,7 +47,11 @@ def path_of(kind: str, namespace: str = "", name: str = "") -> str:
 
 
 def in_parallel(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
-    """Return ``work(item)`` for each item. On an error, cancel queued calls and wait for running ones."""
+    """Call ``work(item)`` for all items in parallel, and return the results in order.
+
+    If a call raises an error, the queued calls are cancelled. The error is re-raised once the running calls
+    have finished.
+    """
     with ThreadPoolExecutor(PARALLEL) as pool:
         return list(pool.map(work, items))
 
@@ -103,7 +107,7 @@ class Api:
         raise PlantError(f"{self.url}{path_of(kind)}: the list request timed out after {LIST_SECONDS:g} s")
 
     def version(self, kind: str) -> str:
-        """Return the current resource version of a kind's list, as a starting point for `watch`."""
+        """Return the current resource version of the ``kind`` object list. `watch` can start from it."""
         return (self.request("GET", f"{path_of(kind)}?limit=1") or {})["metadata"]["resourceVersion"]
 
     def watch(self, kind: str, fields: str, since: str, on_event: Callable[[str, Object], None]) -> None:

@@ -72,7 +72,7 @@ def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
 def missing_request_spots(
     spec: Object, required: Collection[str], defaults: Mapping[str, str]
 ) -> Iterator[BlindSpot]:
-    """Yield the quota blind spot, if any, of a new pod whose ``spec`` lacks resource requests.
+    """Yield the `BlindSpot`, if any, that a new pod would have because its ``spec`` omits resource requests.
 
     Args:
         required: the resources that the managed quota requires every container to request.

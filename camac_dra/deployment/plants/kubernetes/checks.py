@@ -110,7 +110,7 @@ def check_start(url: str, snapshot: Snapshot) -> None:
     ]:
         warn_once(
             f"Another `deploy` has set limits in {_format_namespaces(limited)}; "
-            "this run takes them over unless --shadow is set"
+            "this run takes over those limits unless --shadow is set"
         )
     if snapshot.stray_namespaces:
         warn_once(
@@ -120,10 +120,10 @@ def check_start(url: str, snapshot: Snapshot) -> None:
 
 
 def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
-    """Check that the managed quotas will not reject pods for lacking resource requests.
+    """Check that the managed quotas will not reject pods that omit resource requests.
 
-    Raise `PlantError` if the new quotas would reject pods like those that a namespace already has. Log a
-    warning if the quotas could only reject other pods that a namespace might create later.
+    Raise `PlantError` if the new quotas would reject pods like the existing pods of a namespace. Only log a
+    warning if the risk is limited to other kinds of pod, which the namespace might create later.
     """
     required = " and ".join(resources.compute)
     # If an earlier run's quota already rejects such pods, stopping would only leave that quota frozen.

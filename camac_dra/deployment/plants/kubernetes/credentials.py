@@ -184,7 +184,7 @@ def _read_pem(entry: Entry, key: str) -> bytes:
 
 
 def _read_token(path: Path) -> str:
-    """Read a token file. It is read for every request, because the kubelet rotates the token."""
+    """Return the token in a file. Each request rereads the file, because the kubelet rotates the token."""
     try:
         return path.read_text(encoding="utf-8").strip()
     except (OSError, ValueError) as error:
@@ -192,7 +192,10 @@ def _read_token(path: Path) -> str:
 
 
 class _Plugin:
-    """An exec credential plugin, as used by EKS, GKE and AKS. It is rerun when its token expires."""
+    """A kubeconfig ``exec`` credential plugin, as used by EKS, GKE and AKS.
+
+    The plugin's command is run again when the token expires.
+    """
 
     def __init__(self, settings: Mapping[str, Any], folder: Path, cluster: Entry) -> None:
         command = settings["command"]

@@ -1,4 +1,4 @@
-"""Evicts pods that Kubernetes admitted above a quota, if the operator has enabled eviction."""
+"""Evicts pods that Kubernetes admitted although they exceed a quota, if the operator enabled eviction."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Evictor:
         )
 
     def reason_to_keep(self, namespace: Namespace, meta: Object) -> str:
-        """Return the reason not to evict the pod with this metadata, or an empty string."""
+        """Return why the pod with metadata ``meta`` must not be evicted, or ``""`` if it may be evicted."""
         if not self._enabled:
             return "eviction is off (see --evict)"
         if namespace.eviction_disabled:

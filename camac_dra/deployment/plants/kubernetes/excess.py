@@ -62,7 +62,7 @@ class ExcessMonitor:
         Args:
             target: the cluster's URL or kubeconfig context.
             run: the run id. Only quotas owned by this run are enforced.
-            namespaces: returns the namespaces, with their quotas as last read or written.
+            namespaces: a function that returns the namespaces, with their quotas as last read or written.
             evict: whether excess pods may be evicted.
         """
         # Not the plant's client: a disruption budget's Retry-After would hold up all its requests.
@@ -160,7 +160,7 @@ class ExcessMonitor:
         self._version = meta["resourceVersion"]
 
     def _list_pods(self) -> tuple[dict[str, np.ndarray], np.ndarray]:
-        """Return the current size (R,) of each pod by uid, and their sums by namespace (N, R)."""
+        """Return each pod's current requests (R,) by uid, and the total requests per namespace (N, R)."""
         sizes = {}
         held = np.zeros_like(self._held)
         for pod in self._api.objects("pods", UNFINISHED):

@@ -184,9 +184,9 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
 
 
 def _remove_quota(api: Api, quota: Object) -> None:
-    """Delete a ResourceQuota, unless it also has limits that `deploy` did not write.
+    """Remove the limits that `deploy` wrote to a ResourceQuota.
 
-    In that case, remove only the entries that `deploy` wrote.
+    If the ResourceQuota has no other limits, the whole object is deleted.
     """
     path = path_of("resourcequotas", quota["metadata"]["namespace"], quota["metadata"]["name"])
     if has_other_limits(quota):
@@ -198,7 +198,7 @@ def _remove_quota(api: Api, quota: Object) -> None:
 
 
 def _remove_limit_range(api: Api, namespace: str, query: str = "") -> None:
-    """Delete the LimitRange left by earlier releases of this package, which sets default requests of 0."""
+    """Delete the LimitRange that earlier releases of this package created to set default requests of 0."""
     api.request("DELETE", path_of("limitranges", namespace, NAME) + query, None, (404,))
 
 

@@ -98,7 +98,8 @@ class KubernetesPlant(MeasuredPlant):
     def measure(self) -> Measurement:
         """Return each namespace's usage and demand.
 
-        Demand includes the pods that controllers have yet to create, and expected pods without a controller.
+        Demand includes the pods that controllers have yet to create. It also includes a prediction of new
+        pods that have no controller.
         """
         self._take_snapshot()
         namespaces = self._snapshot.namespaces
@@ -142,7 +143,7 @@ class KubernetesPlant(MeasuredPlant):
             self._wake_controllers(namespaces)
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Apply the grants for one step, and return the effect with the resulting quotas as its ``limits``.
+        """Apply the grants for one step, and return an `Effect` whose ``limits`` are the resulting quotas.
 
         A quota may be lower than its grant while the pods of other namespaces still occupy the capacity.
         """
@@ -189,11 +190,11 @@ class KubernetesPlant(MeasuredPlant):
         self._expect_bare_pods(namespaces)
 
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
-        """Add one expected pod to the demand of namespaces that have had a "bare" (controller-less) pod.
+        """Predict the demand for "bare" pods (pods without a controller), and add it to the namespaces.
 
-        A bare pod leaves no trace when a quota refuses it, so the demand for bare pods cannot be measured.
-        Every namespace that created a bare pod within `BARE_POD_WINDOW` gets an expected pod. The namespaces
-        whose last bare pod is older than that share a single expected pod, which they get in rotation.
+        This demand cannot be measured, because a bare pod leaves no trace when a quota refuses it. One pod is
+        added to the demand of every namespace that created a bare pod within `BARE_POD_WINDOW`. Namespaces
+        whose last bare pod is older take turns: in each step, one pod is added for only one such namespace.
         """
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
@@ -221,7 +222,7 @@ class KubernetesPlant(MeasuredPlant):
                 )
 
     def _lower_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Make the quota changes that cannot let more pods in.
+        """Make only those quota changes that cannot allow additional pods to start.
 
         These changes are creating a quota, lowering a quota, taking over a quota from another run, and asking
         Kubernetes to recount a quota's usage.
@@ -321,7 +322,10 @@ class KubernetesPlant(MeasuredPlant):
         return fitting
 
     def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
-        """Run the writes in parallel. Start the cleanup guard first, and write nothing after `close`."""
+        """Call ``write(item)`` for all items in parallel, after making sure that the cleanup guard runs.
+
+        Nothing is written once `close` has been called.
+        """
 
         def unless_closed(item: Item) -> None:
             if not self._closed.is_set():

@@ -37,13 +37,13 @@ class Quota:
 
     @property
     def run(self) -> str:
-        """The id of the owning run. Empty if there is no quota, or if it has no run annotation."""
+        """The id of the run that owns the quota. Empty if there is no quota or no run annotation."""
         first = self.objects.get(NAME) or self.objects.get(SECOND_NAME)
         return first["metadata"].get("annotations", {}).get(RUN, "") if first else ""
 
     @property
     def versions(self) -> set[str]:
-        """The objects' resource versions."""
+        """The resource versions of the namespace's managed ResourceQuotas."""
         return {quota["metadata"]["resourceVersion"] for quota in self.objects.values()}
 
     @property

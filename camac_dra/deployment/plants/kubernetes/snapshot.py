@@ -41,7 +41,7 @@ EVICT = "camac-dra/evict"  # label on namespaces: "false" opts out of `eviction`
 
 @dataclass(frozen=True, slots=True)
 class WaitingPods:
-    """A batch of equally sized pods that are wanted but not created yet."""
+    """A batch of equally sized pods that a namespace needs but that have not been created yet."""
 
     pod: np.ndarray  # (R,)
     count: int

@@ -22,8 +22,8 @@ def compute_quotas(
 
     Free capacity is distributed in four stages:
 
-    1. A namespace gets room for one waiting pod if the pod needs a resource of which the namespace has
-       nothing yet. This stage ignores the grants.
+    1. If a waiting pod needs a resource and its namespace has none of that resource yet, the namespace gets
+       room for that one pod. This stage ignores the grants.
     2. Each namespace gets room for the waiting pods that fit within its grant.
     3. A namespace gets room for one more waiting pod if the rest of its grant covers part of that pod.
     4. Each namespace gets headroom for one unexpected pod. One namespace, chosen in rotation, then gets
@@ -93,7 +93,7 @@ class _Ledger:
             self._remaining[row][index] -= self._admit(row, pod, granted)
 
     def reserve(self, row: int) -> None:
-        """Reserve capacity for a waiting pod that is within its grant but does not fit in the free capacity.
+        """Reserve capacity for a waiting pod that fits in its namespace's grant but not in the free capacity.
 
         Without the reservation, smaller pods could keep taking the capacity as it becomes free.
         """
@@ -128,10 +128,13 @@ class _Ledger:
     def _extra_headroom(self, row: int, largest: np.ndarray) -> np.ndarray:
         """Return extra headroom (R,) for one namespace, so that it can start an unusually large pod.
 
-        A namespace without controllers gets all available capacity. Controllers, however, would fill any
-        headroom at once and keep it, regardless of the agents' decisions. The quota of a namespace with
-        controllers is therefore raised to at most the larger of two amounts: an equal share of the capacity,
-        or its current usage plus ``largest`` (R,), the size of the largest pod in any namespace.
+        A namespace without controllers gets all available capacity.
+
+        A namespace with controllers gets less, because its controllers would fill any headroom at once and
+        keep it, regardless of the agents' decisions. Its quota may rise only to the larger of these amounts:
+
+        - An equal share of the capacity.
+        - Its current usage plus ``largest`` (R,), the size of the largest pod in any namespace.
         """
         room = self._available_capacity(row)
         if self._namespaces[row].has_controllers:

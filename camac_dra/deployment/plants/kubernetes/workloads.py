@@ -47,7 +47,7 @@ class Resources:
     """
 
     def __init__(self, configured: Sequence[str]) -> None:
-        """Raise `PlantError` for a resource that pods cannot request."""
+        """Map the configured resources to Kubernetes names; raise `PlantError` if pods cannot request one."""
         for name in configured:
             if not _RESOURCE_NAME.fullmatch(name):
                 raise PlantError(
@@ -64,7 +64,7 @@ class Resources:
         return np.minimum(np.floor(amounts * self.scale + 1e-6), UNLIMITED)
 
     def amounts(self, quantities: Mapping[str, str]) -> np.ndarray:
-        """Convert quantities by resource name to an array (R,). Missing resources are 0."""
+        """Convert a dict of Kubernetes quantities to an array (R,). An omitted resource counts as 0."""
         return np.array([_parse_quantity(quantities.get(name, "0"), name) for name in self.names])
 
     def in_quota(self, quantities: Mapping[str, str], missing: float = UNLIMITED) -> np.ndarray:
@@ -116,7 +116,10 @@ class Resources:
         return self._combine_charges(pod["spec"], charge) * [name not in exempt for name in self.names]
 
     def template_charge(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
-        """Return the amount (R,) that a quota will charge for a pod. ``defaults`` come from LimitRanges."""
+        """Return the amount (R,) that a quota will charge for a new pod with this ``spec``.
+
+        ``defaults`` holds the default requests from the namespace's LimitRanges.
+        """
         return self._combine_charges(
             spec, lambda container: self.amounts({**defaults, **declared_requests(container)})
         )
@@ -137,7 +140,7 @@ class Resources:
 
 
 def declared_requests(container: Object) -> dict[str, str]:
-    """Return a container's requests by resource; a limit stands in for a missing request."""
+    """Return a container's requests by resource. If a resource has only a limit, the limit is its request."""
     resources = container.get("resources", {})
     return {**resources.get("limits", {}), **resources.get("requests", {})}
 
@@ -148,7 +151,10 @@ def containers_of(spec: Object) -> list[Object]:
 
 
 def declares_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
-    """Return whether any container has a positive cpu or memory request or limit, including ``defaults``."""
+    """Return whether any container has a positive request or limit for cpu or memory.
+
+    A container that omits a request is treated as having the request in ``defaults``.
+    """
     containers = containers_of(spec)
     specified = [{**defaults, **declared_requests(container)} for container in containers]
     specified += [container.get("resources", {}).get("limits", {}) for container in containers]
