@@ -227,9 +227,11 @@ class VectorEnvironment:
         - `requests` (after any agreement), `grants`, `served`, `pending`, `backlog` and `lost`: (B, N, R), in
           resource units.
         - `values`: (B, N), each agent's value before credit assignment.
-        - `capacity`, `load` and `overload` (B, K, R), and `price` (B, N, R); B and N may be 1.
+        - `capacity`, `load` and `overload`: (B, K, R). The B axis may have length 1.
+        - `price`: (B, N, R). The B and N axes may have length 1.
 
-        If reward_function is not `efficiency`, ``info`` also has one value for each of the O `OBJECTIVES` in:
+        If reward_function is not `efficiency`, ``info`` also holds the following arrays, where O is the
+        number of `OBJECTIVES`:
 
         - `objectives`: (B, N, O), each agent's value before credit assignment.
         - `objective_rewards`: (B, N, O), each agent's reward after credit assignment.
@@ -246,7 +248,9 @@ class VectorEnvironment:
         return self._advance(requests)
 
     def step_requests(self, requests: np.ndarray) -> StepResult:
-        """Advance by one step with requests (B, N, R) in resource units, clipped to the maximum request.
+        """Advance one step with requests (B, N, R) in resource units instead of actions.
+
+        Requests above an agent's maximum request are clipped.
 
         Raises:
             ActionError: a request is negative or NaN, the shape does not fit, or the episode is over.
@@ -284,10 +288,10 @@ class VectorEnvironment:
         self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
-        """From the next reset on, shape rewards using `Objective.deferring` with this non-negative price.
+        """Set the non-negative price that `Objective.deferring` uses to shape rewards.
 
-        A price of None switches reward shaping off. The shaping is a training aid, and affects no metric
-        except ``reward``.
+        The price takes effect at the next reset. A price of None switches reward shaping off. The shaping is
+        a training aid, and affects no metric except ``reward``.
         """
         self._deferral_price = price
 
@@ -303,11 +307,11 @@ class VectorEnvironment:
 
     @property
     def preferences(self) -> np.ndarray | None:
-        """(B, O) the current objective weights; None with reward_function `efficiency`."""
+        """The current objective weights (B, O), or None if ``reward_function`` is ``efficiency``."""
         return self._preferences.now
 
     def set_preference(self, weights: Mapping[str, float] | Sequence[float] | None) -> None:
-        """Fix the objective weights that agents observe and are rewarded by, from the next reset on.
+        """Use fixed objective weights in observations and rewards, starting at the next reset.
 
         The weights are normalised to sum to 1. If ``weights`` is a mapping, any objective that it omits gets
         weight 0. Pass None to go back to sampling new weights for each episode.
@@ -333,7 +337,7 @@ class VectorEnvironment:
         return {"size": np.array(self._size), **self._log.to_dict()}
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Restore a state that ``get_state`` returned under the same configuration and size.
+        """Restore a state saved by ``get_state`` in an environment of the same configuration and size.
 
         Raises:
             CheckpointError: the state is from an environment of a different size. Nothing is changed.
@@ -399,7 +403,7 @@ class VectorEnvironment:
         return result
 
     def _current_step(self, rng: np.random.Generator) -> Step:
-        """Return the inputs of the current step; a lottery mechanism draws its order from ``rng``."""
+        """Return the inputs of the current step. A lottery mechanism uses ``rng`` to order the agents."""
         state = self.state
         agree = None
         if self.agreement is not None:

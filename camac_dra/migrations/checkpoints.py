@@ -33,7 +33,7 @@ Tensors = dict[str, torch.Tensor]  # by name
 def convert_manifest(record: Mapping[str, Any]) -> dict[str, Any]:
     """Return the manifest in the current format, without the mapping from agents to policies.
 
-    A damaged manifest may raise any exception.
+    If the manifest is damaged, this function may raise any exception.
     """
     environment = record["environment"]
     interface = environment.get("interface") or {
@@ -50,7 +50,7 @@ def convert_manifest(record: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _parse_space(text: str) -> dict[str, Any]:
-    """Parse the text of a Gymnasium action space: discrete levels, or shares from 0 to 1."""
+    """Parse the string form of a Gymnasium action space, either discrete or a Box from 0 to 1."""
     if text.startswith("Box"):
         (size,) = _parse_integers(text.split("(")[2])
         return {"kind": "continuous", "low": [0.0] * size, "high": [1.0] * size}
@@ -93,7 +93,7 @@ def drop_retired_settings(
 def split_policies(
     policies: Sequence[str], assignment: Sequence[int], problem: Problem | None
 ) -> dict[str, tuple[str, Sequence[int]]]:
-    """Split each old policy into one policy per group of agents whose observations use the same units.
+    """Split each old policy so that agents share a policy only if their observations use the same units.
 
     ``assignment`` (N,) gives the index in ``policies`` of the policy that each agent was trained with. If all
     agents shared one policy, ``problem`` may have a different number of agents than the training run had.
@@ -162,7 +162,7 @@ class LegacyPolicy:
 
     @property
     def _has_scaler(self) -> bool:
-        """Whether the policy has an observation scaler, which then absorbs any change of units."""
+        """Whether the policy has an observation scaler, which can be adjusted for any change of units."""
         return "observation_scaler.scale" in self.weights
 
     def migrate(self) -> Tensors:
@@ -245,7 +245,8 @@ def convert_training_state(
 ) -> dict[str, Any]:
     """Convert a version 1 training state to the current format.
 
-    Unfinished episodes and replay buffers are dropped. The result's ``lost`` entry tells the user so.
+    Unfinished episodes and replay buffers are dropped. The result's ``lost`` entry is a message that reports
+    this to the user.
 
     Raises:
         InexactError: the state cannot be converted exactly, for example if policies need different scalers.
@@ -254,7 +255,8 @@ def convert_training_state(
     layouts = [policy.layout for policy in policies.values()]
     if any(layout != layouts[0] for layout in layouts):
         raise InexactError(
-            "all agents share one normaliser, but their observations are in units that differ today"
+            "the checkpoint has one normaliser for all agents, but the agents' observations are in units "
+            "that differ today"
         )
     heads = first.model["num_heads"] or 4
     width = first.model["attention_width"] or 64

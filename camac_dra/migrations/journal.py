@@ -99,7 +99,7 @@ def convert_offsets(marks: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
-    """Return the acknowledged offsets and the pending messages from the journal files of dead processes.
+    """Read the journal files of dead processes; return the acknowledged offsets and pending messages.
 
     ``files`` maps file names to file contents. Pass all files together, because a message and its
     acknowledgement may be in different files.
@@ -144,7 +144,7 @@ def _stream_age_key(stream: tuple[tuple[str, str], Any]) -> str:
 
 
 def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
-    """Return the offsets and pending messages of a dead process, from the rows that `TABLES` selects."""
+    """Return a dead process's offsets and pending messages, given the rows from a `TABLES` query."""
     marks = []
     runs = []
     for recipient, sender, client, settled, last, length, block in rows:
@@ -181,7 +181,7 @@ def _pending_envelopes(
 
 
 def _convert_message(payload: Any, now: float) -> bytes:
-    """Return a message pickled in the current format."""
+    """Convert an old message payload to a pickle in the current format (empty bytes if it has expired)."""
     if isinstance(payload, _Parcel):
         if payload.expiry is not None and payload.expiry <= now:
             return b""

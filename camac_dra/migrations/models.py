@@ -23,7 +23,7 @@ _LEARNING_ARGUMENTS = ("n_step", "epsilon_start", "epsilon_end", "epsilon_decay"
 
 
 class InexactError(Exception):
-    """Saved data cannot be converted without changing its behaviour; the message gives the reason."""
+    """Raised if converting saved data would change its behaviour. The message gives the reason."""
 
 
 def convert_model_spec(model: Mapping[str, Any]) -> dict[str, Any]:

@@ -163,7 +163,10 @@ class FeatureMap:
     factors: list[float]  # (F,)
 
     def convert(self, values: torch.Tensor, power: float = 0.0) -> torch.Tensor:
-        """Reorder values (..., size) to (..., F), and multiply them by the factors raised to ``power``."""
+        """Reorder ``values`` from the old feature layout (..., size) to the current layout (..., F).
+
+        Each feature is also multiplied by its unit conversion factor raised to ``power``.
+        """
         moved = torch.nn.functional.pad(values, (0, 1))[..., self.source]
         return moved * torch.tensor(self.factors, dtype=values.dtype) ** power
 

@@ -22,7 +22,10 @@ REPLACED: dict[str, tuple[Any, str]] = {
     "environment.default_resource_limit": (1000.0, "list every resource in environment.resource_limits"),
     "environment.weight_values": ([1.0, 2.0, 4.0], "environment.weights sets each agent's weight"),
     "environment.weight_probabilities": ([0.5, 0.3, 0.2], "environment.weights sets each agent's weight"),
-    "environment.hybrid_fairness": (0.3, "use reward_function 'weighted' with environment.objective_weights"),
+    "environment.hybrid_fairness": (
+        0.3,
+        "set reward_function to 'weighted' and use environment.objective_weights",
+    ),
     "environment.objective_scales.service": (
         1.0,
         "multiply environment.objective_weights.service by this value instead",
@@ -37,8 +40,11 @@ REPLACED: dict[str, tuple[Any, str]] = {
         1.0,
         "multiply environment.message_delay by this value instead",
     ),
-    "environment.dynamics.synthetic.price_phase": (1.0, "use dynamics.kind 'replay' for custom prices"),
-    "environment.dynamics.synthetic.shock_probability": (0.0, "use dynamics.kind 'replay' for custom demand"),
+    "environment.dynamics.synthetic.price_phase": (1.0, "set dynamics.kind to 'replay' for custom prices"),
+    "environment.dynamics.synthetic.shock_probability": (
+        0.0,
+        "set dynamics.kind to 'replay' for custom demand",
+    ),
     "environment.dynamics.replay.random_start": (True, "set the replay option 'order' to 'sequential'"),
     "environment.dynamics.sessions.stations": (None, "environment.agent_names selects the stations"),
     "environment.dynamics.sessions.exclude_stations": ([], "environment.agent_names selects the stations"),
@@ -116,7 +122,7 @@ def migrate(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessage
 
 
 def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
-    """Remove the retired settings that are safe to ignore from ``overrides``, which is keyed by dotted path.
+    """Filter ``overrides`` (keyed by dotted path), dropping the retired settings that are safe to ignore.
 
     Returns the remaining overrides, and the errors and warnings about retired settings.
     """
@@ -200,9 +206,10 @@ def _name_agents_by_station(settings: dict[str, Any]) -> None:
 
 
 def _drop_unused_weights(settings: dict[str, Any]) -> None:
-    """Drop the settings for sampling agent weights if they have no effect.
+    """Drop the settings for sampling agent weights if these settings have no effect.
 
-    They have no effect if the weights are fixed, or if a trace is replayed and the only possible weight is 1.
+    That is the case if the weights are fixed. It is also the case if a trace is replayed and the only
+    possible weight is 1.
     """
     environment, _ = _section_of(settings, "environment.weights")
     dynamics, _ = _section_of(settings, "environment.dynamics.kind")
@@ -231,7 +238,7 @@ def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
 
 
 def _keep_bids_by_queue(settings: dict[str, Any]) -> None:
-    """Default ``model.bidding`` to ``queue`` for old market runs, so that they still bid by queue length.
+    """Default ``model.bidding`` to ``queue`` for old market runs, so agents still bid by queue length.
 
     An old run is recognised by the explicit action type in its saved configuration.
     """

@@ -78,7 +78,7 @@ class JointPolicy:
 
     @property
     def action_modes(self) -> tuple[str, ...]:
-        """The supported action modes. Sampling requires a learned action distribution."""
+        """The supported action modes. ``sampled`` is included only if the policy learns a distribution."""
         if self.config is not None and self.config.learns in ALGORITHMS.keys() - STOCHASTIC:
             return (MOST_LIKELY,)
         return ACTION_MODES
@@ -260,7 +260,10 @@ class JointPolicy:
             self.memory[:, self._agent_index(self.team, agent_id)] = 0.0
 
     def forget(self, copies: np.ndarray) -> None:
-        """Clear the hidden state selected by a boolean mask of environments (B,) or agents (B, N)."""
+        """Clear the hidden states where the mask ``copies`` is True; its shape is (B,) or (B, N).
+
+        A mask (B,) selects whole environments, and a mask (B, N) selects individual agents.
+        """
         if self.memory is not None and copies.any():
             self.memory[torch.from_numpy(copies)] = 0.0
 
@@ -339,7 +342,8 @@ class JointPolicy:
     ) -> np.ndarray:
         """Return a mask of the actions that both ``possible`` and ``action_mask`` allow.
 
-        ``action_mask`` may refer to the agent's own action space or to the space common to all agents.
+        ``action_mask`` may cover either the agent's own action space or the action space that all agents
+        share.
         """
         head = self.actors[0].head
         allowed = None if spaces is None else spaces.common_mask(index, action_mask)
@@ -348,7 +352,7 @@ class JointPolicy:
         return allowed if possible is None else head.mask_of(allowed & possible)  # rejects an empty mask
 
     def _is_flat(self, observation: Any) -> bool:
-        """Return whether an observation is an array of the size that the network takes."""
+        """Return whether an observation is an array whose size matches the network's input size."""
         expected = self._observation_shape
         try:
             return np.asarray(observation, np.float32).size == math.prod(expected) or not expected
@@ -356,7 +360,11 @@ class JointPolicy:
             return False
 
     def _check_flat(self, observation: Any, agent_id: Hashable | None) -> np.ndarray:
-        """Return an observation as the network's input, or raise ``ModelError``."""
+        """Return an observation as a float32 array for the network.
+
+        Raises:
+            ModelError: the observation has the wrong shape or is not finite.
+        """
         if not self._is_flat(observation):
             got = observation.shape if isinstance(observation, np.ndarray) else shown(observation)
             needs_agent_id = agent_id is None and self.team is not None and self.team.own_spaces is not None
@@ -404,7 +412,7 @@ class JointPolicy:
 
 
 def action_mode_notes(action_mode: str | None) -> list[str]:
-    """Return a note for the user if the agents sample their actions, which is not the default."""
+    """Return a note for the user if actions are sampled (not the default mode), or else an empty list."""
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 
 

@@ -13,7 +13,9 @@ from camac_dra.utils.errors import ConfigurationError, ModelError
 
 
 class AgentSpaces:
-    """Converts between each agent's spaces and the network's common spaces, without needing the environment.
+    """A converter between each agent's own spaces and the shared spaces that the network uses.
+
+    The conversion works without the environment.
 
     Attributes:
         descriptions: each agent's ``observation`` and ``action`` space, as plain data.
@@ -35,7 +37,7 @@ class AgentSpaces:
 
     @classmethod
     def of(cls, agent_ids: Sequence[str], common: CommonSpaces) -> AgentSpaces:
-        """Return the spaces of an environment's agents."""
+        """Build an `AgentSpaces` from the per-agent spaces that ``common`` holds."""
         descriptions = [
             {"observation": describe_observation_space(observation), "action": describe_space(action)}
             for observation, action in zip(common.own_observations, common.own_actions, strict=True)
@@ -43,7 +45,9 @@ class AgentSpaces:
         return cls(agent_ids, descriptions)
 
     def read(self, index: int, observation: Any) -> tuple[np.ndarray, np.ndarray | None]:
-        """Return the network input for an agent's observation, and its action mask if actions are discrete.
+        """Convert an agent's observation to (network input, action mask).
+
+        The action mask is None if actions are continuous.
 
         Raises:
             ModelError: the observation is not in the agent's space or is not finite.
@@ -64,7 +68,10 @@ class AgentSpaces:
         return None if self._common.masks is None else self._common.masks[index]
 
     def common_mask(self, index: int, action_mask: Any) -> np.ndarray | None:
-        """Convert an agent's own action mask to the common action space; return None if it does not fit."""
+        """Convert an agent's own action mask to a mask over the common action space.
+
+        Returns None if actions are continuous or if the mask does not match the agent's action space.
+        """
         if self._common.masks is None:
             return None
         try:

@@ -43,7 +43,7 @@ class BaseModel(nn.Module, ABC):
     """
 
     def __init__(self, input_size: int, output_size: int, **options: Any) -> None:
-        """Store the sizes, and any other constructor arguments (plain values) for `get_config` to return."""
+        """Store the sizes and any other constructor arguments (plain values), which `get_config` returns."""
         super().__init__()
         self._options = options
         self.input_size = check_integer("input_size", input_size, 1, ConfigurationError)
@@ -69,7 +69,7 @@ class BaseModel(nn.Module, ABC):
         return {"input_size": self.input_size, "output_size": self.output_size, **self._options}
 
     def training_state(self) -> dict[str, Any]:
-        """Return the state, other than weights, needed to resume training, as tensors and plain values."""
+        """Return the non-weight state needed to resume training, as tensors and plain values."""
         return {}
 
     def load_training_state(self, state: dict[str, Any]) -> None:

@@ -104,7 +104,8 @@ class Manifest:
 def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = False) -> None:
     """Atomically write a checkpoint to the folder ``path``.
 
-    An existing folder is an error, unless ``replace`` is set and the folder holds only checkpoint files.
+    If the folder exists, it is replaced only if ``replace`` is set and it holds only checkpoint files. Any
+    other existing folder causes an error.
 
     Raises:
         OutputError: the path is not writable, the disk is full, or other files would be overwritten.
@@ -267,7 +268,7 @@ def read_config_text(manifest: Manifest) -> str:
 
 
 def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
-    """Return the weights of a checkpoint by policy and name.
+    """Return a checkpoint's weights as a nested mapping: policy name, then weight name, to tensor.
 
     Raises:
         CheckpointError: `read_part` fails, or the weights are malformed or not finite.
@@ -372,7 +373,7 @@ def read_policy(folder: Path, name: str | None = None) -> TrainedPolicy:
 
 
 def checkpoints_in(folder: Path) -> list[Path]:
-    """Return all checkpoint folders, oldest first, including corrupt ones."""
+    """Return all checkpoint folders, including corrupt checkpoints, sorted from oldest to newest."""
     paths = [path for path in folder.glob(f"{NAME}*") if path.name.removeprefix(NAME).isdecimal()]
     return sorted(paths, key=lambda path: int(path.name.removeprefix(NAME)))
 

@@ -101,7 +101,7 @@ class CategoricalDistribution(ActionDistribution):
         return functional.log_softmax(self.logits, dim=1)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
-        """Draw by inverting the cumulative distribution: one uniform number per component."""
+        """Sample actions by inverse transform sampling, using one uniform random number per component."""
         probabilities = self.logits.softmax(1)
         cumulative = probabilities.cumsum(1)
         total = cumulative[:, -1]  # (D, rows), nearly 1
@@ -113,7 +113,7 @@ class CategoricalDistribution(ActionDistribution):
         )
 
     def mode(self) -> torch.Tensor:
-        """Return the most likely category of each component; ties go to the lower one."""
+        """Return the most likely category of each component; ties go to the lowest index."""
         return self._to_action_shape(self.logits.argmax(1))
 
     def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
@@ -152,7 +152,7 @@ class CategoricalHead(ActionHead):
         self.impossible = (torch.arange(self.width) > self.last)[..., None]  # (D, W, 1) bool
 
     def distribution(self, inputs: torch.Tensor) -> CategoricalDistribution:
-        """Read ``inputs`` (D * W, rows) as logits."""
+        """Return categorical distributions whose logits are ``inputs`` (D * W, rows)."""
         return CategoricalDistribution(self, inputs)
 
     def mask_of(self, env_mask: Any) -> np.ndarray:
@@ -174,7 +174,7 @@ class CategoricalHead(ActionHead):
 
 
 class GaussianDistribution(ActionDistribution):
-    """Diagonal Gaussians on the unit scale, where [-1, 1] spans the bounds of the action space."""
+    """Diagonal Gaussians over normalised actions: -1 and 1 correspond to the action space's bounds."""
 
     def __init__(self, inputs: torch.Tensor) -> None:
         self.mean, log_std = inputs.chunk(2, dim=0)  # (D, rows) each
@@ -191,12 +191,12 @@ class GaussianDistribution(ActionDistribution):
         return self.mean.t()
 
     def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
-        """Return the log-density of unclipped actions on the unit scale."""
+        """Return the log-density of actions that are normalised but not clipped."""
         deviation = (actions.t() - self.mean) * (-self.log_std).exp()
         return (-0.5 * deviation.square() - self.log_std - LOG_SQRT_2PI).sum(0)
 
     def entropy(self) -> torch.Tensor:
-        """Return the differential entropy on the unit scale."""
+        """Return the differential entropy of the normalised actions."""
         return (self.log_std + (LOG_SQRT_2PI + 0.5)).sum(0)
 
 
@@ -215,7 +215,7 @@ class SquashedGaussianDistribution(ActionDistribution):
         return unsquashed.tanh(), log_prob - slope.sum(1)
 
     def mode(self) -> torch.Tensor:
-        """Return the squashed means, which are the medians."""
+        """Return the tanh of the means, which is the median of the squashed distribution."""
         return self.unsquashed.mode().tanh()
 
 
@@ -236,7 +236,7 @@ class GaussianHead(ActionHead):
         self._half_range = (np.subtract(high, low, dtype=np.float64) / 2.0).astype(np.float32)  # (D,)
 
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
-        """Read ``inputs`` (2 * D, rows) as means and logarithms of standard deviations."""
+        """Return Gaussians whose means and log standard deviations are ``inputs`` (2 * D, rows)."""
         return GaussianDistribution(inputs)
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
@@ -250,7 +250,7 @@ class GaussianHead(ActionHead):
 
 
 class BidHead(GaussianHead):
-    """Gaussian head for bids, which maps unbounded samples into the action bounds and keeps their order."""
+    """Gaussian head for bids. A monotonic function maps its unbounded samples into the action bounds."""
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
         """Squash bids into the action bounds with a sigmoid."""
@@ -266,7 +266,10 @@ class SquashedGaussianHead(GaussianHead):
         self.num_deviations = 0
 
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
-        """Read ``inputs`` (2 * D, rows) as means and logarithms of standard deviations before squashing."""
+        """Return squashed Gaussians for ``inputs`` (2 * D, rows).
+
+        The inputs are the means and log standard deviations before squashing.
+        """
         return SquashedGaussianDistribution(inputs)
 
 
@@ -277,11 +280,11 @@ class DeterministicDistribution(ActionDistribution):
         self.actions = actions  # (rows, *action_shape)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return the actions, whose log-probabilities are 0."""
+        """Return the fixed actions and their log-probabilities, which are all 0."""
         return self.actions, self.actions.new_zeros(len(self.actions))
 
     def mode(self) -> torch.Tensor:
-        """Return the actions."""
+        """Return the fixed actions."""
         return self.actions
 
 
@@ -293,7 +296,7 @@ class DeterministicHead(ActionHead):
         self.num_outputs = math.prod(shape)
 
     def distribution(self, inputs: torch.Tensor) -> DeterministicDistribution:
-        """Read ``inputs`` (O, rows) as actions."""
+        """Return a deterministic distribution whose actions are ``inputs`` (O, rows)."""
         return DeterministicDistribution(inputs.t().unflatten(1, self.action_shape))
 
 
@@ -309,7 +312,7 @@ class DeterministicLevelHead(CategoricalHead):
         return self._from_levels(self._levels(inputs))
 
     def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> DeterministicDistribution:
-        """Select the nearest valid level."""
+        """Return a deterministic distribution at the valid level nearest to the network's chosen level."""
         distance = (torch.arange(self.width)[:, None] - self._levels(inputs)[:, None]).abs()  # (D, W, rows)
         impossible = ~masks.unflatten(0, distance.shape[:2]) | self.impossible
         return self._from_levels(distance.masked_fill(impossible, self.width).argmin(1))
@@ -337,8 +340,8 @@ class DeterministicBoxHead(GaussianHead):
 def make_action_head(space: spaces.Space) -> ActionHead:
     """Return the head for an action space.
 
-    Raises ``ConfigurationError`` for spaces other than Discrete, MultiDiscrete (both starting at 0),
-    bounded one-dimensional Box, and the two-dimensional Box of bids.
+    The supported spaces are zero-based Discrete and MultiDiscrete, a bounded one-dimensional Box, and the
+    two-dimensional Box used for bids. Any other space raises ``ConfigurationError``.
     """
     if isinstance(space, spaces.Box) and len(space.shape) == 2:
         return DeterministicHead(space.shape)
@@ -366,7 +369,7 @@ def deterministic_head(space: spaces.Space) -> ActionHead:
 
 
 def bid_head(space: spaces.Space) -> ActionHead:
-    """Return a `BidHead` for a ``Box`` with one element, and otherwise defer to `make_action_head`."""
+    """Return a `BidHead` for a one-element ``Box``; for any other space, call `make_action_head`."""
     if isinstance(space, spaces.Box) and space.shape == (1,):
         return BidHead(space.low, space.high)
     return make_action_head(space)

@@ -57,7 +57,11 @@ class DQNAgent(BaseModel):
         replay_buffer_size: int = 10_000,
         seed: int | None = None,
     ) -> None:
-        """``target_update_freq`` is in gradient steps. ``seed`` seeds the weights and all sampling."""
+        """Build the online network, the target network and the replay buffer.
+
+        ``target_update_freq`` is the number of gradient steps between updates of the target network.
+        ``seed`` determines the initial weights and all random sampling.
+        """
         super().__init__(state_size, action_size)
         # `double` is stored as `double_q`, because `nn.Module` has a method of that name.
         self.learning_rate = learning_rate
@@ -81,7 +85,10 @@ class DQNAgent(BaseModel):
         return state if self.observation_scaler is None else self.observation_scaler(state)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
-        """Map observations of ``state_size`` numbers, (rows, *shape), to Q-values (rows, action_size)."""
+        """Map observations (rows, *shape) to Q-values (rows, action_size).
+
+        Each observation must have ``state_size`` elements.
+        """
         is_flat = observations.shape[-1] == self.input_size
         return self(observations if is_flat else observations.flatten(1))
 
@@ -101,7 +108,7 @@ class DQNAgent(BaseModel):
 
     @cached_property
     def _optimizer(self) -> torch.optim.Optimizer:
-        """The optimiser, created lazily because the first one in a process triggers slow imports."""
+        """The optimiser. It is created lazily, since a process's first optimiser triggers slow imports."""
         return torch.optim.Adam(self.online.parameters(), lr=self.learning_rate, fused=True)
 
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> DQNAgent:

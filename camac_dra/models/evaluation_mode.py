@@ -79,7 +79,7 @@ def _warn_about_layers(model: nn.Module, forward: Forward, rows: torch.Tensor) -
         warn_once(
             f"{name} always runs in evaluation mode, so that sampling and training use the same action "
             f"probabilities. Note that {'; '.join(effects)}. Use LayerNorm for normalisation and "
-            "training.optimizer adamw for regularisation"
+            "training.optimizer=adamw for regularisation"
         )
 
 

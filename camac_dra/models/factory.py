@@ -68,8 +68,9 @@ def make_critic(
 ) -> nn.Sequential:
     """Build a critic with ``values`` outputs for the configured policy (see `assemble_critic`).
 
-    A centralised critic takes the features of all agents, and the critic of a recurrent policy takes that
-    policy's hidden state. Any other critic has the same architecture as the policy.
+    A centralised critic's input is the features of all agents. If the critic is not centralised and the
+    policy is recurrent, the critic's input is the policy's hidden state. Any other critic has the same
+    architecture as the policy.
     """
     model = config.model
     shape = input_shape(config.model, team)
@@ -116,12 +117,15 @@ def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
 
 
 def _takes_entity_rows(model: ModelConfig) -> bool:
-    """Return whether the network class takes masked entity rows, regardless of the environment."""
+    """Return whether the network class takes one row per entity plus a mask, in every environment."""
     return issubclass(_network_class(model), EntityModel | ChoiceNetwork)
 
 
 def _image_shape(team: PolicyMapping) -> tuple[int, ...] | None:
-    """Return the shape of a third-party environment's image or grid, or None if observations are rows."""
+    """Return the shape of a third-party environment's observations, which may be images or grids.
+
+    Returns None if ``team.rows`` is set, which means that observations are feature rows rather than images.
+    """
     return None if team.rows else tuple(team.observation_shape)
 
 
@@ -390,8 +394,9 @@ def _actor_via_forward(model: PolicyNetwork) -> Actor:
 def check_input_size(model: BaseModel, shape: tuple[int, ...]) -> None:
     """Check that a model's input size matches observations of ``shape``.
 
-    `DQNAgent` and `PolicyNetwork` take flattened observations. If an observation has one row per entity, the
-    input size of any other model is the length of a row, excluding the row's mask column.
+    The input size must normally equal the size of a flattened observation. If an observation has one row per
+    entity, the input size must instead equal the length of a row, excluding the mask column. `DQNAgent` and
+    `PolicyNetwork` always take flattened observations.
 
     Raises:
         ModelError: the model takes a different number of features.
@@ -406,7 +411,9 @@ def check_input_size(model: BaseModel, shape: tuple[int, ...]) -> None:
 
 
 def as_policy(model: Any, action_size: int, *, seed: Seed = None) -> JointPolicy | Policy:
-    """Return a policy for ``model``, a torch module that scores actions or an object with an ``act`` method.
+    """Return ``model`` as a policy.
+
+    ``model`` must be either a torch module that outputs action scores or an object with an ``act`` method.
 
     Raises:
         ModelError: the model is of neither kind, or its number of actions differs from ``action_size``.

@@ -30,7 +30,7 @@ ALLOWED_CALLABLES = ("torch._utils _rebuild_tensor_v2", "collections OrderedDict
 
 
 def to_plain(value: Any, path: str = "state") -> Any:
-    """Return a copy of ``value`` with all arrays and tensors converted to CPU tensors, keeping containers.
+    """Return a copy of a nested ``value`` in which every array and tensor is replaced by a CPU tensor.
 
     Raises:
         CheckpointError: ``value`` holds anything other than numbers, strings, None, arrays and containers.
@@ -65,7 +65,7 @@ def tensors_to_arrays(value: Any) -> Any:
 
 
 def dump_tensors(value: Any, name: str) -> bytes:
-    """Serialise any value that `to_plain` accepts to bytes that `load_tensors` can read."""
+    """Serialise ``value`` to bytes for `load_tensors`. It may be any value that `to_plain` accepts."""
     buffer = io.BytesIO()
     torch.save(to_plain(value, name), buffer)
     return buffer.getvalue()
@@ -149,7 +149,7 @@ def _check_expanded_size(value: Any, max_bytes: int) -> None:
 
 @contextmanager
 def reporting_corruption(path: StrPath) -> Iterator[None]:
-    """Report errors raised in the block as a corrupt checkpoint.
+    """Convert errors raised in the ``with`` block to an error saying that the checkpoint is corrupt.
 
     Raises:
         CheckpointError: the block raised an error that indicates malformed state.

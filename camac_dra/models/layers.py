@@ -48,7 +48,7 @@ class MLP(nn.Sequential):
         activation_name: str,
         generator: torch.Generator | None = None,
     ) -> None:
-        """Map (..., input_size) to (..., output_size)."""
+        """Build layers that map (..., input_size) to (..., output_size)."""
         super().__init__()
         sizes = [input_size, *hidden_sizes]
         for inputs, outputs in itertools.pairwise(sizes):
@@ -100,7 +100,10 @@ class ResourceTorso(nn.Module):
         self.each.set_activation(name)
 
     def linear(self, outputs: int, gain: float, generator: torch.Generator | None) -> nn.Linear:
-        """Return a shared layer that maps each resource's features to its share of the ``outputs``."""
+        """Return a linear layer that is applied to each resource's features with the same weights.
+
+        The layer's ``outputs`` are divided equally among the resources.
+        """
         each = linear(self.each.output_size, outputs // self.resources, gain, generator)
         return _LinearByResource(self.resources, each)
 

@@ -51,8 +51,8 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
     """Return the heuristic classes that support ``problem``, keyed by name.
 
     General-purpose heuristics are listed before scenario-specific heuristics. The general-purpose heuristics
-    request amounts of resources. Except for random requests, they are therefore omitted if agents bid or make
-    discrete choices.
+    request amounts of resources, so they are omitted if agents bid or make discrete choices instead. The
+    exception is `RandomRequests`, which is included in those cases too.
     """
     dynamics_type = dynamics_class(problem)
     requests_amounts = dynamics_type.num_choices is None and problem.mechanism != "highest_bid"
@@ -69,7 +69,9 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
 
 
 def make_heuristic(name: str, config: Config) -> Heuristic:
-    """Return a heuristic ready for the held-out period, tuned on the training period if necessary.
+    """Create the named heuristic for evaluation on the held-out period.
+
+    A heuristic that needs tuning is first tuned on the training period.
 
     ``config`` is the full configuration, not the result of `Config.held_out`.
 

@@ -60,13 +60,13 @@ class History:
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:
-    """Return the rounded number of steps per day, or None if that is undefined or less than two."""
+    """Return the rounded number of steps per day, or None if it is undefined or less than two."""
     steps = getattr(dynamics, "steps_per_day", None)
     return None if steps is None or steps < 2.0 else round(steps)
 
 
 def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
-    """Return the index (B or 1,) of step ``time`` within a day of ``day`` steps.
+    """Return the time-of-day index (B or 1,) of step ``time``, where a day has ``day`` steps.
 
     If the dynamics have no clock, the first day is assumed to start with the episode.
     """

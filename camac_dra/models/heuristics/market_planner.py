@@ -43,7 +43,7 @@ class MarketPlanner(Heuristic):
         The planner's pricing assumes that the dynamics have queues and a daily cycle.
         """
         if problem.dynamics.kind != "synthetic":
-            return "needs the daily cycle of dynamics.kind 'synthetic'"
+            return "needs the daily cycle of synthetic dynamics (dynamics.kind must be 'synthetic')"
         if problem.patience is not None:
             return "does not support deadlines (environment.patience must be null)"
         if problem.coupling == "leontief":
@@ -59,7 +59,7 @@ class MarketPlanner(Heuristic):
         self._price = np.zeros((_PERIODS.sum() + 1, env.num_envs, env.num_groups, env.num_resources))
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return each agent's demand at each price (B, N, P, R)."""
+        """Return the bids (B, N, P, R): the amount that each agent demands at each of P prices."""
         state = env.state
         share = env.constraints.fair_share
         length = np.minimum(_PERIODS, env.episode_length - state.time - np.cumsum(_PERIODS) + _PERIODS)
@@ -113,7 +113,7 @@ class MarketPlanner(Heuristic):
         arrivals: np.ndarray,
         length: np.ndarray,
     ) -> np.ndarray:
-        """Return the marginal value of a unit left waiting after each period (T, B, N, R, L)."""
+        """Return the marginal value (T, B, N, R, L) of a unit of work that is still queued after a period."""
         holding = env.config.holding_cost
         loss = env.config.loss_cost
         value = np.empty((*arrivals.shape, self._lengths + 2))

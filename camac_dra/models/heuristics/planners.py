@@ -35,12 +35,12 @@ class DailyCurve:
     """
 
     def __init__(self) -> None:
-        """Start with no observations."""
+        """Initialize the fit with no demand data."""
         self._products: np.ndarray | float = 0.0  # (B, 3, 3) sums over the steps so far
         self._demands: np.ndarray | float = 0.0  # (B, 3, N * R)
 
     def expect(self, env: VectorEnvironment, steps: int) -> np.ndarray:
-        """Update the fit with this step's demand and return the forecast (H, B, N, R) from this step on."""
+        """Add this step's demand to the fit, and return a forecast (H, B, N, R) that starts at this step."""
         arrivals = env.state.draw.arrivals
         now = env.state.time
         features = np.stack([_time_of_day(env, now + step) for step in range(steps)])  # (H, B, 3)
@@ -126,7 +126,10 @@ class RecedingHorizon(Heuristic):
         self._starts = starts[: len(lengths)]
 
     def _make_planners(self, env: VectorEnvironment, num_periods: int) -> Iterator[tuple[int, Planner]]:
-        """Yield (first environment index, planner) pairs covering all environments, agents and resources."""
+        """Split the problem into subproblems, and yield (first environment index, planner) for each.
+
+        Together, the subproblems cover all environments, agents and resources.
+        """
         config = env.config
         constraints = env.constraints
         binds = np.isfinite(constraints.capacity)  # (K, R)

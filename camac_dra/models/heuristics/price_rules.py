@@ -59,11 +59,12 @@ class PriceRule(Heuristic):
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return the slack threshold (G or B, R): work with at most this much slack is served in this step.
 
-        ``settings`` are (G or 1, ...); the ``window`` (W, B or 1, R) ends with the current price.
+        ``settings`` has shape (G or 1, ...). ``window`` (W, B or 1, R) holds the recent prices, ending with
+        the current price.
         """
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Select the best-scoring settings on the training period, and store its most recent prices."""
+        """Select the settings that score best on the training period, and store that period's last prices."""
         history = History.of(training)
         price = _price_signal(history.price, training)
         self._window_length = _WINDOW_DAYS * history.day
@@ -129,9 +130,10 @@ class PriceRule(Heuristic):
 
 
 class CheapHours(PriceRule):
-    """Defers work while the price is above a threshold.
+    """A rule that defers work while the price is above a threshold.
 
-    Its settings are the slack up to which work is always served, and a price threshold per resource.
+    Its settings are a slack limit and one price threshold per resource. Work whose slack is within the limit
+    is served at any price.
     """
 
     name = "cheap_hours"
@@ -148,7 +150,10 @@ class CheapHours(PriceRule):
         return np.array([*([slack, *row] for slack, row in product(slacks, thresholds)), serve_immediately])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Serve all work if the price is at most the threshold, and otherwise only urgent work."""
+        """Return the largest slack of the work to serve at the current price.
+
+        If the price is at most the threshold, all work is served. At a higher price, only urgent work is.
+        """
         return np.where(window[-1] <= settings[:, 1:], num_slacks - 1, settings[:, :1]).astype(int)
 
 
@@ -199,5 +204,8 @@ def _price_signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
 
 
 def _work_within_slack(due: np.ndarray, slack: np.ndarray) -> np.ndarray:
-    """Return the work (B, N, R) in ``due`` (B, N, R, P) with at most this ``slack`` (B, R)."""
+    """Return the amount of work (B, N, R) whose slack is at most ``slack`` (B, R).
+
+    ``due`` (B, N, R, P) holds the cumulative work by slack.
+    """
     return np.take_along_axis(due, slack[:, None, :, None], axis=3)[..., 0]

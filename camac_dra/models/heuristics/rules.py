@@ -10,7 +10,10 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 
 
 class RandomRequests(Heuristic):
-    """Each agent requests a uniformly random fraction of its maximum, drawn per resource and step."""
+    """Each agent requests a uniformly random fraction of its maximum request.
+
+    A new fraction is drawn for each resource and step.
+    """
 
     name = "random"
     description = "requests a random fraction of the pending work"
@@ -22,7 +25,7 @@ class RandomRequests(Heuristic):
 
 
 class Greedy(Heuristic):
-    """Every agent requests its maximum."""
+    """Every agent requests the largest amount allowed."""
 
     name = "greedy"
     description = "requests all pending work"
@@ -62,8 +65,8 @@ class AIMD(Heuristic):
     """Additive increase, multiplicative decrease (AIMD) of a per-resource window, as in TCP.
 
     An agent's only feedback is whether one of its groups was overloaded in the previous step. The window is
-    the fraction of pending work that it requests. It starts at 1, grows by ``increase`` up to ``max_window``,
-    and is multiplied by ``decrease`` on overload.
+    the fraction of its pending work that the agent requests. The window starts at 1, grows by ``increase`` up
+    to ``max_window``, and is multiplied by ``decrease`` on overload.
 
     Source: Chiu and Jain, "Analysis of the increase and decrease algorithms for congestion avoidance in
     computer networks", Computer Networks and ISDN Systems 17, 1989.

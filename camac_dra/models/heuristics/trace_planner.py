@@ -33,18 +33,21 @@ class DailyProfile:
     """The mean of a quantity at each step of the day, over the last week."""
 
     def __init__(self, day: int, num_envs: int, shape: tuple[int, ...]) -> None:
-        """Start without observations."""
+        """Create an empty profile for a day of ``day`` steps."""
         self._values = np.zeros((num_envs, day, _DAYS, *shape))
         self._counts = np.zeros((num_envs, day), int)
         self._envs = np.arange(num_envs)
 
     def add(self, slots: np.ndarray, values: np.ndarray) -> None:
-        """Record ``values`` (B or 1, ...) at the steps of the day ``slots`` (B or 1,)."""
+        """Record ``values`` (B or 1, ...) observed at the time-of-day indices ``slots`` (B or 1,)."""
         self._values[self._envs, slots, self._counts[self._envs, slots] % _DAYS] = values
         self._counts[self._envs, slots] += 1
 
     def forecast(self, slots: np.ndarray, steps: int) -> np.ndarray:
-        """Return the forecast (H, B, ...) starting at ``slots``; unobserved slots get the overall mean."""
+        """Return the forecast (H, B, ...), starting at the time-of-day indices ``slots``.
+
+        For a time of day that has no data yet, the forecast is the mean of all the data.
+        """
         sums = self._values.sum(axis=2)  # (B, D, ...)
         counts = np.minimum(self._counts, _DAYS).reshape(*self._counts.shape, *(1,) * (sums.ndim - 2))
         overall = sums.sum(axis=1, keepdims=True) / np.maximum(counts.sum(axis=1, keepdims=True), 1)
@@ -71,11 +74,11 @@ class TracePlanner(Heuristic):
         return None if problem.dynamics.has_price_trace else NEEDS_PRICE
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Record the training period, whose last week provides the initial forecast."""
+        """Store the training period's data. Its last week provides the initial forecast."""
         self._history = History.of(training)
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Seed the profiles with the last training week, and build the constraint matrix."""
+        """Fill the daily profiles with the last week of training data, and build the constraint matrix."""
         import scipy.optimize  # noqa: F401  # slow import; keep it out of the decision latency
 
         history = self._history

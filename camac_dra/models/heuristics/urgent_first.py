@@ -28,7 +28,7 @@ class UrgentFirst:
     def __init__(
         self, problem: EnvironmentConfig, constraints: Constraints, patience: np.ndarray | None
     ) -> None:
-        """Initialize with the agents' deadlines, ``patience`` (N,), in steps."""
+        """Initialize the scheduler. ``patience`` (N,) is the number of steps each agent's work may wait."""
         self._constraints = constraints
         self._pools = Pools(constraints.groups)
         self._coupled = problem.coupling == "leontief"
@@ -54,7 +54,7 @@ class UrgentFirst:
         return np.maximum(pending[..., None] - later, overflow[..., None])
 
     def grants(self, due: np.ndarray, wanted: np.ndarray, capacity: np.ndarray) -> np.ndarray:
-        """Return the part (B, N, R) of ``wanted`` (B, N, R) that fits ``capacity`` (B or 1, K, R)."""
+        """Return grants (B, N, R): as much of ``wanted`` (B, N, R) as fits ``capacity`` (B or 1, K, R)."""
         groups = self._constraints.groups
         grants = np.minimum(wanted, self._constraints.agent_limit)
         capacity = np.broadcast_to(capacity, (len(grants), *capacity.shape[1:]))
@@ -68,7 +68,10 @@ class UrgentFirst:
         return proportional(grants, capacity, groups)
 
     def _serve_within_capacity(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
-        """Return the amounts served (B, N) of one resource's work (B, N, P) within capacities (B, K)."""
+        """Return how much work (B, N) is served for one resource.
+
+        The inputs are that resource's work (B, N, P) and its capacities (B, K).
+        """
         cumulative = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
         envs, agents = np.ogrid[: due.shape[0], : due.shape[1]]
         return self._pools.served(lambda index: cumulative[envs, agents, index], due.shape[2], units)[0]
