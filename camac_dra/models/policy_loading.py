@@ -182,8 +182,8 @@ def _transfer_obstacle(
     if trained_shape != new_shape and not takes_rows:
         return (
             f"the observation shape must match training, got {trained_shape} in training and {new_shape} "
-            f"here for {trained.model.type}. Only model.type attention, gnn and choice accept a different "
-            "number of rows"
+            f"here for {trained.model.type}. The number of rows may differ only if model.type is attention, "
+            "gnn or choice"
         )
     return None
 
@@ -205,7 +205,7 @@ class RecordedPolicy(JointPolicy):
         self._batches.append([])
 
     def actions_in(self, env: Any) -> np.ndarray:
-        """Return the environment's actions for its latest observations, and record both."""
+        """Return actions for the latest observations in ``env``; record the observations and actions."""
         actions = super().actions_in(env)
         self._batches[-1].append((env.present.copy(), env.observations.copy(), actions))
         return actions

@@ -137,6 +137,6 @@ class PolicyNetwork(BaseModel):
         )
 
     def values(self, state: torch.Tensor) -> torch.Tensor:
-        """Return values (...) of states (..., input_size), in units of returns."""
+        """Return the critic's values (...) for states (..., input_size), on the scale of actual returns."""
         values = self.value(self.actor.scaled(state)).reshape(state.shape[:-1])
         return values if self.return_scaler is None else self.return_scaler.to_returns(values)

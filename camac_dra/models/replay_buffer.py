@@ -57,7 +57,7 @@ class ExperienceBuffer:
     # Adding
 
     def add(self, experience: tuple[Any, ...]) -> None:
-        """Add ``(state, action, reward, next_state, done)``.
+        """Add one transition, given as ``(state, action, reward, next_state, done)``.
 
         Raises:
             ExperienceError: the transition is malformed or not finite; the buffer is left unchanged.
@@ -142,7 +142,11 @@ class ExperienceBuffer:
         return to_plain(state)
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Restore a state from `get_state`, or raise `ExperienceError` if its ``max_size`` differs."""
+        """Restore a state that `get_state` returned.
+
+        Raises:
+            ExperienceError: the saved buffer has a different ``max_size`` from this buffer.
+        """
         columns = tensors_to_arrays(state["columns"])
         num_stored = min(state["added"], state["max_size"])
         if state["max_size"] != self.max_size:

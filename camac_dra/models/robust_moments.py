@@ -94,7 +94,7 @@ class RobustMoments:
         )
 
     def without_outliers(self) -> RunningMoments:
-        """Return the moments of all values but the outliers."""
+        """Return the moments of the observations, excluding the outliers."""
         varied, beyond = self._counts
         within = varied.sum(0) - beyond  # (K, F)
         rare = beyond <= np.maximum(RARE_SHARE * within, np.minimum(RARE_COUNT, within / 2.0))
@@ -109,7 +109,7 @@ class RobustMoments:
 
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
-        """Two counts (K, F): the values at each magnitude, and the values at that magnitude or a higher one.
+        """The number of values (K, F) at each magnitude, and the number (K, F) at that magnitude or above.
 
         Values that differ from the pivot only by a rounding error are not counted.
         """
@@ -126,7 +126,7 @@ class RobustMoments:
         return np.maximum(reach, ROUNDING_TOLERANCE * np.abs(self.pivot))
 
     def _add_first_rows(self, rows: torch.Tensor) -> RobustMoments:
-        """Add the first rows (n, F), starting with a subsample that determines the pivots."""
+        """Add the first batch of rows (n, F). A subsample of the rows is used to choose the pivots."""
         is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
         sample = rows[is_sampled]
         started = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)
@@ -177,7 +177,10 @@ def _summarize(deviations: torch.Tensor) -> np.ndarray:
 def _bin_entries(
     size: int, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Sum entries (3, m) by magnitude and feature; return the magnitudes (K,) and the totals (3, K, F)."""
+    """Sum the m entries in ``sums`` (3, m) into bins by magnitude and feature.
+
+    Returns the magnitudes (K,) that occur, and the totals (3, K, F) of the bins.
+    """
     lowest = magnitudes.min(initial=0)
     span = magnitudes.max(initial=0) - lowest + 1
     cells = (magnitudes - lowest) * size + features
@@ -192,12 +195,15 @@ def _magnitude(distances: np.ndarray) -> np.ndarray:
 
 
 def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
-    """Return the outlier threshold above each magnitude (magnitude + `GAP`), or infinity for empty bins."""
+    """Return the magnitude at which outliers can begin, which is `GAP` above each given magnitude.
+
+    The result is infinite where the given magnitude is not finite, which marks an empty bin.
+    """
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 
 def _robust_median(values: np.ndarray) -> np.ndarray:
-    """Return, for each feature, the value (F,) whose absolute value is the median.
+    """Return each feature's median (F,), with the values ranked by absolute size and their signs kept.
 
     A row of zeros is added to ``values`` first, so that a single outlier cannot be chosen as the median.
     """

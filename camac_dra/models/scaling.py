@@ -106,7 +106,10 @@ class RunningMoments:
 
 
 class ObservationScaler(nn.Module):
-    """Centre, scale and clip observations with frozen moments; the identity until moments are set."""
+    """Centres, scales and clips observations, using frozen moments.
+
+    Until the moments are set, the scaler is the identity function.
+    """
 
     mean: torch.Tensor
     scale: torch.Tensor
@@ -130,7 +133,7 @@ class ObservationScaler(nn.Module):
         return x
 
     def moments(self) -> RunningMoments:
-        """Return the observation moments that this scaling implies; empty ones if it is the identity."""
+        """Return this scaler's mean and variance as moments, which are empty for an identity scaler."""
         return RunningMoments.from_pretrained(self.mean, 1.0 / self.scale)
 
     @torch.no_grad()
@@ -172,7 +175,7 @@ def stack_scalers(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
 
 
 class ReturnScaler(nn.Module):
-    """Relate the value network's units to returns: ``return = value * std + mean``.
+    """Converts between the value network's outputs and actual returns: ``return = value * std + mean``.
 
     Changing the moments rescales the last layers so that predictions in real units are preserved
     (PopArt, van Hasselt et al. 2016).
@@ -187,15 +190,15 @@ class ReturnScaler(nn.Module):
         self.register_buffer("std", torch.ones(()))
 
     def moments(self) -> RunningMoments:
-        """Return the moments of returns that this scaling implies; empty ones if it is the identity."""
+        """Return this scaler's mean and variance as moments, which are empty for an identity scaler."""
         return RunningMoments.from_pretrained(self.mean[None], self.std[None])
 
     def to_returns(self, values: torch.Tensor) -> torch.Tensor:
-        """Map the network's values to real units."""
+        """Convert the value network's normalised outputs to actual returns."""
         return values * self.std + self.mean
 
     def from_returns(self, returns: torch.Tensor) -> torch.Tensor:
-        """Map returns to the network's units."""
+        """Convert actual returns to the normalised scale of the value network's outputs."""
         return (returns - self.mean) / self.std
 
     @torch.no_grad()

@@ -74,7 +74,7 @@ def space_of(description: Mapping[str, Any]) -> spaces.Space[Any]:
 
 
 def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
-    """Return the space of a description; None if its kind is unknown."""
+    """Build a space from its description, or return None if the description's ``kind`` is unknown."""
     match description["kind"]:
         case "discrete":
             return spaces.Discrete(description["size"], start=description.get("start", 0))

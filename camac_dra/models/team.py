@@ -102,9 +102,10 @@ class PolicyMapping:
         return messages or self._space_differences(other)
 
     def _space_differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Describe the first observation or action space of an agent that differs in ``other``.
+        """Describe the first difference between an agent's spaces in this mapping and in ``other``.
 
-        The agents' own spaces are compared, because different spaces can look equal after padding.
+        Each agent's observation and action spaces are compared without padding, because different spaces can
+        look equal after padding.
         """
         if self.own_spaces is None or other.own_spaces is None:
             return {}

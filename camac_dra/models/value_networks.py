@@ -25,9 +25,10 @@ class _FullyConnected(BaseModel):
 
 
 class ValueNetwork(_FullyConnected):
-    """Estimates ``output_size`` returns per state; by default just one, the state value.
+    """Estimates ``output_size`` returns per state. By default there is one output, the state value.
 
-    Fully connected layers of ``hidden_sizes`` with ``activation`` (relu, elu, tanh), and a linear output.
+    The network has fully connected layers of ``hidden_sizes``, followed by a linear output layer. The
+    ``activation`` of the hidden layers is relu, elu or tanh.
     """
 
     def __init__(
@@ -75,7 +76,10 @@ class QNetwork(_FullyConnected):
         columns: int | None = None,
         seed: Seed = None,
     ) -> None:
-        """``seed`` seeds the initial weights; ``output_size`` counts the choices of all branches."""
+        """Build the layers; ``seed`` determines the initial weights.
+
+        ``output_size`` is the total number of choices, summed over all action components (``branches``).
+        """
         sizes = {"hidden_sizes": list(hidden_sizes), "activation": activation}
         shared = {} if columns is None else {"columns": columns}  # older model files lack this key
         super().__init__(input_size, output_size, **sizes, dueling=dueling, branches=branches, **shared)
@@ -106,10 +110,11 @@ class QNetwork(_FullyConnected):
 
 
 def best_values(next_target: torch.Tensor, next_online: torch.Tensor | None) -> torch.Tensor:
-    """Return the target network's value (..., 1) of the best next action, given its Q-values (..., A).
+    """Return the value (..., 1) of the best next action, taken from the target Q-values (..., A).
 
     If ``next_online`` is given, the online network selects the action and the target network evaluates it
-    (double Q-learning, van Hasselt et al. 2016). Otherwise the target network does both.
+    (double Q-learning, van Hasselt et al. 2016). Without ``next_online``, the target network also selects the
+    action.
     """
     selector = next_target if next_online is None else next_online
     return next_target.gather(-1, selector.argmax(-1, keepdim=True))

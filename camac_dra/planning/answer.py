@@ -137,7 +137,7 @@ class ResourcePlan:
 
 
 def count_stages(case: Case, has_deadlines: bool) -> int:
-    """Return the total number of progress stages for all resources."""
+    """Return the number of stages that the progress bar shows while all resources are planned."""
     return len(case.work) * (
         len(SHARING_RULES) + 2 * bool(case.jobs) + len(_TYPICAL_DEADLINES) * (not has_deadlines) + 1
     )
@@ -273,7 +273,7 @@ def _reduce_capacity(simulator: Simulator, need: Need) -> float:
 def _find_cheapest_capacity(
     simulator: Simulator, mean_demand: float, question: Question, periods_per_year: float
 ) -> CheapestCapacity | None:
-    """Return the cost-minimizing capacity, or None unless both unit cost and late cost are given."""
+    """Return the capacity with the lowest total cost, or None if ``--cost`` or ``--late_cost`` is missing."""
     if question.cost is None or question.late_cost is None:
         return None
     units = np.linspace(0.5 * mean_demand, max(simulator.peak, simulator.today), _COST_GRID_POINTS)

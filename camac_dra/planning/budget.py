@@ -30,7 +30,7 @@ def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
 
 
 def budget_cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
-    """Return the sentence that defines a sufficient budget."""
+    """Return the report's sentence that explains when a budget counts as enough."""
     spending = "each week's spending" if case.step_seconds else "the spending"
     mean = format_number(result.work.mean_demand)
     return [

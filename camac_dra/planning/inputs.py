@@ -248,7 +248,7 @@ def build_case(demand: Demand, source: Source) -> Case:
 
 
 def _with_default_step(source: Source) -> Source:
-    """Return the source with its step length set to ``auto``, unless the user set a step length."""
+    """Return ``source`` with the step length set to ``auto``, or unchanged if the user set a length."""
     return replace(source, columns=replace(source.columns, step=source.columns.step or AUTO))
 
 
@@ -282,7 +282,7 @@ def _reading_notes(demand: Demand) -> Iterator[str]:
     for role, columns in demand.close.items():
         yield f"The {role} column could be {' or '.join(map(repr, columns))}. Choose one with --{role}."
     if demand.has_gaps:
-        yield "Nearly every step has rows, so the few steps without rows are skipped as missing data."
+        yield "A few steps have no rows. Because they are rare, they are skipped as missing data."
 
 
 def _power_scales(demand: Demand) -> np.ndarray:
@@ -415,7 +415,7 @@ def _parse_steps(demand: Demand, text: str, *, exact: bool) -> float:
 
 
 def _check_units(resource: str, quota: float, peak: float) -> None:
-    """Raise if the total quota is so far from peak demand that it is probably in another unit."""
+    """Raise `TraceError` if the quotas seem to be in the wrong unit: their total is far from peak demand."""
     if not peak / _UNIT_MISMATCH_RATIO <= quota <= peak * _UNIT_MISMATCH_RATIO:
         raise TraceError(
             f"--quotas: the quotas add up to {quota:g} {resource}, but peak demand is {peak:g}. Check that "

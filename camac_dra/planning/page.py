@@ -87,7 +87,7 @@ def _sections(case: Case, result: ResourcePlan, question: Question, picture: str
 
 
 def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
-    """Return curves of the on-time share against capacity."""
+    """Return the chart's curves, which show the share of work done on time as a function of capacity."""
     simulator = result.simulator
     smallest = min(need.needed or np.inf for need in result.needs.values())
     marks = [(result.enough, f"{format_number(result.enough)} enough", MAIN_SERIES)]

@@ -15,7 +15,7 @@ _PERIODS = {7 * DAY: "a week", DAY: "a day", HOUR: "an hour", 60.0: "a minute", 
 
 
 def format_number(value: float | None) -> str:
-    """Format a number of units; None becomes "never"."""
+    """Format a number for the report. None, which means that no capacity is enough, becomes "never"."""
     if value is None:
         return "never"
     for size, name in _LARGE:
@@ -25,7 +25,7 @@ def format_number(value: float | None) -> str:
 
 
 def format_money(value: float) -> str:
-    """Format a sum of money; millions have at most one decimal."""
+    """Format a sum of money. A sum written in millions or a larger unit has at most one decimal place."""
     size = next((size for size, _ in _LARGE if abs(value) >= size), None)
     return format_number(value if size is None else size * round(value / size, 1))
 

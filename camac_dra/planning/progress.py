@@ -31,7 +31,7 @@ class StageProgress:
         self._title = title
 
     def line(self, seconds: float) -> str:
-        """Return the bar, the stage and the elapsed time."""
+        """Return a line of text that shows the progress bar, the elapsed time and the current stage."""
         share = min(max(self._stages_started - 1, 0) / self.stages, 1.0)
         bar = ("#" * round(_BAR * share)).ljust(_BAR, "-")
         return f"[{bar}] {100.0 * share:3.0f} %  {seconds:.0f} s  {self._title}"

@@ -53,7 +53,10 @@ class Work:
 
     @cached_property
     def week(self) -> np.ndarray:
-        """Week index of each step (T,). A last week that is under half complete joins the week before."""
+        """The week index of each step (T,).
+
+        If the final week is less than half complete, its steps are assigned to the previous week.
+        """
         steps = np.arange(len(self.amounts))
         last = max(0, round(len(steps) / self.steps_in_week) - 1)
         return np.minimum(steps // self.steps_in_week, last)
@@ -135,7 +138,7 @@ class Work:
 
     @cached_property
     def _by_class(self) -> Work:
-        """The same workload as a single team, in which agents with equal deadline and value are merged."""
+        """A copy of the workload that has one team, with one agent per combination of deadline and value."""
         classes = self.classes
         return replace(
             self,

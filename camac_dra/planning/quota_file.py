@@ -74,7 +74,11 @@ def _check_teams(sheet: QuotaSheet, teams: Sequence[str], names: Sequence[str]) 
 
 
 def _select_quota_cells(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Selection]:
-    """Find each resource's cells: by column heading, by row label, or as the only numeric column."""
+    """Find the cells that hold each resource's quotas.
+
+    The cells are identified by a column heading or by row labels that name the resource. If nothing names
+    the resource, the file's only numeric column is used.
+    """
     every_row = range(len(sheet.names))
     numeric = [field for field in sheet.fields if has_numbers(field[1]) and not is_calendar(field[0])]
     numeric = numeric or [field for field in sheet.fields if has_numbers(field[1])]
@@ -129,7 +133,7 @@ def _best_matches(names: Sequence[str], resource: str, demand: Demand) -> set[st
 
 
 def _columns_named_after(sheet: QuotaSheet, resource: str, demand: Demand) -> Fields:
-    """Return a list with the column named after a resource, or an empty list."""
+    """Return the column whose heading names ``resource`` as a one-item list; empty if there is none."""
     best = _best_matches([heading for heading, _ in sheet.fields], resource, demand)
     fields = [field for field in sheet.fields if field[0] in best]
     if len(fields) > 1:  # of "GPU" with models and "GPUs" with counts, only one has numbers
@@ -143,7 +147,7 @@ def _columns_named_after(sheet: QuotaSheet, resource: str, demand: Demand) -> Fi
 
 
 def _resource_cells(sheet: QuotaSheet, demand: Demand) -> list[str] | None:
-    """Return the column (J,) that names a resource in each row, if there is one."""
+    """Return the column (J,) that states each row's resource, or None if there is no such column."""
     for _, cells in sheet.fields:
         if any(_best_matches(cells, resource, demand) for resource in demand.resources):
             return cells
@@ -187,7 +191,9 @@ def _select_rows(
         selections.append(_Selection(*amounts, [row for row, kind in enumerate(kinds) if kind in names]))
         unused = {kind: None for kind in unused if kind not in names}
     if unused:
-        remarks.append(f"Quotas for {abridge(unused)} are ignored, because the table has no such demand.")
+        remarks.append(
+            f"Quotas for {abridge(unused)} are ignored, because the demand table has no such resource."
+        )
     if blank := [row for row, kind in enumerate(kinds) if not kind and amounts[1][row]]:
         remarks.append(f"Rows without a resource, such as {sheet.place_of(blank[0])}, are ignored.")
     return selections
@@ -196,7 +202,10 @@ def _select_rows(
 def _parse_quotas(
     sheet: QuotaSheet, selection: _Selection, demand: Demand, resource_index: int, remarks: list[str]
 ) -> np.ndarray:
-    """Parse a resource's quotas from the selected rows. A unit suffix in a cell must match the demand."""
+    """Parse a resource's quotas from the selected rows.
+
+    If a cell has a unit after its number, that unit must be compatible with the unit of the demand.
+    """
     resource = demand.resources[resource_index]
     texts = [selection.cells[row] for row in selection.rows]
     scaled = ""
@@ -216,7 +225,7 @@ def _parse_quotas(
         peak = demand.amounts[:, :, resource_index].sum(axis=1).max()
         if peak and not peak / _NEXT_PREFIX <= np.nansum(values) <= peak * _NEXT_PREFIX:
             raise TraceError(
-                f"{sheet.path}: the quota {scaled!r} is out of scale with the demand for {resource}, which "
+                f"{sheet.path}: the quota {scaled!r} is far from the demand for {resource}, which "
                 f"peaks at {peak:g}. Write the quotas as plain numbers in the unit of the demand"
             )
         remarks.append(f"{scaled!r} is read as {values[texts.index(scaled)]:g} {resource}.")

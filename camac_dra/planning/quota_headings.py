@@ -24,7 +24,7 @@ _SIZED = {"memory", "disk", "storage"}  # resources that are measured in bytes
 
 
 class Match(IntEnum):
-    """How well a heading names a resource, from worst to best."""
+    """The grades of similarity between a heading and a resource's name, from worst to best."""
 
     OTHER = 0  # cpus for gpus
     UNKNOWN = 1  # Kontingent
@@ -57,7 +57,7 @@ def _normalize(name: str) -> str:
 
 
 def _resource_words(name: str) -> set[str]:
-    """Return the words of a name that identify a resource, in the singular."""
+    """Split a name into words, drop generic words such as "quota", and return the rest in singular form."""
     spaced = re.sub(r"(?<=[a-z]{2})(?=[A-Z])|(?<=PU)(?=[A-Z][a-z])", " ", name)  # AllocCPUS, but kWh
     words = re.findall(r"[^\W_]+|[$€£%]", re.sub(r"^column \d+$", "", spaced).casefold())
     singular = {word.removesuffix("s") for word in words if word not in _GENERIC.split()}

@@ -34,7 +34,7 @@ class QuotaSheet:
     axis: str = "column"  # whether a field is a "column" or a "row" of the file
 
     def parse(self, heading: str, texts: Sequence[str]) -> Column:
-        """Parse cells with the table reader."""
+        """Parse ``texts`` as one column, using the same parser as for demand tables."""
         cells = pa.chunked_array([pa.array(texts, pa.string()).dictionary_encode()])
         return parse_columns(Cells([heading], [cells], self.separator), self.decimal or None)[0]
 
@@ -59,7 +59,7 @@ class QuotaSheet:
         return values
 
     def error(self, row: int, text: str) -> TraceError:
-        """Return an error about the team in a row."""
+        """Return a `TraceError` that gives the row's location and team name, followed by ``text``."""
         return TraceError(f"{self.path}, {self.place_of(row)}: {self.names[row]!r} {text}")
 
 
@@ -96,7 +96,10 @@ def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaShee
 
 
 def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, skip: bool) -> QuotaSheet:
-    """Return the transposed sheet; with ``skip``, drop the first row, which holds the team names."""
+    """Return the transposed sheet, for a file that has one column per team.
+
+    If ``skip`` is true, the first row holds the team names and is dropped before transposing.
+    """
     columns = [texts[skip:] for _, texts in sheet.fields]
     labelled = names[0] not in teams and sheet.parse(names[0], columns[0]).kind is not Kind.NUMBER
     headings = columns[0] if labelled else ["units"] * len(columns[0])
@@ -111,7 +114,7 @@ def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, sk
 
 
 def _original_heading(name: str, names: Sequence[str]) -> str:
-    """Return a heading without the number that the table reader adds to a repeated one."""
+    """Return a heading without the numeric suffix that the table reader adds to duplicate headings."""
     plain = re.sub(r" \(\d+\)$", "", name)
     return plain if plain in names else name
 
@@ -122,7 +125,10 @@ def _texts(column: Column) -> list[str]:
 
 
 class _TeamNames:
-    """Maps team names to their spelling in the demand table: Web matches web, and 7.0 or 007 matches 7."""
+    """Maps team names to their spelling in the demand table.
+
+    For example, "Web" matches "web", and both "7.0" and "007" match "7".
+    """
 
     def __init__(self, teams: Sequence[str]) -> None:
         self._teams = set(teams)

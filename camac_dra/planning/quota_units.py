@@ -163,7 +163,10 @@ def _convert_demand(demand: Demand, names: list[str], scales: np.ndarray) -> Dem
 
 
 def _headings_name_rate(headings: Sequence[str], demand: Demand) -> bool:
-    """Whether the table has a single resource, and the headings give its rate (kW), not its amount (kWh)."""
+    """Whether the quota headings name a rate, such as kW, rather than an amount, such as kWh.
+
+    The result is always false if the demand table has more than one resource.
+    """
     as_level, as_amount = (
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
         for name in (demand.units[0].level, demand.resources[0])
@@ -201,5 +204,5 @@ def _find_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[
 
 
 def _strip_period(period: re.Match[str]) -> str:
-    """Return a heading without its period."""
+    """Return a heading without its time period, such as "per day"."""
     return (period.string[: period.start()] + period.string[period.end() :]).strip(" _()") or "quota"

@@ -119,7 +119,7 @@ def _with_notes(
 
 
 def _format_quotas(units: Mapping[str, float]) -> str:
-    """Format the largest quotas and the total."""
+    """Return text that lists the teams with the largest quotas, followed by the total of all quotas."""
     largest = sorted(units, key=lambda name: -units[name])
     listed = abridge((f"{name} {units[name]:,.10g}" for name in largest), most=_MAX_LISTED_TEAMS)
     return f"{listed}; {sum(units.values()):,.10g} in total"

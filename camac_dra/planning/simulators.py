@@ -42,7 +42,7 @@ class PausableWork:
 
     @property
     def extra_wait(self) -> float:
-        """Allowed increase in a team's mean wait over today's, in steps."""
+        """How many steps longer a team may wait on average than it does under the current quotas."""
         return WAIT_TOLERANCE * max(1.0, HOUR / (self.step_seconds or HOUR))
 
     @cached_property
@@ -102,7 +102,7 @@ class PausableWork:
 
 @dataclass(frozen=True)
 class WholeJobs:
-    """A simulator for jobs that cannot be paused, scheduled first come, first served with EASY backfill."""
+    """Simulates jobs that cannot be paused, using first-come, first-served order with EASY backfill."""
 
     jobs: Jobs
     quotas_guessed: bool  # whether the quotas are guessed, which leaves no current waits to compare with
@@ -127,7 +127,7 @@ class WholeJobs:
 
     @property
     def extra_wait(self) -> float:
-        """Allowed increase in a team's mean wait over today's, in steps."""
+        """How many steps longer a team may wait on average than it does under the current quotas."""
         if self.quotas_guessed:
             return math.inf
         return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE
@@ -177,12 +177,12 @@ class WholeJobs:
         return replace(self, jobs=replace(self.jobs, deadline=np.full(len(self.jobs.deadline), seconds)))
 
     def larger_than(self, units: float) -> int:
-        """Return the number of jobs that would never start in a pool of this size."""
+        """Return the number of jobs that are too large ever to start in a pool of the given capacity."""
         return int((self.jobs.size > units).sum())
 
     @property
     def larger_than_quota(self) -> int:
-        """Number of jobs that would never start under their team's quota."""
+        """Number of jobs that are larger than their team's quota, and so could never start within it."""
         return int((self.jobs.size > self.jobs.quotas[self.jobs.team]).sum())
 
 

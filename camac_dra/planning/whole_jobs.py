@@ -58,7 +58,7 @@ class Jobs:
 
     @cached_property
     def length(self) -> float:
-        """Seconds until the last job ends if no job waits."""
+        """Seconds from the first submission to the end of the last job, assuming that no job waits."""
         return float((self.submit + self.runtime).max())
 
     @cached_property
@@ -109,11 +109,11 @@ class Jobs:
 
     @cached_property
     def _cell(self) -> np.ndarray:
-        """Each job's index in a flattened array by week and team, (J,)."""
+        """Each job's flat index (J,) into a (W, K) array of weeks and teams."""
         return np.asarray(self.week_index * len(self.quotas) + self.team)
 
     def by_week_and_team(self, values: np.ndarray) -> np.ndarray:
-        """Return the sums of the jobs' values (J,) by week of submission and team, (W, K)."""
+        """Sum an array with one number per job (J,) into totals (W, K) by week of submission and team."""
         shape = (self.week_index[-1] + 1, len(self.quotas))
         return np.bincount(self._cell, values, math.prod(shape)).reshape(shape)
 
@@ -204,8 +204,9 @@ def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
 def _smallest_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -> float | None:
     """Find the smallest candidate capacity that satisfies ``passes``, by bisection.
 
-    The result is raised until the capacities sampled up to 5 % above it also pass. The candidate just below
-    the result always fails. Returns None if even the largest candidate fails.
+    A sample of capacities up to 5 % above the result is then checked, and the result is increased until
+    that whole sample passes too. The candidate just below the result always fails. Returns None if even the
+    largest candidate fails.
     """
     last = len(candidates) - 1
     if not passes(candidates[last]):

@@ -1,4 +1,4 @@
-"""The sentences of a plan's report, and the conditions for including each. Axes: T steps, K teams."""
+"""The sentences of a plan's report, and the conditions under which each sentence is included."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ TITLES = {
 
 
 def headline(case: Case, result: ResourcePlan, question: Question) -> tuple[list[str], str]:
-    """Return the headline (one or two lines) and the clause that completes its sentence."""
+    """Return the report's headline (one or two lines), and a clause that ends its last sentence."""
     spending = is_money(case, result.resource)
     lines, clause = budget_headline(case, result) if spending else _capacity_headline(case, result)
     when = "With" if question.growth is None else "In a year, with"
@@ -215,8 +215,8 @@ def _capped_demand_warning(case: Case, result: ResourcePlan) -> list[str]:
         return []
     return [
         f"{case.teams[int(full.argmax())]} is often exactly at its quota, and no team ever exceeds its "
-        "quota. The table seems to show usage rather than demand. Work that had to wait is then missing, so "
-        "you may need more."
+        "quota. The table seems to show usage rather than demand. Usage data omit work that had to wait, so "
+        "you may need more capacity."
     ]
 
 
@@ -275,9 +275,11 @@ def table_headings(case: Case, result: ResourcePlan, question: Question) -> list
 
 
 def table_rows(result: ResourcePlan) -> list[list[str]]:
-    """Return a table row per sharing rule: whole-job rules first, then by descending required capacity.
+    """Return one table row for each sharing rule.
 
-    If all work has the same value, the two value-based rules equal least slack first and are omitted.
+    The rules for jobs that cannot be paused come first, followed by the rules for pausable work. Each group
+    is sorted by required capacity, largest first. If all work has the same value, the two value-based rules
+    are omitted, because they then behave like the least-slack-first rule.
     """
     left_out = () if _values_differ(result) else _POOLED_RULES[1:]
     needs = [(name, need) for name, need in result.needs.items() if name not in left_out]
@@ -296,5 +298,5 @@ def table_rows(result: ResourcePlan) -> list[list[str]]:
 
 
 def _values_differ(result: ResourcePlan) -> bool:
-    """Return whether the agents' work differs in value."""
+    """Return whether some agents' work is more valuable than other agents' work."""
     return bool(np.ptp(result.work.worth) > 0.0)

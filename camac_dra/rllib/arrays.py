@@ -90,7 +90,7 @@ class _Arrays(AlgorithmConfig):
         if method := _find_ignored_override(self.env):
             yield (
                 f"environment: {self.env.__name__}.{method} is never called with {name}, which runs the "
-                "environment returned by vectorized(config, num_envs, seed). Override that method too, or "
+                "environment returned by vectorized(config, num_envs, seed). Override vectorized too, or "
                 f"use {base_name}"
             )
         for connector in CONNECTORS:
@@ -153,7 +153,7 @@ def _callback_class(callback: Any) -> Any:
 
 
 class _StopsOnErrors(Algorithm):
-    """An algorithm that raises errors from remote env runners instead of restarting the runners."""
+    """An algorithm that re-raises a remote env runner's error, rather than restarting the runner."""
 
     def setup(self, config: AlgorithmConfig) -> None:
         super().setup(config)
@@ -222,9 +222,9 @@ class ArraysToBatch(ConnectorV2):
     def __call__(
         self, *, rl_module: Any, batch: dict[str, Any], episodes: list[ArrayEpisodes], **kwargs: Any
     ) -> dict[str, Any]:
-        """Return each module's columns, keeping only the rows of active agents.
+        """Return the train batch of each RLModule, keeping only the rows of active agents.
 
-        A module without any active agent keeps all its rows, masked out.
+        If a module has no active agent, all of its rows are kept, but they are masked out of the loss.
         """
         for name, agents in agents_by_module(episodes[0].modules):
             parts = [
@@ -287,7 +287,7 @@ class ArraysToSequences(ConnectorV2):
     def __call__(
         self, *, batch: dict[str, Any], episodes: list[ArrayEpisodes], **kwargs: Any
     ) -> dict[str, Any]:
-        """Return the columns of each module."""
+        """Convert the episodes into a train batch for each RLModule."""
         for name, agents in agents_by_module(episodes[0].modules):
             parts = [self._columns(each, agents) for each in episodes]
             batch[name] = {key: torch.from_numpy(np.concatenate([p[key] for p in parts])) for key in parts[0]}

@@ -122,10 +122,10 @@ class BiddingNetwork(nn.Module):
         return torch.cat(parts, 2), torch.cat([past.flatten(1), count], 1)
 
     def waiting(self, features: torch.Tensor) -> torch.Tensor:
-        """Return the marginal value of a waiting unit at each queue length (..., R, L + 1).
+        """Return the marginal value (..., R, L + 1) of leaving a unit of work queued, by queue length.
 
-        Values are relative to the agent's weight and decrease with the length. The last entry covers all
-        longer queues.
+        The values are relative to the agent's weight and decrease as the queue gets longer. The last entry
+        also applies to all longer queues.
         """
         first, raw_drops = self.output(self.body(self.scaler(features))).split([1, LENGTHS], -1)
         drops = nn.functional.softplus(raw_drops - _SOFTPLUS_OFFSET).cumsum(-1)
@@ -170,7 +170,7 @@ class CrossResourceTorso(nn.Module):
 
 
 def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> torch.Tensor:
-    """Return the amount served (...) from each queue, in queue units.
+    """Return the amount of work (...) that is worth serving from each queue at ``price``, in queue units.
 
     Args:
         gain: (..., L + 1) gain from serving a unit instead of waiting, at each queue length.

@@ -27,12 +27,12 @@ _ENCODER_SIZE = 64  # units of the encoder's hidden layer
 
 
 class CommunicationNetwork(EntityModel):
-    """Encodes each agent's observation row as a message; receivers attend to the messages to act.
+    """Encodes each agent's observation row as a message, and applies attention to the received messages.
 
     As in CommNet (Sukhbaatar et al. 2016), messages are differentiable, so gradients flow from the
     receiver's loss to the sender's encoder. As in TarMAC (Das et al. 2019), the receiver weights the senders
-    by attention, with its own row as the query. Messages do not depend on the receiver, and the result does
-    not depend on their order.
+    by attention, with its own row as the query. Messages do not depend on the receiver, and the output does
+    not depend on the order of the messages.
 
     During training, messages are computed from the neighbours' rows in ``graph`` observations. Each such row
     holds a neighbour's features from the time when the row was sent. A message is therefore delayed or lost
@@ -54,7 +54,7 @@ class CommunicationNetwork(EntityModel):
         activation: str = "relu",
         seed: Seed = None,
     ) -> None:
-        """Build the layers; ``output_size`` adds a linear layer with that many action scores.
+        """Build the layers. If ``output_size`` is set, a final linear layer outputs that many action scores.
 
         ``seed`` determines the initial weights.
         """
@@ -98,7 +98,7 @@ class CommunicationNetwork(EntityModel):
     def forward(  # type: ignore[override]
         self, rows: torch.Tensor, messages: torch.Tensor, mask: torch.Tensor
     ) -> torch.Tensor:
-        """Map own rows (B, F) and messages received (B, M, C) to (B, output_size).
+        """Map the agents' own rows (B, F) and their received messages (B, M, C) to outputs (B, output_size).
 
         Slots for which ``mask`` (B, M) is false hold no message, and their content is ignored. An agent
         without any messages gets a zero attention output.

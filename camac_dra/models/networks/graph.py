@@ -18,7 +18,10 @@ SLOPE = 0.2  # negative slope of the leaky ReLU in the attention scores, as in t
 
 
 class MeanLayer(nn.Module):
-    """GraphSAGE layer: sums linear maps of a node and of its neighbours' mean (Hamilton et al. 2017)."""
+    """A GraphSAGE layer (Hamilton et al. 2017).
+
+    The layer adds a linear projection of a node to a linear projection of the mean of the node's neighbours.
+    """
 
     def __init__(self, input_size: int, output_size: int, generator: torch.Generator | None) -> None:
         super().__init__()
@@ -57,7 +60,7 @@ class AttentionLayer(nn.Module):
 
 
 class GraphNeuralNetwork(EntityModel):
-    """GNN for topology-aware learning: a layer of message passing per hidden size, for any number of agents.
+    """A GNN for any number of agents, with one message-passing layer for each entry of ``hidden_sizes``.
 
     ``aggregation`` is ``attention`` (GATv2, ``num_heads`` heads) or ``mean`` (GraphSAGE). Setting
     ``output_size`` adds a linear layer with that many action scores. The network is permutation-equivariant
@@ -118,7 +121,9 @@ class GraphNeuralNetwork(EntityModel):
         return nodes if self.output is None else self.output(nodes)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
-        """Map observations to the observer's output (rows, output_size), with visible entities as neighbours.
+        """Return the observing agent's output (rows, output_size) for each observation.
+
+        The entities that the agent can see are its neighbours in the graph.
 
         ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """

@@ -102,7 +102,10 @@ class SlackNetwork(nn.Module):
         return observations.unflatten(-1, (-1, self.num_resources)).transpose(-1, -2)
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return bids (rows, P * R) for observations (rows, F), whose rows are grouped by network."""
+        """Return bids (rows, P * R) for observations (rows, F).
+
+        The observations must form n consecutive blocks of equal size, one for each stacked network.
+        """
         tables = self.tables(observations).reshape(len(self.price_scale), -1, NUM_COLUMNS + self.num_slacks)
         columns, queue = tables.split([NUM_COLUMNS, self.num_slacks], -1)
         waiting = self.waiting_costs(columns) @ self.interpolation  # (n, rows, S - 1)
@@ -117,7 +120,10 @@ class SlackNetwork(nn.Module):
         return bids.reshape(len(observations), self.num_resources, -1).transpose(1, 2).flatten(1)
 
     def estimate(self, columns: torch.Tensor) -> torch.Tensor:
-        """Return the raw waiting costs (n, rows, K) for columns (n, rows, C), relative to `price_scale`."""
+        """Return the raw waiting costs (n, rows, K), as multiples of `price_scale`.
+
+        ``columns`` (n, rows, C) holds the observed features of one resource in each row.
+        """
         features = hidden = self._features(columns)
         for weight, bias in zip(self.weights, self.biases, strict=True):
             hidden = self.activation(torch.baddbmm(bias, hidden, weight))
@@ -129,7 +135,7 @@ class SlackNetwork(nn.Module):
         return torch.minimum(costs, columns[..., SlackFeature.LATE_COST, None]).cummin(-1).values
 
     def _features(self, columns: torch.Tensor) -> torch.Tensor:
-        """Return the layers' inputs (n, rows, features): centred, of order one, and bounded."""
+        """Return the input features (n, rows, features), centred, scaled to roughly 1, and clipped."""
         scale = self.price_scale[:, None, None]
         parts = [
             columns[..., SlackFeature.PREMIUM, None] / scale,
