@@ -66,7 +66,7 @@ def test_kubernetes_api_server_accepts_the_manifest(name, kubernetes):
         kubernetes.kubectl(*apply, stdin=text.replace("rayVersion", "rayVersoin"))
 
 
-def test_image_uses_the_locked_ray_version_and_cluster_settings():
+def test_docker_image_has_the_locked_ray_version_and_the_ray_cluster_settings():
     locked = re.search(r"^ray\[.*==(\S+)$", (ROOT / "requirements.txt").read_text(), re.MULTILINE)[1]
     image = (FOLDER / "Dockerfile").read_text()
     assert f"FROM rayproject/ray:{locked}-" in image

@@ -76,7 +76,7 @@ def _train(folder: Path, *arguments: str, **variables: str) -> subprocess.Comple
 
 @pytest.mark.ray
 @pytest.mark.timeout(400)
-def test_trains_on_a_cluster_of_two_nodes(two_nodes: str, tmp_path: Path) -> None:
+def test_training_runs_on_a_cluster_of_two_nodes(two_nodes: str, tmp_path: Path) -> None:
     """Covers a token in the home folder, a local user module, and more workers than cores."""
     locations = {"HOME": str(tmp_path), "PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
     short_run = [

@@ -37,7 +37,7 @@ def team(env: Environment, bus: MessageBus) -> list[Agent]:
     return [Agent(name, env, model, bus=bus) for name in env.agent_ids]
 
 
-def test_agent_actions_step_the_environment(env, bus) -> None:
+def test_actions_chosen_by_agents_can_be_passed_to_environment_step(env, bus) -> None:
     agents = team(env, bus)
     assert list(env.agents.values()) == agents
     observations = env.step(None)
@@ -177,7 +177,7 @@ def test_invalid_message_becomes_a_dead_letter_and_the_agent_continues(env, bus)
     assert agents[1].get_status()["rejected"] == 1
 
 
-def test_recreating_agents_in_a_new_environment_closes_the_old_ones(env, bus) -> None:
+def test_recreating_agents_in_a_new_environment_closes_the_old_agents(env, bus) -> None:
     """This happens when a notebook cell is run twice."""
     again = Environment(env.config)
     model = DQNAgent(env.observation_space.shape[0], 10)
@@ -205,7 +205,7 @@ def test_closing_an_old_agent_again_does_not_affect_its_replacement(env, bus, ca
     assert not caplog.messages  # no agent had to be closed automatically
 
 
-def test_shared_agent_state_does_not_overwrite_a_user_topic_named_state(env, bus) -> None:
+def test_sharing_agent_state_does_not_overwrite_a_user_topic_named_state(env, bus) -> None:
     agents = team(env, bus)[:2]
     elsewhere = Environment(env.config)
     agents[0].close()

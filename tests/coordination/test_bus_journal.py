@@ -166,7 +166,7 @@ class InterruptedDatabase:
 
 
 @pytest.mark.parametrize("after", range(1, 6))
-def test_interrupted_write_is_retried(tmp_path: Path, after: int) -> None:
+def test_interrupted_journal_write_is_completed_by_the_next_sync(tmp_path: Path, after: int) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "b", 1, 2)
@@ -208,7 +208,7 @@ def test_messages_are_not_sent_while_the_journal_is_failing(tmp_path: Path) -> N
         assert bus.receive("b", timeout=0.0) is None
 
 
-def test_journal_resumes_when_disk_space_is_available(tmp_path: Path) -> None:
+def test_journal_accepts_writes_again_once_disk_space_is_available(tmp_path: Path) -> None:
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus._journal is not None
         bus._journal._database.execute("PRAGMA max_page_count = 4")
@@ -224,7 +224,7 @@ def test_journal_resumes_when_disk_space_is_available(tmp_path: Path) -> None:
     assert recovered(tmp_path)["b"][1:] == [2]
 
 
-def test_only_the_unacknowledged_message_remains_after_many_acknowledgements(tmp_path: Path) -> None:
+def test_journal_keeps_only_unacknowledged_messages_across_repeated_syncs(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     for number in range(1, 4):
@@ -269,7 +269,7 @@ def test_journal_from_a_later_version_is_rejected_and_left_intact(tmp_path: Path
     assert [path.read_bytes() for path in tmp_path.iterdir()] == [content]
 
 
-def test_sync_after_close_raises(tmp_path: Path) -> None:
+def test_syncing_a_closed_journal_raises(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     journal.close()

@@ -115,7 +115,7 @@ def test_rejected_message_is_not_a_dead_letter_until_acknowledged() -> None:
     machine.teardown()
 
 
-def test_rejected_and_acknowledged_message_is_a_dead_letter() -> None:
+def test_rejected_message_becomes_a_dead_letter_once_acknowledged() -> None:
     machine = BusMachine()
     machine.send(sender="a", recipient="b", count=2)
     machine.deliver_everything()

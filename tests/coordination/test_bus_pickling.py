@@ -104,7 +104,7 @@ def test_nested_views_are_sent_without_the_rest_of_their_storage(
     np.testing.assert_array_equal(column, batch.numpy()[:9, 4])
 
 
-def test_row_of_an_oversized_tensor_can_be_sent_with_a_journal(tmp_path: Path) -> None:
+def test_one_row_can_be_sent_on_a_journaled_bus_even_if_the_whole_tensor_is_too_large(tmp_path: Path) -> None:
     batch = torch.zeros(100_000, 64)
     batch[5] = 1.0
     with MessageBus(backend="local", journal=tmp_path) as bus:
@@ -133,7 +133,7 @@ def test_arrays_keep_their_dtype(bus: MessageBus, dtype: str) -> None:
     np.testing.assert_array_equal(delivered(bus, array), array, strict=True)
 
 
-def test_local_classes_and_functions_keep_their_identity(bus: MessageBus) -> None:
+def test_locally_defined_classes_and_functions_keep_their_identity_when_sent(bus: MessageBus) -> None:
     class Side(enum.Enum):
         BUY = 1
 
@@ -160,7 +160,7 @@ def test_message_is_readable_after_its_local_class_is_garbage_collected(bus: Mes
     assert message["offer"].units == 5
 
 
-def test_receiving_does_not_modify_the_senders_class(bus: MessageBus) -> None:
+def test_receiving_an_instance_does_not_modify_its_class_in_the_sender(bus: MessageBus) -> None:
     class Counted:
         count = 0
 

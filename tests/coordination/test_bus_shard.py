@@ -75,7 +75,7 @@ def test_acknowledgements_go_to_the_client_that_recovered_the_journal(shard: Sha
     assert collect(shard, "two").acks == [Ack("r", "dead", 1)]
 
 
-def test_agent_is_reassigned_only_if_its_host_does_not_respond(shard: Shard) -> None:
+def test_agent_moves_to_a_new_host_only_if_its_current_host_does_not_respond(shard: Shard) -> None:
     assert shard.register(5.0, "two", 1, "r") == "wait"
     assert collect(shard, "three").ping
     assert shard.alive(5.1, "three", 1)

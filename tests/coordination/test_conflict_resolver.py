@@ -61,7 +61,7 @@ def test_resolve_all_divides_each_resource_independently():
         resolver.resolve(claims)
 
 
-def test_no_claims_give_an_empty_result():
+def test_resolving_an_empty_list_of_claims_returns_an_empty_result():
     assert ConflictResolver().resolve([]) == ConflictResolver().resolve_all([]) == {}
 
 

@@ -37,7 +37,7 @@ def hour_shown(plant: Service, ahead: int = 0) -> float:
     return round(math.atan2(sine, cosine) / math.tau * 24.0 % 24.0, 6)
 
 
-def test_overdue_work_stays_most_urgent_and_is_counted_as_late_only_once(tmp_path: Path) -> None:
+def test_overdue_work_keeps_the_highest_urgency_and_is_counted_as_late_only_once(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=4.0)
     seen = [(timeliness(plant.step()), due(plant)) for _ in range(9)]  # beyond two episodes
     assert seen[:3] == [((0, 0), [0, 4, 4]), ((0, 0), [4, 4, 4]), ((0, 4), [4, 4, 4])]
@@ -100,14 +100,16 @@ def test_the_simulated_plant_reports_dropped_work_as_late(tmp_path: Path) -> Non
     assert Service(problem(gpu=10.0)).step().late is None
 
 
-def test_clock_uses_the_training_time_zone(tmp_path: Path) -> None:
+def test_plant_clock_uses_the_time_zone_of_the_training_trace(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path, replay={"timezone": "America/Los_Angeles"}))
     assert (hour_shown(plant), hour_shown(plant, ahead=2)) == (5.0, 7.0)  # summer time
     plant.step()
     assert (hour_shown(plant), plant.env.dynamics.steps_per_day) == (6.0, 24.0)
 
 
-def test_clock_is_local_for_naive_timestamps_and_utc_otherwise(tmp_path, monkeypatch) -> None:
+def test_plant_clock_uses_local_time_if_the_trace_has_naive_timestamps_and_utc_otherwise(
+    tmp_path, monkeypatch
+) -> None:
     try:
         with monkeypatch.context() as patch:
             patch.setenv("TZ", "JST-9")
@@ -134,13 +136,13 @@ def test_gpu_carbon_configuration_runs_on_a_real_plant() -> None:
 
 
 @pytest.mark.parametrize(("slack", "steps"), [(True, 3), (False, 6)])
-def test_deadlines_use_the_training_step_length_only_for_slack_bidding(
+def test_deadlines_are_rescaled_to_the_plant_interval_only_with_slack_bidding(
     tmp_path, slack: bool, steps: int
 ) -> None:
     assert Service(traced(tmp_path, slack=slack), HOUR / 2).env.dynamics.patience.tolist() == [steps, steps]
 
 
-def test_plant_runs_without_the_training_trace(tmp_path: Path) -> None:
+def test_plant_runs_even_if_the_training_trace_file_is_missing(tmp_path: Path) -> None:
     section = traced(tmp_path, replay={"timezone": "Asia/Tokyo"})
     (tmp_path / "demand.csv").unlink()
     plant = Service(section, HOUR / 2, pending=2.0)

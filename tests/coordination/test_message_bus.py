@@ -440,7 +440,7 @@ def test_reaching_the_byte_limit_for_one_recipient_does_not_block_other_recipien
 
 
 @on_one_backend
-def test_only_the_latest_value_is_kept(make_bus: MakeBus) -> None:
+def test_topic_keeps_only_the_value_with_the_highest_version(make_bus: MakeBus) -> None:
     bus = make_bus(num_shards=2)
     assert bus.latest("a", "state") is None
     bus.publish("a", "state", {"x": 1})

@@ -51,7 +51,7 @@ def test_every_injected_fault_is_reported(count: int, data: st.DataObject) -> No
         assert not report.ok
 
 
-def test_a_refused_message_must_not_arrive() -> None:
+def test_check_reports_a_message_that_arrives_although_its_send_was_refused() -> None:
     assert values(history(("refused", 1), ("received", 1)).check().never_sent) == [1]
 
 
@@ -70,7 +70,7 @@ def test_order_is_checked_per_sender() -> None:
     assert combined.check().ok
 
 
-def test_duplicate_values_are_rejected() -> None:
+def test_history_that_sends_the_same_value_twice_is_rejected() -> None:
     with pytest.raises(BusArgumentError, match="unique from 'a' to 'b', got 7 twice"):
         history(("sent", 7), ("sent", 7)).check()
 

@@ -127,7 +127,7 @@ def test_measured_demand_limits_the_requests() -> None:
     assert plant.observe().askable.tolist() == [[0.5], [3.5]]  # one was withdrawn
 
 
-def test_steps_are_as_long_as_the_interval() -> None:
+def test_each_plant_step_lasts_the_configured_interval() -> None:
     plant = Bench([[1.0, 1.0]] * 5)
     for _ in range(2):
         plant.apply(np.ones((2, 1)))
@@ -138,7 +138,7 @@ def test_steps_are_as_long_as_the_interval() -> None:
     assert plant.slept[2:] == [0.0, 1.5]
 
 
-def test_grants_respect_measured_capacity_and_absent_agents() -> None:
+def test_grants_respect_the_measured_capacity_and_absent_agents_get_nothing() -> None:
     plant = Bench([[3.0, 5.0]], capacity=[[1.0]], price=[2.0], present=[True, False])
     state = plant.observe()
     assert state.present.tolist() == [True, False]

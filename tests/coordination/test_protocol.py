@@ -86,7 +86,9 @@ def test_protocol_matches_the_agreement_built_into_the_environment(bus, strategy
 @pytest.mark.parametrize("strategy", ["distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", OBJECTIVES)
 @pytest.mark.parametrize("present", [range(7), [0, 2, 3, 6]])
-def test_protocol_matches_negotiation_by_messages(bus, strategy: str, objective: str, present) -> None:
+def test_protocol_gives_the_same_result_as_agents_negotiating_over_the_bus(
+    bus, strategy: str, objective: str, present
+) -> None:
     """Deployed agents negotiate this way, each in its own process."""
     groups = [{"name": name, "agents": members, "limits": {"cpu": 10.0}} for name, members in OVERLAPPING]
     problem = {
@@ -168,7 +170,7 @@ class Clock:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_agents_without_a_turn_before_the_timeout_are_reported(
+def test_agents_that_get_no_turn_before_the_timeout_are_reported_as_faults(
     bus, monkeypatch, caplog, strategy: str
 ) -> None:
     clock = Clock(monkeypatch)
@@ -323,7 +325,7 @@ def test_conflicts_are_resolved_by_the_resolver() -> None:
     assert protocol.resolve_conflicts(claims) == {"a": 2.0, "b": 2.0}
 
 
-def test_initiate_returns_false_without_agents(bus) -> None:
+def test_initiate_returns_false_if_there_are_no_agents(bus) -> None:
     protocol = Protocol()
     assert not protocol.initiate()
     assert protocol.coordinate([])["allocation"] == {}
@@ -348,7 +350,7 @@ def test_invalid_agents_and_settings_are_rejected(bus) -> None:
         Protocol(timeout=0.0)
 
 
-def test_agents_can_be_closed_after_the_bus() -> None:
+def test_agents_can_be_closed_after_the_bus_is_closed() -> None:
     env = make_env()
     with MessageBus(backend="local") as bus:
         agents = team(env, bus)

@@ -55,7 +55,7 @@ def test_round_robin_turn_counts_differ_by_at_most_one(count, slots, steps):
     assert max(turns.values()) - min(turns.values()) <= 1
 
 
-def test_random_orders_are_equally_likely():
+def test_random_scheduler_picks_every_agent_order_equally_often():
     scheduler = Scheduler("random", seed=0)
     seen = Counter(tuple(names(scheduler.schedule(ABC))) for _ in range(3000))
     assert len(seen) == 6

@@ -27,7 +27,7 @@ def test_states_are_exchanged_every_sync_interval() -> None:
     assert second.get("nobody") is None
 
 
-def test_states_on_other_topics_are_not_visible() -> None:
+def test_agent_does_not_see_states_published_on_other_topics() -> None:
     with MessageBus(backend="local") as bus:
         first, second, third = (StateSync(name, bus, topic=topic) for name, topic in ("ax", "bx", "cy"))
         for sync in (first, second, third):

@@ -84,7 +84,7 @@ def test_limits_are_written_in_the_kernel_format(groups: Path) -> None:
 
 
 @pytest.mark.slow
-def test_existing_limit_is_an_upper_bound_and_is_restored(groups: Path, caplog) -> None:
+def test_preexisting_cgroup_limit_caps_grants_and_is_restored_on_close(groups: Path, caplog) -> None:
     write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
     assert "ads/cpu.max already limits cpu to 0.5" in caplog.text
@@ -175,14 +175,14 @@ def test_demand_is_estimated_without_pressure_information(
 
 
 @pytest.mark.slow
-def test_guard_survives_sigterm_and_restores_the_limits(groups: Path, root: Path) -> None:
+def test_guard_process_survives_sigterm_and_restores_the_limits(groups: Path, root: Path) -> None:
     write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     kill_deploy(groups, root, signal.SIGTERM)
     eventually(lambda: limits(groups) == ["max 100000", EXISTING_LIMIT])
 
 
 @pytest.mark.slow
-def test_the_guard_imports_nothing_from_the_working_directory(groups: Path, root: Path) -> None:
+def test_guard_process_imports_nothing_from_the_working_directory(groups: Path, root: Path) -> None:
     (groups / "selectors.py").write_text("raise SystemExit")
     command = [sys.executable, "-P", "-c", KILLED, str(groups), "0"]
     variables = {**os.environ, "PYTHONPATH": str(root)}
@@ -225,7 +225,9 @@ def test_newer_deployment_takes_over_the_cgroups_of_an_older_deployment(groups: 
 
 
 @pytest.mark.slow
-def test_limits_are_restored_without_extended_attributes(groups: Path, monkeypatch, caplog) -> None:
+def test_close_restores_the_limits_even_if_extended_attributes_are_unsupported(
+    groups: Path, monkeypatch, caplog
+) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.EOPNOTSUPP, "Operation not supported")
 

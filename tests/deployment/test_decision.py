@@ -51,7 +51,7 @@ def test_each_process_receives_only_its_agents_state() -> None:
     assert host_state.capacity.tolist() == [[8.0, 8.0]]
 
 
-def test_valid_answers_are_accepted() -> None:
+def test_valid_agent_answers_are_merged_without_fallbacks() -> None:
     decision = merge(
         {
             0: answer([3.0, 4.0], cost=CommunicationCost(5, 10, 99)),
@@ -103,7 +103,7 @@ def test_invalid_request_makes_only_that_agent_fall_back(bad: float) -> None:
     assert decision.fallbacks == {"not_finite": 1}
 
 
-def test_answer_with_the_wrong_shape_falls_back_to_the_fair_share() -> None:
+def test_agents_fall_back_to_their_fair_share_if_their_answer_has_the_wrong_shape() -> None:
     decision = merge({0: answer([1.0]), 1: answer([1.0]), 2: answer([1.0])}, quorum=0.25)
     assert decision.requests[:, 0].tolist() == [2.0, 2.0, 1.0, 1.0]
     assert decision.fallbacks == {"not_finite": 2}

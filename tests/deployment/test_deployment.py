@@ -299,7 +299,7 @@ def test_invalid_options_are_rejected(option: dict, message: str) -> None:
 
 
 @pytest.mark.slow
-def test_startup_timeout_reports_the_process_count_and_leaks_no_actors() -> None:
+def test_startup_timeout_error_says_how_many_processes_started_and_no_actors_leak() -> None:
     with pytest.raises(
         FleetError,
         match=r"only 0 of 2 agent processes started before the startup timeout \(0.001 s without progress\)",

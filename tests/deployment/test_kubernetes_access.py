@@ -334,7 +334,9 @@ def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.Monkey
         ("/extra/eviction", r"/extra .*it could not be evicted: .*403 Forbidden.*pods/eviction"),
     ],
 )
-def test_lost_eviction_permissions_warn_only_once(kubernetes, monkeypatch, caplog, refused, message):
+def test_losing_a_permission_needed_for_eviction_logs_only_one_warning(
+    kubernetes, monkeypatch, caplog, refused, message
+):
     def respond(request: Request) -> None:
         if refused in request.path:
             request.headers.replace_header("Authorization", "")
@@ -348,7 +350,9 @@ def test_lost_eviction_permissions_warn_only_once(kubernetes, monkeypatch, caplo
 
 
 @pytest.mark.slow
-def test_eviction_survives_expired_and_broken_watches(kubernetes, monkeypatch, caplog) -> None:
+def test_eviction_keeps_working_after_the_pod_watch_expires_or_breaks(
+    kubernetes, monkeypatch, caplog
+) -> None:
     """The first response follows Kubernetes API concepts, section "Efficient detection of changes"."""
     expired = {
         "type": "ERROR",
@@ -409,7 +413,7 @@ def test_no_quota_is_set_without_permission_to_delete_it(kubernetes: ControlPlan
 
 
 @pytest.mark.slow
-def test_clean_continues_after_one_namespace_fails(kubernetes, monkeypatch) -> None:
+def test_clean_command_continues_with_other_namespaces_after_one_fails(kubernetes, monkeypatch) -> None:
     teams = [Team(kubernetes, name) for name in "abc"]
 
     def respond(request: Request) -> None:

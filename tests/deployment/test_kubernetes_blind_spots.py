@@ -47,7 +47,7 @@ def test_pods_that_quotas_cannot_handle_trigger_one_warning_per_namespace(
 
 
 @pytest.mark.slow
-def test_resource_claims_are_ignored_if_the_problem_has_no_devices(
+def test_resource_claims_cause_no_warning_if_no_device_resource_is_configured(
     teams: list[Team], start: Start, caplog
 ) -> None:
     teams[0].create("pods", "first", pod_spec(1) | CLAIM)
@@ -56,7 +56,9 @@ def test_resource_claims_are_ignored_if_the_problem_has_no_devices(
 
 
 @pytest.mark.slow
-def test_unschedulable_pods_share_one_warning(teams, start: Start, caplog) -> None:
+def test_unschedulable_pods_in_several_namespaces_are_reported_in_one_warning(
+    teams, start: Start, caplog
+) -> None:
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
     for team in teams:
         assert team.try_pod("large", 1)
@@ -100,7 +102,7 @@ def test_cordoned_or_tainted_node_triggers_a_warning(
 
 
 @pytest.mark.slow
-def test_permanently_failed_job_indexes_are_not_demand(teams, start: Start) -> None:
+def test_permanently_failed_job_indexes_do_not_count_as_demand(teams, start: Start) -> None:
     search = teams[0]
     search.run(
         "jobs", "sweep", 1, completionMode="Indexed", completions=5, parallelism=5, backoffLimitPerIndex=0

@@ -229,7 +229,7 @@ def test_pod_older_than_the_age_limit_is_not_evicted(teams, start: Start, caplog
 
 
 @pytest.mark.slow
-def test_only_the_run_that_owns_the_quota_evicts(teams, start: Start, caplog) -> None:
+def test_pods_are_evicted_only_by_the_deployment_that_owns_the_quota(teams, start: Start, caplog) -> None:
     search, ads = teams
     fill_cluster(teams, start)
     search.patch("resourcequotas/camac-dra", {"metadata": {"annotations": {quotas.RUN: "another"}}})
@@ -289,7 +289,7 @@ def resize(team: Team, name: str, cpu: int, reason: str = "") -> None:
     [(1, 3, "Infeasible", 1), (1, 3, "Deferred", 3), (3, 1, "", 3)],
     ids=["infeasible", "growing", "shrinking"],
 )
-def test_usage_of_a_resized_pod_matches_the_kubernetes_quota_count(
+def test_measured_usage_of_a_resized_pod_matches_the_usage_in_the_quota_status(
     teams, start: Start, caplog, before, after, reason, charged
 ) -> None:
     search, ads = teams
@@ -335,7 +335,7 @@ def test_missing_eviction_permission_fails_before_the_first_write(kubernetes, te
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--evict"]])
-def test_deploy_requests_evictions_only_with_the_evict_flag(
+def test_deploy_command_evicts_pods_only_with_the_evict_flag(
     kubernetes, teams, tmp_path, monkeypatch, options
 ) -> None:
     section = problem([team.name for team in teams], cpu=4.0).model_dump(exclude_unset=True)

@@ -85,7 +85,7 @@ def test_undersized_nodes_trigger_a_warning_and_daemon_set_demand_is_still_measu
 
 
 @pytest.mark.slow
-def test_pod_usage_matches_the_kubernetes_quota_count(teams: list[Team], start: Start) -> None:
+def test_measured_pod_usage_matches_the_usage_in_the_quota_status(teams: list[Team], start: Start) -> None:
     def container(name: str, cpu: str, **kwargs: Any) -> dict[str, Any]:
         return {
             "name": name,
@@ -176,7 +176,7 @@ def test_jobs_are_limited_to_their_share_until_the_plant_closes(teams: list[Team
 
 
 @pytest.mark.slow
-def test_blocked_controllers_retry_once_their_pods_fit_or_the_plant_closes(
+def test_blocked_controllers_are_prompted_to_retry_when_their_pods_fit_or_the_plant_closes(
     kubernetes, teams, start: Start
 ) -> None:
     def woken(events: list[dict[str, Any]]) -> set[str]:
@@ -235,7 +235,9 @@ def test_standalone_pods_are_admitted_one_at_a_time_while_another_team_competes_
 
 
 @pytest.mark.slow
-def test_tighter_external_quota_caps_demand(teams: list[Team], start: Start, caplog) -> None:
+def test_demand_is_capped_by_a_tighter_quota_that_the_plant_does_not_manage(
+    teams: list[Team], start: Start, caplog
+) -> None:
     search, ads = teams
     search.create("resourcequotas", "theirs", {"hard": {"cpu": "1"}})
     eventually(lambda: search.quota("theirs"))
@@ -360,7 +362,9 @@ def test_kueue_label_triggers_a_warning(teams: list[Team], start: Start, caplog)
 
 
 @pytest.mark.slow
-def test_later_run_takes_over_the_quotas(teams: list[Team], start: Start) -> None:
+def test_newer_deployment_takes_over_the_quotas_of_an_older_deployment(
+    teams: list[Team], start: Start
+) -> None:
     first = start(cpu=4.0, memory=4.0)
     decide_until(first, teams[0].quota)
     second = start(cpu=4.0)
@@ -375,7 +379,9 @@ def test_later_run_takes_over_the_quotas(teams: list[Team], start: Start) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("grant", [1.0, 3.0], ids=["lowering", "raising"])
-def test_decision_in_progress_does_not_undo_a_takeover(teams, start: Start, monkeypatch, grant) -> None:
+def test_pending_decision_of_an_older_deployment_does_not_undo_a_quota_takeover(
+    teams, start: Start, monkeypatch, grant
+) -> None:
     search = teams[0]
     search.create("resourcequotas", "theirs", {"hard": {"pods": "0"}})
     eventually(lambda: search.quota("theirs"))
@@ -462,7 +468,7 @@ def test_deploy_command_in_the_manifest_sends_only_list_requests_in_shadow_mode(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_learning_agents_defer_a_job_until_its_deadline_at_a_high_price(teams, tmp_path: Path) -> None:
+def test_learning_agents_defer_a_job_until_its_deadline_when_the_price_is_high(teams, tmp_path: Path) -> None:
     config = shifting(tmp_path, [team.name for team in teams])
     with Experiment.start(config) as experiment:
         experiment.train()

@@ -71,7 +71,7 @@ def test_pods_without_resource_requests_trigger_a_warning_and_are_admitted_uncha
 
 @pytest.mark.slow
 @pytest.mark.parametrize("capacities", [{"gpu": 1.0}, {"cpu": 4.0, "gpu": 1.0}], ids=["alone", "with cpu"])
-def test_pod_that_requests_only_a_gpu_is_limited(teams, start: Start, capacities) -> None:
+def test_gpu_quota_applies_to_a_pod_that_requests_only_a_gpu(teams, start: Start, capacities) -> None:
     search = teams[0]
     search.run("replicasets", "web", {GPU: "1"}, replicas=0)
     plant = start(**capacities)
@@ -96,7 +96,7 @@ def test_pod_that_requests_only_a_gpu_is_limited(teams, start: Start, capacities
     ],
     ids=["only memory", "init container", "only a limit", "whole pod", "zero"],
 )
-def test_workloads_that_a_quota_would_refuse_fail_before_the_first_write(
+def test_plant_raises_before_writing_quotas_that_would_refuse_existing_workloads(
     teams, start: Start, spec, is_refused
 ) -> None:
     search, ads = teams
@@ -118,7 +118,7 @@ def test_workloads_that_a_quota_would_refuse_fail_before_the_first_write(
 
 
 @pytest.mark.slow
-def test_incomplete_requests_added_after_startup_cause_a_warning_but_do_not_block_a_restart(
+def test_workload_with_incomplete_requests_added_after_startup_causes_a_warning_but_allows_a_restart(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]
@@ -214,7 +214,9 @@ def test_namespace_whose_quota_cannot_be_recreated_does_not_block_other_namespac
 
 
 @pytest.mark.slow
-def test_requests_added_at_admission_satisfy_the_startup_check(teams, start: Start) -> None:
+def test_resource_requests_injected_by_admission_control_satisfy_the_startup_check(
+    teams, start: Start
+) -> None:
     search = teams[0]
     defaults = {"limits": [{"type": "Container", "defaultRequest": {"memory": "1Mi"}}]}
     search.create("limitranges", "webhook", defaults)  # deleted below, so only the pod shows its effect

@@ -164,7 +164,7 @@ def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_store_rejects_a_folder_that_is_locked_or_was_started_from_another_checkpoint(
+def test_store_rejects_a_folder_that_is_locked_or_holds_state_learned_from_another_checkpoint(
     trained: Path, tmp_path: Path
 ) -> None:
     with open_store(trained, tmp_path), pytest.raises(CheckpointError, match="another process"):
@@ -174,7 +174,7 @@ def test_store_rejects_a_folder_that_is_locked_or_was_started_from_another_check
 
 
 @pytest.mark.slow
-def test_a_full_disk_is_reported_and_keeps_the_last_checkpoint(
+def test_full_disk_is_reported_and_the_last_checkpoint_is_left_intact(
     trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     open_store(trained, tmp_path).close()
@@ -244,7 +244,7 @@ def test_evaluate_warns_about_data_leakage_after_online_learning(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("rule", "granted"), [("fair_share", 10.0), ("cheap_hours", 25.0)])
-def test_price_aware_baselines_run_work_immediately_without_a_price(
+def test_price_aware_baselines_run_work_immediately_if_no_price_is_known(
     trained: Path, rule: str, granted: float
 ) -> None:
     class Unpriced(MeasuredPlant):

@@ -61,7 +61,7 @@ def column(*amounts):
         ),
     ],
 )
-def test_worst_served_agent_is_reported_with_the_cause(decision, agent, share, why):
+def test_worst_served_agent_is_reported_with_the_cause_of_its_shortfall(decision, agent, share, why):
     shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
     shortfalls.add(decision)
     worst = shortfalls.worst()[0]

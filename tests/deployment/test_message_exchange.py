@@ -39,7 +39,7 @@ class TestAgainstEvaluation:
         ],
         ids=["ring", "all", "late", "later", "nearest"],
     )
-    def test_host_requests_are_bit_identical_to_evaluation(
+    def test_agent_hosts_compute_exactly_the_same_requests_as_evaluation(
         self, problem: dict[str, Any], per_actor: int
     ) -> None:
         config = communication_config(**problem)
@@ -59,7 +59,7 @@ class TestAgainstEvaluation:
                 distinct.add(requests.tobytes())
         assert len(distinct) > 12
 
-    def test_actions_depend_on_messages(self) -> None:
+    def test_policy_used_in_these_tests_changes_its_actions_when_messages_are_removed(self) -> None:
         """Without this dependence, the comparison with evaluation would not test messages at all."""
         config = communication_config()
         policy = communication_policy(config)
@@ -153,7 +153,7 @@ def test_host_waits_only_once_for_a_silent_sender_and_reuses_the_last_message() 
     assert values(back[-1][1][0]) == [71.0, 72.0]
 
 
-def test_dead_agents_are_not_awaited() -> None:
+def test_message_exchange_does_not_wait_for_dead_agents() -> None:
     ring = Ring()
     ring.decide()
     seconds, received = ring.decide(silent=[1], gone=frozenset(["agent_1"]))

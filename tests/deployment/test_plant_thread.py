@@ -41,7 +41,7 @@ def test_persistent_failure_raises_after_the_timeout(thread: PlantThread) -> Non
     assert thread.problems
 
 
-def test_hung_call_is_abandoned_on_timeout_or_stop(thread: PlantThread) -> None:
+def test_hung_plant_call_is_abandoned_after_the_timeout_or_a_stop_request(thread: PlantThread) -> None:
     with pytest.raises(
         PlantError, match=r"failing for 0.1 s\. Last error: TimeoutError: the plant did not respond"
     ):

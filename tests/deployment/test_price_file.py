@@ -88,7 +88,7 @@ def test_yesterdays_prices_are_stale(tmp_path: Path) -> None:
     assert "2024-07-02 00:00 in Europe/Berlin" in reading.message
 
 
-def test_a_table_may_price_only_some_resources(tmp_path: Path) -> None:
+def test_resources_missing_from_the_price_table_get_a_price_of_zero(tmp_path: Path) -> None:
     path = write_price_file(tmp_path / "price.csv", "time,resource,price\n07:00,gpu,3\n22:00,gpu,1\n")
     assert PriceFile(path, problem(cpu=1.0, gpu=1.0), BERLIN).read(NOON).tolist() == [0.0, 3.0]
 

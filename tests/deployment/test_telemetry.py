@@ -66,7 +66,7 @@ def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert summary_of(telemetry).latency_p50 == 3.0
 
 
-def test_summary_without_decisions_has_default_values() -> None:
+def test_summary_has_default_values_before_the_first_decision() -> None:
     summary = summary_of(Telemetry(["cpu"], ["a", "b"]))
     assert (summary.decisions, summary.latency_p50, summary.jain) == (0, 0.0, 1.0)
     assert "arrived late" not in format_summary(summary)

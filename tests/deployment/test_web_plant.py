@@ -96,7 +96,7 @@ def test_malformed_state_is_rejected(state: Any, message: str) -> None:
         (200, {"Content_Length": "99"}, r"IncompleteRead\(14 bytes read, 85 more expected\)"),
     ],
 )
-def test_error_statuses_redirects_and_truncated_bodies_raise(
+def test_plant_raises_on_an_error_status_a_redirect_or_a_truncated_body(
     status: int, headers: dict[str, str], message: str
 ) -> None:
     with serving(lambda request: request.reply(IDLE, status, **headers)) as url:
@@ -332,7 +332,7 @@ def test_price_can_be_a_single_number_or_one_number_per_resource(price: Any, sho
 @pytest.mark.parametrize(
     "bad", ["low", True, {}, {"GPU": 1}, {"gpu": None}, [1], pytest.param(10**400, id="huge")]
 )
-def test_malformed_price_raises_at_startup_and_is_counted_later(bad: Any) -> None:
+def test_malformed_price_raises_at_startup_but_only_counts_as_an_incident_afterwards(bad: Any) -> None:
     state = {**IDLE, "price": 0.5}
     with serving(lambda request: request.reply(state)) as url:
         plant = WebPlant(url, problem(gpu=4.0), 0.0)

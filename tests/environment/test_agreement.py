@@ -9,7 +9,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.environment.problems import EVENTFUL, problem
 
 
-def test_perfect_agreement_grants_every_request_in_full() -> None:
+def test_requests_reduced_by_perfect_agreement_are_granted_in_full() -> None:
     groups = [{"name": "cell", "agents": [0, 1], "limits": {"cpu": 4.0}}]
     config = problem(EVENTFUL, constraints={"groups": groups})
     env = VectorEnvironment(config, 3, agreement=PerfectAgreement())

@@ -30,14 +30,14 @@ def granted(strategy: str, requests: list[float], capacity: object, **rest: obje
 
 
 class TestHandComputed:
-    def test_proportional_scales_all_requests_by_the_same_factor(self) -> None:
+    def test_proportional_mechanism_scales_all_requests_by_the_same_factor(self) -> None:
         assert granted("proportional", [1, 2, 5], [4]) == pytest.approx([0.5, 1, 2.5])
         # Group 0 can grant 1 / 4 of its requests and group 1 3 / 4; the tighter one binds agent 1.
         assert granted("proportional", [2, 2, 2], [[1], [3]], membership=CHAIN) == pytest.approx(
             [0.5, 0.5, 1.5]
         )
 
-    def test_equal_does_not_redistribute_unused_shares(self) -> None:
+    def test_equal_mechanism_does_not_redistribute_unused_shares(self) -> None:
         assert granted("equal", [1, 2, 5], [6]) == pytest.approx([1, 2, 2])
         assert granted("equal", [9, 9, 9], [[2], [6]], membership=CHAIN) == pytest.approx([1, 1, 3])
         # An agent without access to a resource gets no share of it.
@@ -70,22 +70,22 @@ class TestHandComputed:
         requests = np.array([[10.0, 40.0], [30.0, 10.0]])  # (N, R)
         np.testing.assert_allclose(allocate(requests, [9, 18], "drf"), [[3, 12], [6, 2]])
 
-    def test_drf_keeps_serving_agents_that_use_no_full_resource(self) -> None:
+    def test_drf_keeps_serving_agents_that_do_not_need_an_exhausted_resource(self) -> None:
         requests = np.array([[4.0, 0.0], [4.0, 4.0], [0.0, 4.0]])  # (N, R)
         # Levels rise to 1 / 2, where resource 0 is full; agent 2 uses only resource 1 and keeps growing.
         np.testing.assert_allclose(allocate(requests, [4, 8], "drf"), [[2, 0], [2, 2], [0, 4]], rtol=1e-12)
 
-    def test_drf_dominant_share_uses_the_scarcest_group(self) -> None:
+    def test_drf_computes_an_agents_dominant_share_from_its_scarcest_group(self) -> None:
         # Agent 1's dominant share is of the small group: both reach 1 / 2 there, agent 2 takes the rest.
         grants = granted("drf", [9, 9, 9], [[2], [10]], membership=CHAIN)
         assert grants == pytest.approx([1, 1, 9])
 
-    def test_priority_serves_the_highest_weight_first(self) -> None:
+    def test_priority_mechanism_serves_the_agent_with_the_highest_weight_first(self) -> None:
         assert granted("priority", [3, 3, 3], [5], weights=[1, 4, 2]) == pytest.approx([0, 3, 2])
         assert granted("priority", [3, 6, 3], [6], weights=[1, 1, 4]) == pytest.approx([1, 2, 3])
         assert granted("priority", [3, 3], [4]) == pytest.approx([2, 2])
 
-    def test_first_come_serves_in_arrival_order(self) -> None:
+    def test_first_come_mechanism_serves_agents_in_arrival_order(self) -> None:
         assert granted("first_come", [3, 3, 3], [5]) == pytest.approx([3, 2, 0])
         assert granted("first_come", [3, 3, 3], [5], order=[2, 1, 0]) == pytest.approx([0, 2, 3])
         assert granted("first_come", [3, 3, 3], [5], order=[1, 1, 0]) == pytest.approx([1, 1, 3])
@@ -127,7 +127,7 @@ class TestHandComputed:
         won = get_mechanism("highest_bid")(*arguments, most=offered, order=np.array([[0.0, 2.0, 1.0]]))
         assert won[0].tolist() == [[0, 0], [0, 0], [4, 8]]
 
-    def test_first_come_respects_every_group_capacity(self) -> None:
+    def test_first_come_mechanism_respects_the_capacity_of_every_group(self) -> None:
         # Agent 1 finds 1 left in group 0, so that agent 2 finds 3 - 1 left in group 1.
         assert granted("first_come", [2, 2, 9], [[3], [3]], membership=CHAIN) == pytest.approx([2, 1, 2])
 
@@ -152,7 +152,7 @@ class TestHandComputed:
 
 class TestShapes:
     @pytest.mark.parametrize("strategy", STRATEGIES)
-    def test_environments_are_independent(self, strategy: str) -> None:
+    def test_batched_allocation_matches_allocating_each_environment_separately(self, strategy: str) -> None:
         rng = np.random.default_rng(5)
         requests = rng.random((3, 6, 2))  # (B, N, R)
         capacity = rng.random((3, 4, 2)) * 2  # (B, K, R)
@@ -256,7 +256,7 @@ class TestEdgeCases:
         assert grants[0, 1] == grants[1, 0] == 0.0
         assert (grants.sum(axis=0) > 5.9).all() or strategy == "drf"
 
-    def test_duplicate_groups_act_as_one(self, strategy: str) -> None:
+    def test_duplicating_a_group_does_not_change_the_total_granted(self, strategy: str) -> None:
         grants = self.allocated(strategy, np.full((2, 1), 4.0), [[3], [3]], membership=np.ones((2, 2)))
         assert grants.sum() == pytest.approx(3.0)
 

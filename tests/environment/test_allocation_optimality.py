@@ -209,7 +209,7 @@ LARGE = [random_membership(700, 30, 3, 0), random_membership(700, 30, 1, 1), np.
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
 @pytest.mark.parametrize("strategy", ["max_min", "weighted_max_min"])
-def test_max_min_limits_every_unsatisfied_agent_by_a_bottleneck_on_large_problems(
+def test_max_min_leaves_an_agent_unsatisfied_only_at_a_bottleneck_on_large_problems(
     strategy: str, membership: np.ndarray
 ) -> None:
     # Bertsekas and Gallager: fair iff each unsatisfied agent has the highest level in some full group.
@@ -226,7 +226,9 @@ def test_max_min_limits_every_unsatisfied_agent_by_a_bottleneck_on_large_problem
 
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
-def test_drf_limits_every_unsatisfied_agent_by_a_bottleneck_on_large_problems(membership: np.ndarray) -> None:
+def test_drf_leaves_an_agent_unsatisfied_only_at_a_bottleneck_on_large_problems(
+    membership: np.ndarray,
+) -> None:
     rng = np.random.default_rng(2)
     requests = rng.lognormal(0, 1, (700, 3)) * (rng.random((700, 3)) < 0.6)  # (N, R)
     capacity = membership @ requests * rng.uniform(0.2, 1.1, (len(membership), 3))  # (K, R)
@@ -305,7 +307,7 @@ def test_first_come_mechanism_serves_agents_in_arrival_order_on_large_problems(
 
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
-def test_large_proportional_fair_meets_the_optimality_conditions(membership: np.ndarray) -> None:
+def test_proportional_fair_meets_the_optimality_conditions_on_large_problems(membership: np.ndarray) -> None:
     rng = np.random.default_rng(4)
     requests = rng.lognormal(0, 1, 700)  # (N,)
     capacity = membership @ requests * rng.uniform(0.2, 1.1, len(membership))  # (K,)

@@ -348,7 +348,7 @@ def test_property_table_is_fully_covered_by_checks_and_counterexamples() -> None
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
-def test_drf_is_work_conserving_for_bundles(problem: Problem) -> None:
+def test_drf_leaves_an_agent_unsatisfied_only_if_a_resource_it_needs_is_exhausted(problem: Problem) -> None:
     grants = problem.grants("drf")
     asked = problem.requests * problem.access  # (N, R)
     room = problem.capacity - problem.membership @ grants  # (K, R)
@@ -364,7 +364,9 @@ def test_drf_is_work_conserving_for_bundles(problem: Problem) -> None:
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
-def test_ranked_mechanisms_are_work_conserving_without_ties(problem: Problem) -> None:
+def test_priority_and_first_come_mechanisms_are_work_conserving_if_there_are_no_ties(
+    problem: Problem,
+) -> None:
     ranks = np.arange(1.0, len(problem.order) + 1)[list(problem.permutation)]  # (N,)
     untied = replace(problem, weights=ranks, order=ranks)
     for strategy in ("priority", "first_come"):

@@ -19,7 +19,7 @@ def build_constraints(**section: Any) -> Constraints:
     return Constraints.from_config(problem(constraints=section))
 
 
-def test_one_pool_is_the_default() -> None:
+def test_all_agents_share_one_pool_by_default() -> None:
     constraints = build_constraints()
     np.testing.assert_array_equal(constraints.membership, np.ones((1, 4)))
     np.testing.assert_array_equal(constraints.capacity, [[40.0, 8.0]])
@@ -37,7 +37,7 @@ def test_racks_split_the_pool_in_proportion_to_their_size() -> None:
     assert constraints.group_names == ("rack_0", "rack_1")
 
 
-def test_explicit_groups_are_added_to_the_pool() -> None:
+def test_explicit_groups_are_created_in_addition_to_the_shared_pool() -> None:
     groups = [
         {"name": "cell", "agents": [0, "agent_1"], "limits": {"cpu": 6.0}},
         {"name": "feeder", "agents": [1], "limits": {"cpu": 50.0, "memory": 1.0}},
@@ -50,7 +50,7 @@ def test_explicit_groups_are_added_to_the_pool() -> None:
     np.testing.assert_allclose(constraints.fair_share, [[3.0, 2.0], [3.0, 1.0], [10.0, 2.0], [10.0, 2.0]])
 
 
-def test_agent_limits_and_access_are_applied() -> None:
+def test_constraints_reflect_the_configured_agent_limits_and_resource_access() -> None:
     constraints = build_constraints(agent_limits={"memory": 1.5}, access={"cpu": [0, "agent_3"]})
     np.testing.assert_array_equal(constraints.agent_limit, [[INF, 1.5]] * 4)
     np.testing.assert_array_equal(constraints.access, [[1, 1], [0, 1], [0, 1], [1, 1]])

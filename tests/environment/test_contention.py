@@ -43,7 +43,9 @@ def resolve_random_requests(
 @pytest.mark.parametrize("membership", MEMBERSHIPS.values(), ids=MEMBERSHIPS)
 @pytest.mark.parametrize("contention", [0.0, 0.3, 5.0])
 @pytest.mark.parametrize("scale", [0.5, 3.0, 100.0])
-def test_fast_path_matches_the_mechanism(membership: Any, contention: float, scale: float) -> None:
+def test_fast_path_gives_the_same_grants_as_the_general_allocation_mechanism(
+    membership: Any, contention: float, scale: float
+) -> None:
     capacity = np.outer(np.arange(1, len(membership) + 1), [1.0, math.inf]) * scale
     fast, _ = resolve_random_requests(capacity, membership, contention=contention)
     general, _ = resolve_random_requests(capacity, membership, now=capacity, contention=contention)
@@ -51,7 +53,7 @@ def test_fast_path_matches_the_mechanism(membership: Any, contention: float, sca
 
 
 @pytest.mark.parametrize("membership", MEMBERSHIPS.values(), ids=MEMBERSHIPS)
-def test_granted_share_matches_the_mechanism(membership: Any) -> None:
+def test_granted_fraction_of_each_group_matches_the_proportional_mechanism(membership: Any) -> None:
     capacity = np.outer(
         np.arange(1, len(membership) + 1), [1.0, 20.0]
     )  # the first overloaded, not the second

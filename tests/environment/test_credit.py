@@ -33,7 +33,7 @@ MARGINAL: dict[str, Any] = {"credit": "marginal", "max_episode_length": 6}
     load=st.floats(0.1, 3.0),
     seed=st.integers(0, 2**20),
 )
-def test_closed_form_matches_the_reference(
+def test_closed_form_credit_matches_the_reference_implementation(
     size: Any, contention: Any, costs: Any, backlog_limit: Any, eventful: bool, load: float, seed: int
 ) -> None:
     config = problem(
@@ -54,7 +54,7 @@ def test_closed_form_matches_the_reference(
 @pytest.mark.slow
 @pytest.mark.parametrize("num_groups", [1, 3])
 @pytest.mark.parametrize("costs", [(0.003, 1.0), (2.0, 0.1)])
-def test_closed_form_matches_the_reference_for_many_agents(
+def test_closed_form_credit_matches_the_reference_implementation_for_many_agents(
     num_groups: int, costs: tuple[float, float]
 ) -> None:
     config = problem(
@@ -166,7 +166,7 @@ def test_chunking_counterfactual_steps_does_not_change_rewards(monkeypatch: pyte
     np.testing.assert_allclose(closed_form_rewards(config, seed=6), at_once, rtol=1e-12, atol=1e-14)
 
 
-def test_agent_without_a_request_is_credited_with_its_own_value() -> None:
+def test_marginal_credit_of_an_agent_that_requests_nothing_equals_its_individual_reward() -> None:
     env = VectorEnvironment(problem(CONSTANT | {"load": 4.0}, **MARGINAL), 3)
     env.reset()
     actions = np.array([[0, 9, 9, 0]] * 3)  # six fair shares are requested, four are available
@@ -268,7 +268,7 @@ def collect_rewards(
     return np.array([env.step_requests(asked).rewards[0] for _ in range(steps)])
 
 
-def test_custom_reward_gets_marginal_credit() -> None:
+def test_marginal_credit_is_computed_from_a_custom_reward_function() -> None:
     # Each agent gets half of its request, and would have got all of it alone.
     np.testing.assert_allclose(collect_rewards("individual", 2), [[3.0, 1.0]])
     np.testing.assert_allclose(collect_rewards("marginal", 2), [[3.0 - (2.0 - 1.0), 1.0 - (6.0 - 3.0)]])

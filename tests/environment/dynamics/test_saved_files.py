@@ -121,7 +121,9 @@ def test_ignored_columns_are_reported(
     assert warning in caplog.text
 
 
-def test_gpu_spec_ignores_case_order_and_duplicates(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_gpu_spec_parsing_ignores_letter_case_and_the_order_and_repetition_of_models(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     specs = ["A10|A10", "l4", "A10 | L4", "L4|l4", "L40", ""]
     pods = write_file(tmp_path, PODS.format("gpu_spec") + "".join(f"1,1,1,1000,{spec}\n" for spec in specs))
     assert Workload.read(write_file(tmp_path, HOSTS, "hosts.csv"), pods).pods[:, MODELS].tolist() == [
@@ -147,7 +149,7 @@ def test_station_names_that_do_not_match_the_config_are_reported(
     assert "line 3: environment.agent_names leaves out 1 of 2 sessions, those at 'West'" in caplog.text
 
 
-def test_forecast_headings_are_case_insensitive_and_malformed_ones_warn(
+def test_forecast_headings_are_case_insensitive_and_malformed_headings_log_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     prices = write_file(

@@ -120,7 +120,7 @@ def test_heuristics_produce_the_expected_schedules(
     assert served[1:4] == [pytest.approx(row) for row in expected]
 
 
-def test_sessions_with_equal_priority_share_equally(tmp_path: Path) -> None:
+def test_charging_sessions_with_equal_priority_get_equal_power(tmp_path: Path) -> None:
     config = problem(tmp_path, [session(name, 0, 2, 2.0, announced=2) for name in "ab"])
     assert served_by(EarliestDeadline(), config)[:2] == [[1.5, 1.5], [0.5, 0.5]]
 
@@ -199,7 +199,9 @@ def test_rolling_plan_accounts_for_the_risk_of_early_departure(tmp_path: Path) -
     assert served_by(RollingPlan(), config)[0] == [0]
 
 
-def test_rolling_plan_serves_overdue_and_unannounced_sessions_immediately(tmp_path: Path) -> None:
+def test_rolling_plan_immediately_charges_sessions_that_are_overdue_or_have_no_announced_departure(
+    tmp_path: Path,
+) -> None:
     rows = [session("a", 0, 5, 2.0, announced=0), session("b", 0, 5, 1.0)]
     assert served_by(RollingPlan(), problem(tmp_path, rows, DIP))[0] == [2, 1]
 

@@ -91,7 +91,7 @@ def test_phase_of_the_daily_demand_cycle_varies_by_environment_and_agent() -> No
     assert apart.std() == pytest.approx(0.3 * math.sqrt(2.0), rel=0.05)
 
 
-def test_base_demands_average_to_the_load_and_differ_between_resources() -> None:
+def test_base_demands_differ_between_resources_and_their_mean_equals_the_load() -> None:
     settings = CONSTANT | {"load": 0.5, "base_concentration": 3.0}
     demand = arrivals(dynamics(1000, 1, **settings))[0]  # (B, N, R)
     np.testing.assert_allclose(demand.mean(axis=1), 0.5)

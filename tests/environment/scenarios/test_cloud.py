@@ -216,7 +216,7 @@ def test_demand_and_host_resources_are_conserved(options: dict[str, Any]) -> Non
 
 
 @pytest.mark.slow
-def test_packing_bound_is_tight() -> None:
+def test_packing_bound_matches_a_manual_calculation_and_fgd_comes_within_ten_percent_of_it() -> None:
     pods = np.array([[1, 1, 1, part, 1] for part in (81, 81, 30, 30, 30)])
     assert max_usable_gpus(2, pods) == pytest.approx(1.71)  # 0.81, and 0.3 three times
     comparison = compare([heuristics_of(problem())["fgd"]()], problem(), 3, seed=0)

@@ -57,7 +57,7 @@ def test_slot_rewards_match_a_manual_calculation() -> None:
     assert overloaded > 10
 
 
-def test_served_plus_lost_equals_demand() -> None:
+def test_served_demand_plus_lost_demand_equals_total_demand() -> None:
     env = VectorEnvironment(problem(), num_envs=4, seed=2, autoreset=False)
     env.reset()
     rng = np.random.default_rng(0)
@@ -166,7 +166,7 @@ def test_inconsistent_settings_and_maps_are_rejected(tmp_path: Path) -> None:
         VectorEnvironment(problem({"sites": str(tmp_path / "plane.csv")}))
 
 
-def test_least_loaded_keeps_users_on_servers_with_room() -> None:
+def test_least_loaded_heuristic_keeps_users_on_their_servers_while_no_server_is_overloaded() -> None:
     env = VectorEnvironment(problem({"load": 0.2, "speed": 0.0}), num_envs=4, seed=5)
     env.reset()
     rule = heuristics_of(env.config)["least_loaded"]()

@@ -61,7 +61,7 @@ def test_steps_match_a_manual_calculation() -> None:
     assert min(lost, collided, empty) > 5
 
 
-def test_every_packet_arrives_waits_or_is_lost() -> None:
+def test_every_packet_is_either_delivered_or_queued_or_lost() -> None:
     env = VectorEnvironment(problem({"load": 2.0}), num_envs=4, seed=2, autoreset=False)
     env.reset()
     for asks in (0.0, 1.0, 0.4, 1.0):  # request both channels at once, as only planners do

@@ -90,7 +90,7 @@ def test_machine_is_reserved_for_the_highest_bidder(tmp_path: Path) -> None:
     assert env.state.world["clock"] == 5.0
 
 
-def test_clock_advances_without_bids(tmp_path: Path) -> None:
+def test_clock_advances_even_if_no_agent_bids(tmp_path: Path) -> None:
     env = shop(tmp_path, TWO_ORDERS)
     assert [bid(env, 0.0, 0.0)["clock"] for _ in range(3)] == [1.0, 2.0, 3.0]
     (episode,) = bid(env, 0.0, 0.0)["result"].episodes
@@ -166,7 +166,7 @@ def optimal_makespan(times: np.ndarray, route: np.ndarray) -> float:
 
 
 @pytest.mark.slow
-def test_bids_can_reach_but_not_beat_the_optimum() -> None:
+def test_schedules_produced_by_bidding_can_reach_but_not_beat_the_optimal_makespan() -> None:
     config = problem(3, 3)
     needed_to_wait = 0
     for seed in (0, 7, 13):

@@ -72,7 +72,7 @@ DEMAND += [23, 22, 16, 17, 21, 16, 22, 19, 15, 22, 15, 25, 25, 23, 17]
 
 
 @pytest.mark.parametrize(("lost_sales", "profit"), [(True, 434.77290102759093), (False, 434.9521502288416)])
-def test_profit_matches_or_gym(lost_sales: bool, profit: float) -> None:
+def test_profit_matches_the_or_gym_library(lost_sales: bool, profit: float) -> None:
     chain = chain_of(problem(lost_sales=lost_sales))
     assert simulate_base_stock(chain, DEMAND, [98, 213, 415])[-1] == pytest.approx(profit, abs=1e-9)
 
@@ -84,7 +84,7 @@ def test_published_base_stock_levels_earn_the_published_profit() -> None:
 
 
 @pytest.mark.slow
-def test_costs_match_stockpyl() -> None:
+def test_costs_match_the_stockpyl_library() -> None:
     # Demand and costs of the first periods in stockpyl 1.0's simulation of example 6.1 with seed 42.
     demand = [5.4967, 4.8617, 5.6477, 6.523, 4.7658, 4.7659, 6.5792, 5.7674]
     costs = [50.453, 43.9044, 39.6727, 38.27, 36.5825, 42.6898, 37.2799, 45.3534]
@@ -96,7 +96,7 @@ def test_costs_match_stockpyl() -> None:
     assert cost.mean() == pytest.approx(47.7, abs=0.4)
 
 
-def test_newsvendor_levels_match_shang_and_song() -> None:
+def test_newsvendor_stock_levels_match_the_shang_and_song_heuristic() -> None:
     env = VectorEnvironment(problem(**TEXTBOOK))
     env.reset()
     newsvendor = heuristics_of(env.config)["newsvendor"]()
@@ -186,7 +186,7 @@ def test_optimal_plan_attains_the_upper_bound_and_beats_every_baseline() -> None
 
 
 @pytest.mark.slow
-def test_optimised_levels_beat_the_published_levels() -> None:
+def test_optimised_base_stock_levels_earn_more_than_the_published_levels() -> None:
     config = problem()
     best, published = (
         evaluate(policy, config, 64, seed=5).episodes["profit"].mean()
