@@ -35,7 +35,7 @@ def test_comparison_includes_the_trained_policy_and_heuristics(run: Path) -> Non
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_trained_agents_deploy_on_ray_within_capacity(run: Path, tmp_path: Path) -> None:
+def test_trained_agents_deployed_on_ray_never_exceed_capacity(run: Path, tmp_path: Path) -> None:
     summary = tmp_path / "deployed.json"
     command = ["deploy", "--quiet", "--checkpoint", str(run), "--steps", "5", "--agents_per_actor", "100"]
     assert main([*command, "--log", str(tmp_path / "log"), "--json", str(summary)]) == 0

@@ -17,7 +17,7 @@ EPISODES = 8
 FROZEN = [1027.4904371572554, 1173.1585153567792]
 
 
-def test_default_problem_has_not_changed() -> None:
+def test_default_problem_gives_the_recorded_efficiency_values() -> None:
     env = VectorEnvironment({"credit": "individual"}, len(FROZEN), autoreset=False)
     env.reset(SEED)
     while not (result := env.step(np.full((len(FROZEN), 10), 3))).episodes:

@@ -100,7 +100,7 @@ def test_actions_may_be_numbers_lists_or_arrays(action_type: str) -> None:
 
 
 @pytest.mark.parametrize(("credit", "adds_up"), [(None, True), ("individual", True), ("marginal", False)])
-def test_rewards_sum_to_the_team_total_unless_credit_is_marginal(credit: str | None, adds_up: bool) -> None:
+def test_rewards_sum_to_the_team_total_except_with_marginal_credit(credit: str | None, adds_up: bool) -> None:
     env = Environment({**SMALL, "credit": credit})
     env.reset(seed=0)
     rewards = env.step(dict.fromkeys(env.agent_ids, 9))[1]
@@ -225,7 +225,7 @@ def test_returned_observations_are_copies() -> None:
     assert np.array_equal(env.step(None)["agent_0"], expected)
 
 
-def test_agents_stay_registered_until_close() -> None:
+def test_registered_agents_are_kept_across_resets_and_removed_on_close() -> None:
     with Environment(SMALL) as env:
         env.agents["agent_0"] = object()
         env.reset()
@@ -283,7 +283,7 @@ def test_unsupported_render_mode_is_rejected() -> None:
         Environment(SMALL).render("ansi")
 
 
-def test_step_requests_matches_the_vector_environment() -> None:
+def test_step_requests_method_gives_the_same_results_as_the_vector_environment() -> None:
     env = Environment(SMALL)
     core = VectorEnvironment(SMALL, num_envs=1, autoreset=False)
     env.reset(5)

@@ -71,7 +71,7 @@ def test_reset_without_a_seed_continues_the_random_stream() -> None:
     np.testing.assert_array_equal(env.reset(), second)
 
 
-def test_environments_see_different_events() -> None:
+def test_environments_in_a_batch_get_different_arrivals() -> None:
     env = VectorEnvironment(problem(), 2)
     env.reset()
     assert not np.array_equal(env.state.draw.arrivals[0], env.state.draw.arrivals[1])
@@ -160,7 +160,7 @@ def test_stepping_needs_a_running_episode() -> None:
         env.step(actions)
 
 
-def test_contention_wastes_overloaded_capacity() -> None:
+def test_high_contention_wastes_the_capacity_of_an_overloaded_resource() -> None:
     everything = np.full((1, 4), 9)
     infos = []
     for contention in (0.0, 100.0):

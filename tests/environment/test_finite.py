@@ -14,7 +14,9 @@ from camac_dra.utils.errors import ConfigurationError
     ("values", "expected"),
     [([], True), ([3e38, -3e38], True), ([0.0, np.nan], False), ([np.inf, -np.inf], False), ([1e39], False)],
 )
-def test_values_beyond_the_float32_range_are_not_finite(values: list[float], expected: bool) -> None:
+def test_finiteness_check_fails_for_values_beyond_the_float32_range(
+    values: list[float], expected: bool
+) -> None:
     assert all_finite(np.array(values)) is expected
     with np.errstate(over="ignore"):
         single = np.array(values, np.float32)

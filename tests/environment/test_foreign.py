@@ -260,7 +260,7 @@ def test_wrapped_builtin_environment_matches_the_vector_environment() -> None:
     assert result.truncated.all()
 
 
-def test_graph_observations_are_distinguished_from_grids() -> None:
+def test_graph_observations_are_distinguished_from_image_observations() -> None:
     rows = {"num_agents": 3, "observation_type": "graph"}
     assert ForeignVectorEnvironment(lambda: parallel_env(rows)).shows_rows
     assert not ForeignVectorEnvironment(small_pursuit).shows_rows

@@ -130,7 +130,7 @@ def test_observations_must_fit_their_space(space: spaces.Space, seen: Any, messa
         run_episode({2: {"observations": {"a": space.sample(), "b": seen}}}, space)
 
 
-def test_observations_are_laid_out_as_gymnasium_flattens_them() -> None:
+def test_observations_are_flattened_in_the_same_layout_as_in_gymnasium() -> None:
     parts = [NESTED, spaces.MultiDiscrete([[2, 3]], start=[[1, -1]]), spaces.MultiBinary((2, 2))]
     space = spaces.Tuple(
         [*parts, spaces.Text(3, charset="zxy"), spaces.OneOf([LINE, spaces.Box(0, 1, (1,))])], seed=0
@@ -224,7 +224,7 @@ B_LEAVES = {"terminations": {"b": True}, "agents": ["a"]}
         ),
     ],
 )
-def test_unambiguous_api_violations_warn_once(
+def test_recoverable_api_violations_produce_a_single_warning(
     script: dict[int, Any], total: float, message: str, warnings: Callable[[], list[str]]
 ) -> None:
     for _ in range(2):
@@ -247,7 +247,7 @@ def test_unambiguous_api_violations_warn_once(
         ({1: {"terminations": {"__all__": False}, "truncations": {}, "agents": ("b", "a")}}, 6.0),
     ],
 )
-def test_harmless_deviations_do_not_warn(
+def test_harmless_deviations_from_the_api_produce_no_warning(
     script: dict[int, Any], total: float, warnings: Callable[[], list[str]]
 ) -> None:
     assert run_episode(script)[-1].episodes[0]["reward"] == total
@@ -262,7 +262,7 @@ def test_harmless_deviations_do_not_warn(
         ({"terminations": {"__all__": True}, "truncations": {"b": True}}, [True, False]),
     ],
 )
-def test_episode_ends_when_the_rllib_key_for_all_agents_is_set(
+def test_episode_ends_when_the_rllib_style_all_agents_flag_is_true(
     changes: dict[str, Any], terminated: list[bool]
 ) -> None:
     (result,) = run_episode({1: changes})
@@ -270,7 +270,7 @@ def test_episode_ends_when_the_rllib_key_for_all_agents_is_set(
     assert result.truncated[0] == (not all(terminated))
 
 
-def test_deep_copy_gives_the_same_steps_as_the_original() -> None:
+def test_deep_copy_of_an_environment_returns_the_same_observations_as_the_original() -> None:
     env = ForeignVectorEnvironment(lambda: Scripted({}))
     env.reset()
     twin = copy.deepcopy(env)

@@ -24,7 +24,7 @@ def rows(common: CommonSpaces, *seen: Any) -> np.ndarray:
     return array
 
 
-def test_identical_boxes_keep_their_shape_and_values() -> None:
+def test_observations_keep_their_shape_and_values_if_all_agents_have_the_same_box_space() -> None:
     image = spaces.Box(0, 255, (2, 3), np.uint8)
     common = CommonSpaces(NAMES, [image, image], [spaces.Discrete(2)] * 2)
     assert common.observation == spaces.Box(0.0, 255.0, (2, 3), np.float32)

@@ -52,7 +52,7 @@ def test_sums_and_minima_match_the_membership_matrix(membership: np.ndarray) -> 
     np.testing.assert_array_equal(groups.members, membership)
 
 
-def test_single_and_disjoint_groups_are_detected() -> None:
+def test_group_flags_report_whether_there_is_one_group_no_overlap_and_full_coverage() -> None:
     flags = {name: (g.single, g.disjoint, g.covered) for name, g in built().items()}
     assert flags["one"] == (True, True, True)
     assert flags["one, not all in it"] == (False, True, False)
@@ -66,7 +66,7 @@ def built() -> dict[str, Groups]:
     return {name: Groups.from_membership(matrix) for name, matrix in MEMBERSHIPS.items()}
 
 
-def test_fair_share_is_the_smallest_capacity_per_member() -> None:
+def test_fair_share_is_the_smallest_per_member_capacity_among_an_agents_groups() -> None:
     groups = Groups.from_membership(TREE)
     capacity = np.array([[[4.0], [10.0], [15.0], [1.0]]])  # (B, K, R)
     share = groups.equal_share(capacity)  # (B, N, R)

@@ -131,7 +131,7 @@ def test_agents_observe_the_clearing_price_of_their_bids() -> None:
     np.testing.assert_allclose(env.observations[:, :, indices], paid, rtol=1e-6)
 
 
-def test_bids_that_rise_with_the_price_are_clipped() -> None:
+def test_bid_quantities_are_clipped_so_that_they_never_rise_with_the_price() -> None:
     shares = np.linspace(0.1, 1.0, len(PRICES))[None, None, :, None]  # rising
     demand = demand_curves(shares, np.array([[[4.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand, 0.4)

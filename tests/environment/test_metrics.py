@@ -31,14 +31,14 @@ def test_jain_index_matches_known_values(ratios: list[float], expected: float) -
     assert jain_index(np.array([ratios]), ALL_COUNTED) == pytest.approx([expected])
 
 
-def test_jain_index_ignores_uncounted_agents() -> None:
+def test_jain_index_ignores_masked_agents() -> None:
     ratios = np.array([[1.0, 0.5, 0.0, 1.0], [1.0, 1.0, 1.0, 1.0]])  # (B, N)
     counted = np.array([[True, True, False, False], [False, False, False, False]])
     np.testing.assert_allclose(jain_index(ratios, counted), [1.5**2 / (2 * 1.25), 1.0])
 
 
 @pytest.mark.parametrize("num_agents", [1, 4])
-def test_get_state_at_every_step_does_not_change_metrics(num_agents: int) -> None:
+def test_calling_get_state_at_every_step_does_not_change_metrics(num_agents: int) -> None:
     config = problem(
         EVENTFUL, num_agents=num_agents, num_resources=1, resource_limits={"cpu": 40.0}, max_episode_length=60
     )
@@ -165,7 +165,7 @@ def test_metrics_ignore_groups_with_unlimited_capacity() -> None:
     assert metrics["utilisation"] == pytest.approx((24 / 40 + 4 / 8 + 4 / 4) / 3)
 
 
-def test_metrics_are_sums_over_steps() -> None:
+def test_episode_metrics_match_sums_of_the_per_step_values() -> None:
     env = VectorEnvironment(problem(EVENTFUL, constraints={"num_groups": 2}), 2)
     env.reset()
     share = env.constraints.fair_share
@@ -193,7 +193,7 @@ def test_metrics_are_sums_over_steps() -> None:
         assert metrics["lost_share"] == pytest.approx(expected["lost"] / expected["demanded"])
 
 
-def test_occasional_get_state_does_not_change_metrics() -> None:
+def test_calling_get_state_occasionally_does_not_change_metrics() -> None:
     def metrics(save_state: bool) -> list[dict[str, float]]:
         env = VectorEnvironment(problem(EVENTFUL, max_episode_length=40), 20)
         env.reset()

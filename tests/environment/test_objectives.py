@@ -36,7 +36,7 @@ def rollout(config: EnvironmentConfig, seed: int = 0, num_envs: int = 3, **kwarg
     return [env.step(random_actions(config, num_envs, rng)) for _ in range(config.max_episode_length)]
 
 
-def test_objectives_have_a_documented_order() -> None:
+def test_objectives_are_in_the_order_service_cost_fairness() -> None:
     assert OBJECTIVES == ("service", "cost", "fairness")
 
 
@@ -158,7 +158,7 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **kwargs
 @pytest.mark.slow
 @pytest.mark.parametrize("backlog_limit", [None, 0.4])
 @pytest.mark.parametrize("num_groups", [1, 3])
-def test_closed_form_credit_matches_the_definition_per_objective(
+def test_closed_form_marginal_credit_matches_its_definition_for_each_objective(
     num_groups: int, backlog_limit: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("camac_dra.environment.rewards.credit.repeated", None)
@@ -184,13 +184,15 @@ def test_closed_form_credit_matches_the_definition_per_objective(
     ],
     ids=["max_min", "lottery", "leontief", "agreement"],
 )
-def test_counterfactual_credit_matches_the_definition_per_objective(kwargs: dict[str, Any]) -> None:
+def test_counterfactual_marginal_credit_matches_its_definition_for_each_objective(
+    kwargs: dict[str, Any],
+) -> None:
     agreed = {"agreement": kwargs["agreement"]} if "agreement" in kwargs else {}
     section = {} if agreed else kwargs
     assert_marginal_by_definition(problem(EVENTFUL, credit="marginal", **section, **WEIGHTED), 5, **agreed)
 
 
-def test_team_credit_averages_each_objective() -> None:
+def test_team_credit_averages_each_objective_over_the_active_agents() -> None:
     for result in rollout(problem(EVENTFUL, credit="team", **WEIGHTED)):
         earned = result.info["objectives"]
         active = result.active
@@ -267,7 +269,7 @@ def test_preferences_are_drawn_per_episode_from_the_seed() -> None:
 
 
 @pytest.mark.parametrize(("concentration", "low", "high"), [(1.0, 0.3, 0.45), (50.0, 0.0, 0.01)])
-def test_concentration_controls_the_spread_of_preferences(
+def test_concentration_parameter_controls_the_spread_of_sampled_preferences(
     concentration: float, low: float, high: float
 ) -> None:
     env = VectorEnvironment(problem(objective_concentration=concentration, **SAMPLED), 2000)
@@ -331,7 +333,7 @@ def test_invalid_preferences_are_rejected(weights: Any, message: str) -> None:
         env.set_preference(weights)
 
 
-def test_set_preference_requires_sampled_weights() -> None:
+def test_set_preference_raises_unless_objective_weights_are_sampled() -> None:
     env = VectorEnvironment(problem(**WEIGHTED), 1)
     with pytest.raises(ConfigurationError, match=r"requires environment.objective_weights 'sampled'"):
         env.set_preference({"service": 1.0})

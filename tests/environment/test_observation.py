@@ -311,7 +311,7 @@ def test_new_episode_starts_without_old_messages(observation_type: str) -> None:
     assert (result.final_observations[..., others] if observation_type == "partial" else first + 1).any()
 
 
-def test_fixed_weights_are_shown_relative_to_their_mean() -> None:
+def test_fixed_agent_weights_are_observed_relative_to_their_mean() -> None:
     env = VectorEnvironment(problem(weights=[1.0, 1.0, 2.0, 4.0]), NUM_ENVS)
     np.testing.assert_allclose(env.reset()[0, :, 11 * 2 + 3], [0.5, 0.5, 1.0, 2.0])
 

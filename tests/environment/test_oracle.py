@@ -62,7 +62,7 @@ Solved = tuple[EnvironmentConfig, Episodes, OracleSolution, float]
 
 
 @pytest.mark.slow
-def test_oracle_grants_earn_the_reported_value(solved: Solved) -> None:
+def test_replaying_the_oracle_grants_gives_the_value_that_the_oracle_reports(solved: Solved) -> None:
     config, _, solution, _ = solved
     np.testing.assert_allclose(
         efficiency_of_grants(config, solution.grants), solution.attained, rtol=1e-6, atol=1e-6
@@ -198,7 +198,7 @@ def best_by_enumeration(
 @pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
-def test_small_problems_agree_with_enumeration(data: st.DataObject) -> None:
+def test_oracle_matches_brute_force_enumeration_on_small_problems(data: st.DataObject) -> None:
     steps = 3
     agents = 2
     own_pools = data.draw(st.booleans())
@@ -234,7 +234,7 @@ def test_small_problems_agree_with_enumeration(data: st.DataObject) -> None:
     assert solution.efficiency[0] <= best + slack + 1e-6
 
 
-def test_bound_lies_between_the_attained_value_and_the_textbook_lp() -> None:
+def test_oracle_bound_lies_between_the_attained_value_and_the_textbook_lp_optimum() -> None:
     """The textbook LP has variables for grants, queues and losses, and may drop demand at any time."""
     config = problem({"load": 1.1}, num_resources=1, resource_limits={"cpu": 40.0}, max_episode_length=30)
     episodes = record_episodes(config, 1, SEED)
@@ -283,13 +283,13 @@ def test_recorded_episodes_match_the_environment() -> None:
 # Errors -------------------------------------------------------------------------------------------
 
 
-def test_bundles_with_a_backlog_limit_are_rejected() -> None:
+def test_oracle_rejects_resource_bundles_combined_with_a_backlog_limit() -> None:
     config = problem(coupling="leontief")
     with pytest.raises(OracleError, match=r"environment\.backlog_limit: must be null .* got 8"):
         solve_oracle(record_episodes(config, 1, SEED))
 
 
-def test_bundles_with_varying_proportions_are_rejected() -> None:
+def test_oracle_rejects_resource_bundles_with_varying_proportions() -> None:
     config = problem(coupling="leontief", backlog_limit=None)
     episodes = record_episodes(config, 1, SEED)
     episodes.draws[4].arrivals[0, 2, 1] *= 2.0

@@ -136,7 +136,7 @@ def test_recorded_capacity_applies_to_racks_but_not_to_other_groups(tmp_path: Pa
     assert drawn.tolist() == [[4.0, 8.0], [1.0, np.inf]]
 
 
-def test_without_a_capacity_trace_capacities_are_nominal(demand: str) -> None:
+def test_nominal_capacities_apply_if_there_is_no_capacity_trace(demand: str) -> None:
     env = make_reset_env(problem(demand))
     assert env.state.offer.capacity is None
 
@@ -160,7 +160,7 @@ def test_sequential_windows_do_not_overlap(demand: str) -> None:
     assert env.dynamics.starts.tolist() == [0, 2, 0]
 
 
-def test_random_starts_leave_room_for_a_whole_episode(demand: str) -> None:
+def test_random_start_positions_leave_room_for_a_whole_episode(demand: str) -> None:
     config = problem(demand, 3, {"order": "random"})
     env = make_reset_env(config, num_envs=200)
     assert set(env.dynamics.starts) == {0, 1, 2}
@@ -204,14 +204,14 @@ def time_of_day(env: VectorEnvironment) -> list[list[float]]:
     return env.observations[:, 0, first : first + 2].round(6).tolist()
 
 
-def test_dated_traces_expose_the_local_time_of_day(tmp_path: Path) -> None:
+def test_agents_observe_the_local_time_of_day_if_the_trace_has_dates(tmp_path: Path) -> None:
     env = make_reset_env(problem(write(tmp_path / "d.csv", DATES, SHORT)))
     assert time_of_day(env) == [[0.0, 1.0]]  # midnight
     env.step_requests(env.state.offer.most)
     assert time_of_day(env) == [[1.0, 0.0]]  # six in the morning
 
 
-def test_numeric_timestamps_have_a_daily_cycle_only_with_day_length(demand: str) -> None:
+def test_numeric_timestamps_give_a_time_of_day_only_if_day_length_is_set(demand: str) -> None:
     assert time_of_day(make_reset_env(problem(demand))) == [[0, 0]]
     env = make_reset_env(problem(demand, 1, {"day_length": 4}), num_envs=4)
     assert time_of_day(env) == [[0, 1], [1, 0], [0, -1], [-1, 0]]
@@ -329,7 +329,7 @@ def test_price_trace_may_extend_beyond_the_demand_trace(tmp_path: Path, demand: 
 # State
 
 
-def test_state_restores_the_current_windows(demand: str) -> None:
+def test_restoring_a_state_restores_the_trace_windows_being_replayed(demand: str) -> None:
     config = problem(demand, 3, {"order": "random"})
     env = make_reset_env(config, 4, seed=1)
     other = make_reset_env(config, 4, seed=2)
@@ -357,6 +357,6 @@ def test_replay_defaults_to_zero_prices_and_equal_weights(demand: str) -> None:
     assert 0.0 < greedy.share_of_oracle <= 1.0
 
 
-def test_batched_environments_replay_the_same_windows(demand: str) -> None:
+def test_duplicated_batches_replay_the_same_trace_windows_as_a_single_batch(demand: str) -> None:
     config = problem(demand, replay={"order": "random", "day_length": 4})
     assert_batches_match(EnvironmentConfig.model_validate(config))

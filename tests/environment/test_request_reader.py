@@ -53,7 +53,7 @@ def test_requests_are_clipped_to_the_agent_limit() -> None:
     np.testing.assert_allclose(env.state.offer.most, np.broadcast_to([12.0, 20.0], CELLS))
 
 
-def test_actions_scale_the_maximum_request_if_max_multiple_is_unset() -> None:
+def test_actions_are_fractions_of_the_maximum_request_if_max_multiple_is_unset() -> None:
     limits = {"agent_limits": {"cpu": 12.0}}
     env = started(CONSTANT | {"load": 10.0}, constraints=limits, action_size=5, max_multiple=None)
     requests = env.requests_from_actions(np.full((2, 4), 1))
@@ -73,7 +73,7 @@ def test_fair_shares_count_only_present_agents() -> None:
         assert not requests[env_index, ~here].any()
 
 
-def test_requests_in_units_are_clipped_to_the_maximum() -> None:
+def test_requests_given_in_resource_units_are_clipped_to_the_maximum_request() -> None:
     env = started(CONSTANT | {"load": 1.0}, constraints={"agent_limits": {"cpu": 7.0}})
     wanted = np.array([[[3.0, 1.0], [8.0, 1.0], [np.inf, 5.0], [0.0, 0.0]]] * 2)
     requests = env.step_requests(wanted).info["requests"]
@@ -145,7 +145,7 @@ def test_actions_of_absent_agents_are_ignored(action_type: str, wrong: float) ->
 
 @pytest.mark.parametrize("action_type", ["discrete", "multi_discrete", "continuous"])
 @pytest.mark.parametrize("limits", [{}, {"max_multiple": None}, {"max_multiple": None, "limited": True}])
-def test_subset_of_agents_gets_the_same_requests_as_the_full_batch(
+def test_requests_computed_for_a_subset_of_agents_match_those_computed_for_all_agents(
     action_type: str, limits: dict[str, Any]
 ) -> None:
     limits = dict(limits)

@@ -83,7 +83,7 @@ def test_custom_reward_errors_name_the_setting(reward_fn: Any, message: str) -> 
 
 
 @pytest.mark.parametrize("path", ["nowhere", "nowhere.at_all", f"{__name__}.missing", "", "math."])
-def test_reward_path_must_be_importable(path: str) -> None:
+def test_reward_function_path_must_be_importable(path: str) -> None:
     with pytest.raises(
         ConfigurationError, match=r"environment\.reward_fn: cannot import .* Pass the dotted path"
     ):
@@ -101,7 +101,7 @@ def test_import_error_names_the_setting(tmp_path: Path, monkeypatch: pytest.Monk
         load_reward_fn("broken_rewards.reward")
 
 
-def test_reward_path_must_be_callable() -> None:
+def test_reward_function_path_must_refer_to_a_callable() -> None:
     with pytest.raises(ConfigurationError, match=r"NOT_CALLABLE' must be callable, got int"):
         load_reward_fn(f"{__name__}.NOT_CALLABLE")
 

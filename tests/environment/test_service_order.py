@@ -78,7 +78,9 @@ def test_session_without_a_departure_time_is_treated_as_about_to_leave(tmp_path:
     assert granted(problem(tmp_path, rows, "deadline")) == pytest.approx([0.0, 1.0, 0.0, 1.0])
 
 
-def test_announced_stays_are_scaled_by_the_actual_stays_of_past_sessions(tmp_path: Path) -> None:
+def test_announced_stay_durations_are_corrected_using_the_actual_durations_of_past_sessions(
+    tmp_path: Path,
+) -> None:
     # On 11 days three sessions announced to stay for 4 hours, and left after 2. Then a came at 0:00 and
     # announced 6:00, and b came at 2:00 and announced 5:00.
     rows = [

@@ -99,7 +99,7 @@ def choice_problem(folder: Path) -> dict[str, Any]:
     return problem(folder, sessions={"plan": plan}, action_size=2)
 
 
-def test_action_selects_the_stay_probability_that_the_charging_plan_assumes(tmp_path: Path) -> None:
+def test_action_selects_the_probability_of_staying_that_the_charging_plan_assumes(tmp_path: Path) -> None:
     env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)
     asked = [env.requests_from_actions(np.full((1, 2), level))[0, :, 0].tolist() for level in (0, 1)]
@@ -135,12 +135,12 @@ def test_plan_choices_give_the_same_requests_for_a_subset_of_agents_as_for_the_f
 
 
 @pytest.mark.parametrize("changes", [{"action_size": 3}, {"action_type": "continuous"}])
-def test_number_of_choices_must_equal_action_size(tmp_path: Path, changes: dict[str, Any]) -> None:
+def test_number_of_plan_choices_must_equal_action_size(tmp_path: Path, changes: dict[str, Any]) -> None:
     with pytest.raises(ConfigurationError, match=r"plan\.choices: needs action_type .* and action_size"):
         validated({"environment": choice_problem(tmp_path) | changes})
 
 
-def test_plant_state_includes_the_action_menu(tmp_path: Path) -> None:
+def test_simulated_plant_state_lists_the_request_for_each_action(tmp_path: Path) -> None:
     plant = SimulatedPlant(choice_problem(tmp_path), 0)
     state = plant.observe()
     menu = state.of(np.array([1])).menu

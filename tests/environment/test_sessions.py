@@ -178,7 +178,7 @@ def test_session_features_are_the_last_columns_of_the_observation(sessions: str)
     assert observed[:, own : own + 7] == pytest.approx(features.astype(np.float32))
 
 
-def test_amounts_are_read_in_unit_hours(sessions: str) -> None:
+def test_amounts_are_converted_from_unit_hours_to_units_times_slots(sessions: str) -> None:
     table = dynamics_of(problem(sessions, slot_minutes=30.0, max_episode_length=16)).table
     assert table.amount[:, 0].tolist() == [6.0, 2.0, 16.0, 4.0]  # in kW times half-hour slots
     assert table.first.tolist() == [3, 12, 4, 0]
@@ -220,7 +220,7 @@ def test_sequential_order_assigns_days_to_environments_round_robin(week: str) ->
     assert episode_days(config, 3, 3) == [[0, 1, 2], [3, 4, 5], [6, 0, 1]]
 
 
-def test_seeding_restarts_from_the_first_day(week: str) -> None:
+def test_reset_with_a_seed_restarts_from_the_first_day(week: str) -> None:
     env = VectorEnvironment(problem(week, max_episode_length=24), num_envs=3)
     env.reset(5)
     env.reset()
@@ -276,7 +276,7 @@ def test_agent_names_select_the_stations(week: str) -> None:
 # Overlaps, stays too short, long episodes
 
 
-def test_overlapping_session_waits_for_the_station(tmp_path: Path) -> None:
+def test_overlapping_session_waits_until_the_station_is_free(tmp_path: Path) -> None:
     rows = [f"a,{DAY}0{a}:00Z,{DAY}0{d}:00Z,1" for a, d in ((0, 4), (1, 3), (2, 6), (5, 7))] + [
         f"b,{DAY}01:00Z,{DAY}02:00Z,1"
     ]
@@ -459,7 +459,7 @@ def test_evaluation_does_not_shuffle_prices(sessions: str) -> None:
         assert not config.held_out().dynamics.sessions.shuffle_prices
 
 
-def test_prices_and_features_do_not_depend_on_later_rows(
+def test_prices_and_features_do_not_depend_on_future_rows_of_the_price_table(
     tmp_path: Path, sessions: str, half_hours: list[str]
 ) -> None:
     known = 2 + 2 * 3 + 1  # rows up to 3:00
@@ -521,7 +521,7 @@ def test_malformed_sessions_are_rejected(tmp_path: Path, row: str, message: str)
         dynamics_of(problem(write(tmp_path / "s.csv", [good, row, good])))
 
 
-def test_error_line_numbers_count_blank_lines(tmp_path: Path) -> None:
+def test_line_numbers_in_error_messages_include_blank_lines(tmp_path: Path) -> None:
     good = "a,2019-07-01T00:00Z,2019-07-01T01:00Z,1,"
     with pytest.raises(TraceError, match=r"line 5: amount"):
         dynamics_of(problem(write(tmp_path / "s.csv", [good, "", "", good.replace(",1,", ",x,")])))
@@ -597,7 +597,7 @@ def test_contradictory_settings_are_rejected(sessions: str, settings: dict[str, 
 # State
 
 
-def test_set_state_restores_the_current_days(week: str, tmp_path: Path) -> None:
+def test_set_state_restores_the_day_that_each_environment_is_replaying(week: str, tmp_path: Path) -> None:
     start = np.datetime64("2019-06-30T06:00")
     rows = [f"{start + np.timedelta64(hour, 'h')}Z,{hour % 7}" for hour in range(24 * 10)]
     prices = write(tmp_path / "hours.csv", rows, "time,price")

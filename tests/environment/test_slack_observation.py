@@ -30,7 +30,7 @@ def observation_after(folder: Path, steps: int, prices: Any = (2.0,), **settings
     return env.observations[0, 0]
 
 
-def test_queue_is_observed_in_bins_of_slack(tmp_path: Path) -> None:
+def test_observation_shows_queued_work_binned_by_slack(tmp_path: Path) -> None:
     assert observation_after(tmp_path, 2)[NUM_COLUMNS:] == pytest.approx(np.array([0, 1, 2, 3]) / 6)
     assert observation_after(tmp_path, 4)[NUM_COLUMNS:] == pytest.approx(np.array([2, 3, 4, 5]) / 14)
 
@@ -58,7 +58,7 @@ def test_prices_and_costs_are_scaled_by_the_mean_agent_weight(tmp_path: Path) ->
     )
 
 
-def test_price_outlier_barely_moves_the_averages(tmp_path: Path) -> None:
+def test_price_outlier_has_a_limited_effect_on_the_observed_average_price(tmp_path: Path) -> None:
     seen = observation_after(tmp_path, 24, [2.0] * 24 + [2e6])
     assert seen[SlackFeature.DAILY_TARIFF] == pytest.approx(1.0 + 9.0 / 24)
 

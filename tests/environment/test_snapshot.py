@@ -63,11 +63,15 @@ EVENTS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("events", EVENTS.values(), ids=EVENTS)
 @pytest.mark.parametrize("num_envs", [1, 2])
-def test_dynamics_resume_exactly(events: dict[str, Any], num_envs: int) -> None:
+def test_restored_environment_continues_identically_for_each_kind_of_event(
+    events: dict[str, Any], num_envs: int
+) -> None:
     assert_resumes_exactly(problem(events), num_envs)
 
 
-def test_dynamics_resume_exactly_across_sampling_chunk_boundaries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restored_environment_continues_identically_across_sampling_chunk_boundaries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(synthetic, "_CHUNK_CELLS", NUM_ENVS * 4 * 3)
     assert_resumes_exactly(problem(EVENTFUL))
 
@@ -80,7 +84,9 @@ NETWORKS = [(0.0, 0.0), (2.0, 0.0), (0.0, 0.4), (2.0, 0.4)]  # delay and loss
     ("observation_type", "network"),
     [("full", NETWORKS[0]), *itertools.product(["partial", "graph"], NETWORKS)],
 )
-def test_observations_resume_exactly(observation_type: str, network: tuple[float, float]) -> None:
+def test_restored_environment_continues_identically_for_each_observation_type(
+    observation_type: str, network: tuple[float, float]
+) -> None:
     delay, loss = network
     assert_resumes_exactly(
         problem(
@@ -96,7 +102,9 @@ def test_observations_resume_exactly(observation_type: str, network: tuple[float
 @pytest.mark.slow
 @pytest.mark.parametrize("observation_type", ["partial", "graph"])
 @pytest.mark.parametrize("network", NETWORKS)
-def test_changed_topology_resumes_exactly(observation_type: str, network: tuple[float, float]) -> None:
+def test_restored_environment_continues_identically_after_a_topology_change(
+    observation_type: str, network: tuple[float, float]
+) -> None:
     delay, loss = network
     config = problem(
         EVENTFUL,
@@ -128,20 +136,20 @@ def test_changed_topology_resumes_exactly(observation_type: str, network: tuple[
 
 
 @pytest.mark.parametrize("size", [("fully_connected", 70), ("grid", 70)])
-def test_neighbour_sums_of_large_graphs_resume_exactly(size: tuple[str, int]) -> None:
+def test_restored_environment_continues_identically_on_large_graphs(size: tuple[str, int]) -> None:
     assert_resumes_exactly(problem(EVENTFUL, topology=size[0], num_agents=size[1]))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mechanism", STRATEGIES)
-def test_mechanisms_resume_exactly(mechanism: str) -> None:
+def test_restored_environment_continues_identically_for_each_mechanism(mechanism: str) -> None:
     assert_resumes_exactly(problem(EVENTFUL, mechanism=mechanism, action_type="continuous"))
 
 
 @pytest.mark.parametrize(
     "reward", [{"credit": "marginal"}, {"credit": "team"}, {"reward_function": "hybrid"}], ids=str
 )
-def test_rewards_resume_exactly(reward: dict[str, Any]) -> None:
+def test_restored_environment_continues_identically_for_each_reward_setting(reward: dict[str, Any]) -> None:
     assert_resumes_exactly(problem(EVENTFUL, **reward))
 
 

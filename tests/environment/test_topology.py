@@ -125,7 +125,7 @@ def test_configured_edges_are_added() -> None:
 
 
 @pytest.mark.parametrize("kind", ["ring", "fully_connected"])
-def test_changes_are_recorded_and_can_be_undone(kind: str) -> None:
+def test_topology_changes_are_recorded_and_can_be_undone(kind: str) -> None:
     topology, before = (Topology.generate(kind, names(6)) for _ in range(2))
     assert topology.changes.shape == (0, 3)
     topology.add_edge("agent_3", "agent_0", 2.0)

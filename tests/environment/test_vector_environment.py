@@ -29,7 +29,7 @@ ANY_REWARD = [
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), reward=st.sampled_from(ANY_REWARD), seed=st.integers(0, 2**20))
-def test_whole_episodes_match_the_reference(section: Any, reward: Any, seed: int) -> None:
+def test_whole_episodes_match_the_reference_implementation(section: Any, reward: Any, seed: int) -> None:
     deterministic = is_deterministic(section["mechanism"])
     if not deterministic and reward["credit"] == "marginal":
         reward = {"reward_function": "efficiency", "credit": "team"}
@@ -40,7 +40,9 @@ def test_whole_episodes_match_the_reference(section: Any, reward: Any, seed: int
 @pytest.mark.slow
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_episodes_with_an_agreement_match_the_reference(section: Any, seed: int) -> None:
+def test_episodes_in_which_agents_agree_on_requests_match_the_reference_implementation(
+    section: Any, seed: int
+) -> None:
     mechanism = section["mechanism"] if is_deterministic(section["mechanism"]) else "proportional"
     config = EnvironmentConfig.model_validate(section | {"mechanism": mechanism, "credit": "marginal"})
     assert_matches_reference(config, 2, seed, agree=True)
@@ -272,7 +274,7 @@ def test_past_steps_can_be_recomputed_in_stacked_batches() -> None:
         np.testing.assert_array_equal(outcome.lost, np.tile(info["lost"], (3, 1, 1)))
 
 
-def test_whole_units_and_agent_names_are_applied_and_validated() -> None:
+def test_settings_for_whole_units_and_agent_names_are_applied_and_validated() -> None:
     env = VectorEnvironment(
         {
             "agent_names": ["search", "ads", "maps"],
@@ -303,5 +305,5 @@ def test_whole_units_and_agent_names_are_applied_and_validated() -> None:
             VectorEnvironment(wrong)
 
 
-def test_batches_can_share_identical_episodes() -> None:
+def test_duplicated_batches_run_the_same_episodes_as_a_single_batch() -> None:
     assert_batches_match(problem(EVENTFUL))

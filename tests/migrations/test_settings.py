@@ -26,7 +26,7 @@ def nested(path: str, value: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", RETIRED)
-def test_old_defaults_and_null_are_dropped_silently(path: str) -> None:
+def test_retired_settings_are_dropped_silently_if_null_or_at_their_old_default(path: str) -> None:
     for value in (RETIRED[path][0], None):
         found, retired = migrate(nested(path, value))
         assert (retired.refused, retired.ignored) == ({}, {})
@@ -51,7 +51,7 @@ def test_non_default_value_of_a_retired_setting_is_rejected_with_advice(path: st
             build_config(source, overrides)
 
 
-def test_rejected_settings_are_listed_with_other_errors(tmp_path: Path) -> None:
+def test_rejected_retired_settings_are_reported_together_with_other_errors(tmp_path: Path) -> None:
     file = tmp_path / "old.yaml"
     file.write_text("training:\n  value_clip: 0.2\n  learner_threads: many\n  seed: -1\n")
     with pytest.raises(ConfigurationError, match=r"\(3 problems\)") as caught:
@@ -102,7 +102,7 @@ def test_stations_setting_is_converted_to_agent_names() -> None:
     assert len(Environment(config).reset(seed=0)) <= config.environment.num_agents == 2
 
 
-def test_default_resource_limit_expands_to_each_resource() -> None:
+def test_default_resource_limit_applies_to_every_resource_without_an_explicit_limit() -> None:
     old = {"num_resources": 3, "resource_limits": {"cpu": 8.0}, "default_resource_limit": 5.0}
     capacities = build_config({"environment": old}).environment.capacities
     assert capacities == {"cpu": 8.0, "resource_1": 5.0, "resource_2": 5.0}

@@ -249,7 +249,7 @@ def test_act_returns_the_unconverted_action_if_the_agent_id_or_stored_spaces_are
     assert "without agent_id" in caplog.text
 
 
-def test_space_mismatch_is_detected_despite_padding():
+def test_action_space_mismatch_is_detected_even_if_the_padded_spaces_are_equal():
     teams = [
         PolicyMapping.of(
             ForeignVectorEnvironment(

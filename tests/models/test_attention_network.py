@@ -115,7 +115,7 @@ def test_the_order_of_entities_does_not_matter(order: list[int], options: dict[s
     torch.testing.assert_close(permuted, network(keys)[:, order], rtol=1e-4, atol=1e-5)
 
 
-def test_weights_sum_to_one_and_carry_no_gradient() -> None:
+def test_attention_weights_sum_to_one_and_carry_no_gradient() -> None:
     network = make()
     with pytest.raises(ModelError, match=r"call forward\(\) before get_attention_weights\(\)"):
         network.get_attention_weights()

@@ -220,7 +220,7 @@ class ChangedModel(CustomModel):
 CHANGED_SIZES = {"input": 3}
 
 
-def test_weights_are_rejected_after_the_architecture_changes(
+def test_saved_weights_are_rejected_if_the_architecture_has_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "model.pt"

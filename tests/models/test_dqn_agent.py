@@ -51,7 +51,7 @@ def test_agent_learns_the_optimal_q_values(options: dict[str, bool]) -> None:
 
 
 @pytest.mark.parametrize(("double", "next_value"), [(False, 9.0), (True, 7.0)])
-def test_single_update_matches_the_expected_target(double: bool, next_value: float) -> None:
+def test_single_update_moves_the_q_value_towards_the_expected_target(double: bool, next_value: float) -> None:
     """In the next state, the target network's best Q-value is 9, and 7 for the online network's choice."""
     agent = DQNAgent(2, 3, hidden_sizes=(), dueling=False, gamma=0.5, double=double, target_update_freq=2)
     with torch.no_grad():

@@ -259,7 +259,7 @@ def set_pending(env: VectorEnvironment, pending: Any, **events: Any) -> None:
     env.state = replace(env.state, draw=draw, world=world, offer=offer, **fields)
 
 
-def test_myopic_serves_the_most_valuable_and_urgent_work_first() -> None:
+def test_myopic_planner_serves_the_most_valuable_and_urgent_work_first() -> None:
     config = problem(
         CONSTANT, num_agents=3, num_resources=1, resource_limits={"cpu": 30.0}, weights=[1.0, 2.0, 4.0]
     )
@@ -281,7 +281,7 @@ def test_myopic_serves_the_most_valuable_and_urgent_work_first() -> None:
 
 
 @pytest.mark.slow
-def test_receding_horizon_is_optimal_with_exact_forecasts() -> None:
+def test_receding_horizon_planner_is_optimal_with_exact_forecasts() -> None:
     steady = CONSTANT | {"load": 0.7, "price_amplitude": 0.9, "day_length": 24.0}
     config = problem(steady, max_episode_length=30)
     best = solve_oracle(record_episodes(config, 2, SEED)).efficiency

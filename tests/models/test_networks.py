@@ -94,7 +94,7 @@ def test_custom_network_receives_unflattened_observations(
     assert ShapeRecorder.shapes == [(3, *shape)] * 2
 
 
-def test_vector_network_receives_flattened_images() -> None:
+def test_network_with_vector_input_receives_flattened_images() -> None:
     config = Config().with_value("model.type", f"{CUSTOM}.CustomModel")
     team = PolicyMapping(("a",), ("shared",), (0,), (4, 3, 2), spaces.Discrete(4), rows=False)
     actor = make_actor(config, team)
@@ -146,7 +146,7 @@ def test_entity_networks_respect_the_row_mask_in_any_environment() -> None:
         ({"model.type": "gnn", "model.hidden_sizes": [8], "model.activation": "elu"}, []),
     ],
 )
-def test_unused_model_settings_are_warned_about_once(
+def test_each_unused_model_setting_produces_a_single_warning(
     settings: dict[str, Any], ignored: list[Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     config = build_config({}, settings)

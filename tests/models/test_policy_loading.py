@@ -127,7 +127,7 @@ LOADED: dict[str, tuple[BaseModel, dict[str, Any]]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", LOADED)
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
-def test_models_load_checkpoint_weights(save: Saver, kind: str, policies: str) -> None:
+def test_standalone_models_can_load_weights_from_a_checkpoint(save: Saver, kind: str, policies: str) -> None:
     model, settings = LOADED[kind]
     folder = save(**settings, training__policies=policies)
     policy = load_policy(folder)

@@ -46,7 +46,7 @@ def daily_config(folder: Path, **settings: Any) -> Config:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
-def test_work_moves_to_the_cheap_hours(tmp_path: Path, name: str) -> None:
+def test_price_heuristics_defer_work_to_the_cheap_hours(tmp_path: Path, name: str) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 1), 4.0), 48)
     assert usage_per_step(name, config) == [0.0, 8.0] * 3
 
@@ -79,7 +79,7 @@ def test_tuned_threshold_scales_with_the_prices(tmp_path: Path) -> None:
     assert usage_per_step("cheap_hours", config) == [0.0, 8.0] * 3
 
 
-def test_less_urgent_work_waits_for_a_lower_price_rank() -> None:
+def test_price_rank_rule_requires_a_lower_price_to_serve_less_urgent_work() -> None:
     window = np.array([1.0, 2.0, 4.0, 3.0])[:, None, None]  # half of the window is cheaper
     settings = np.array([[0, 0.0, 1.0], [0, 0.0, 0.4], [3, 0.0, 0.4], [0, 0.5, 0.5]])
     assert PriceRank().max_slack(settings, window, 5).ravel().tolist() == [2, 0, 3, 4]
@@ -100,7 +100,9 @@ def test_grid_search_score_matches_the_environment_objective(tmp_path: Path, var
 
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_planner_beats_serving_work_immediately_but_not_the_optimum(tmp_path: Path, variant: str) -> None:
+def test_planner_scores_higher_than_immediate_service_and_no_higher_than_the_optimum(
+    tmp_path: Path, variant: str
+) -> None:
     config = daily_config(tmp_path, **VARIANTS[variant])
     names = ("greedy_agreed", "receding_horizon")
     results = [evaluate(make_heuristic(name, config), config.held_out(), 2, 0) for name in names]

@@ -105,7 +105,7 @@ def test_outlier_does_not_affect_other_features() -> None:
 
 
 @pytest.mark.parametrize("level", [1e-9, 0.1, 1000.0, 1e20])
-def test_rounding_errors_are_not_amplified(level: float) -> None:
+def test_normalisation_does_not_amplify_rounding_errors_in_a_constant_feature(level: float) -> None:
     exact = np.float32(level)
     values = exact + np.spacing(exact) * np.random.default_rng(0).integers(-1, 2, 900)
     assert scaled(values).abs().max() < 1e-3
@@ -113,7 +113,7 @@ def test_rounding_errors_are_not_amplified(level: float) -> None:
 
 
 @pytest.mark.parametrize("offset", [1e3, 1e6, 1e7])
-def test_binary_feature_with_a_large_offset_is_preserved(offset: float) -> None:
+def test_binary_feature_with_a_large_offset_stays_distinguishable_after_normalisation(offset: float) -> None:
     normalized = scaled(offset + np.arange(900) % 2)
     assert normalized[1] - normalized[0] >= 1.0
 

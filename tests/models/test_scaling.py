@@ -19,7 +19,9 @@ from camac_dra.utils.errors import TrainingDivergedError
     shift=st.floats(-1e3, 1e3),
     seed=st.integers(0, 99),
 )
-def test_merging_parts_gives_the_moments_of_the_whole(sizes: list[int], shift: float, seed: int) -> None:
+def test_merged_moments_of_batches_equal_the_moments_of_all_the_data(
+    sizes: list[int], shift: float, seed: int
+) -> None:
     rng = np.random.default_rng(seed)
     parts = [(rng.normal(size=(n, 3)) + shift).astype(np.float32) for n in sizes]
     merged = RunningMoments.empty(3)
@@ -40,7 +42,7 @@ def test_merging_does_not_depend_on_the_order() -> None:
     np.testing.assert_allclose(forward.squares, backward.squares)
 
 
-def test_max_count_makes_old_data_decay() -> None:
+def test_max_count_makes_the_influence_of_old_data_decay() -> None:
     moments = RunningMoments.of(torch.zeros(10_000, 1))
     for _ in range(30):
         moments = moments.merge(RunningMoments.of(torch.full((100, 1), 5.0)), max_count=200)

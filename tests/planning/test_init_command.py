@@ -84,7 +84,7 @@ def test_trace_timestamps_are_in_the_configured_time_zone(option: list[str], zon
         (300, 9000, 288, 1152, 40),
     ],
 )
-def test_episode_length_and_count_are_derived_from_the_demand(
+def test_episode_length_and_number_of_episodes_are_derived_from_the_demand_table(
     seconds: int, steps: int, patience: int, length: int, episodes: int
 ) -> None:
     schedule = derive_schedule(

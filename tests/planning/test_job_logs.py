@@ -66,7 +66,7 @@ def test_overlapping_jobs_need_less_capacity_only_if_one_job_may_wait_for_the_ot
     assert result["enough_for"] == "whole jobs"
 
 
-def test_job_log_report_also_lists_the_lower_capacity_for_pausable_work(tmp_path):
+def test_job_log_report_also_gives_the_lower_capacity_that_would_suffice_if_jobs_could_pause(tmp_path):
     plan = make_plan(write(tmp_path, overlapping_jobs()), patience="1d")
     result = plan.to_dict()["resources"]["gpus"]
     assert result["needed"]["least_slack"] < 3
@@ -124,7 +124,7 @@ def test_report_counts_jobs_that_are_larger_than_the_pool_or_their_quota(tmp_pat
     )
 
 
-def test_time_series_plan_warns_that_unpausable_jobs_need_more_capacity():
+def test_plan_from_a_time_series_warns_that_jobs_that_cannot_pause_need_more_capacity():
     plan = make_plan("gpu_teams")
     assert "Jobs that cannot be paused need more than this; a job log" in plan.headline()
     assert "whole_jobs" not in plan.to_dict()["resources"]["gpus"]["needed"]
@@ -141,7 +141,7 @@ def test_time_limits_are_read_from_the_log(tmp_path, heading, cell):
     assert set(jobs.runtime) == {10_800}
 
 
-def test_missing_or_exceeded_time_limits_are_replaced(tmp_path):
+def test_missing_or_exceeded_time_limits_are_replaced_by_limits_that_cover_the_runtime(tmp_path):
     limits = ["04:00:00"] * 53 + ["UNLIMITED", "02:00:00", "1-00:00:00"]
     jobs = read_demand(write(tmp_path, overlapping_jobs().assign(Timelimit=limits))).jobs
     assert jobs.limit[-3:].tolist() == [86_400, 10_800, 86_400]
@@ -206,13 +206,13 @@ def test_each_resource_in_a_job_log_is_planned_separately(tmp_path):
     assert "Each resource is replayed separately" in report_text(plan)
 
 
-def test_gpus_remain_a_resource_when_cpus_are_proportional_to_them(tmp_path):
+def test_gpu_column_is_read_as_a_resource_even_if_it_is_proportional_to_the_cpu_column(tmp_path):
     log = random_log()
     log.insert(2, "cpus", 8 * log["gpus"])
     assert read_demand(write(tmp_path, log)).resources == ["cpus", "gpus"]
 
 
-def test_jobs_that_never_started_are_counted(tmp_path):
+def test_notes_report_the_number_of_jobs_that_never_started(tmp_path):
     log = random_log()
     log.loc[:6, "run_time"] = 0
     assert any(
@@ -226,7 +226,7 @@ def test_evenly_spaced_jobs_are_not_mistaken_for_meter_readings(tmp_path):
     assert plan_results(write(tmp_path, log))["enough"] == 80
 
 
-def test_deadline_may_be_longer_than_the_log(tmp_path):
+def test_deadline_may_be_longer_than_the_period_that_the_log_covers(tmp_path):
     assert plan_results(write(tmp_path, overlapping_jobs()), patience="60d")["needed"]["whole_jobs"] == 8
 
 

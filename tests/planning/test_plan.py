@@ -92,7 +92,7 @@ def test_learned_bids_are_reported_only_if_work_differs_in_value(tmp_path: Path)
     assert "learned bids" not in make_plan(path).text()
 
 
-def test_cheapest_capacity_allows_late_work_if_the_late_cost_is_low(tmp_path: Path) -> None:
+def test_cheapest_capacity_lets_some_work_be_late_if_lateness_costs_little(tmp_path: Path) -> None:
     """One team requests 2 units most of the time, and 10 every fourth hour."""
     path = table(tmp_path, {"maps": [2.0, 2.0, 2.0, 10.0]})
     units = quotas(tmp_path, maps=10)
@@ -148,7 +148,7 @@ def test_quota_column_is_not_mistaken_for_the_demand(tmp_path: Path, name: str) 
     assert (work.amounts == 1.0).all()
 
 
-def test_quotas_repeated_on_each_request_are_not_summed(tmp_path: Path) -> None:
+def test_quota_repeated_in_every_request_row_is_counted_only_once(tmp_path: Path) -> None:
     """Each request repeats its team's quota, and several requests arrive per hour."""
     rng = np.random.default_rng(0)
     moments = pd.to_datetime(np.sort(rng.uniform(1.71e9, 1.71e9 + 14 * 86_400, 5000)), unit="s").floor("s")
@@ -194,7 +194,7 @@ def test_quotas_are_read_from_the_column_named_after_the_resource(
 
 
 @pytest.mark.slow
-def test_resource_may_have_demand_in_only_some_weeks(tmp_path: Path) -> None:
+def test_plan_includes_resources_that_have_demand_in_only_some_weeks(tmp_path: Path) -> None:
     rows = [f"{hour},{team},A100,{2 + n % 3}" for n, hour in enumerate(HOURS) for team in "ab"]
     rows += [f"{hour},{team},old,{1 + n % 2}" for n, hour in enumerate(HOURS[:150]) for team in "ab"]
     rows += [f"{hour},{team},new,{1 + n % 2}" for n, hour in enumerate(HOURS[250:]) for team in "ab"]
@@ -211,7 +211,7 @@ def test_resource_may_have_demand_in_only_some_weeks(tmp_path: Path) -> None:
     assert all(resource.trend < 1.0 for resource in with_some)
 
 
-def test_monthly_table_gets_no_short_period_warning(tmp_path: Path) -> None:
+def test_monthly_data_does_not_trigger_the_warning_about_a_short_period(tmp_path: Path) -> None:
     months = [f"{2020 + month // 12}-{1 + month % 12:02d}-01,{month % 5},{month % 3}" for month in range(36)]
     (tmp_path / "demand.csv").write_text("\n".join(["month,maps,search", *months]))
     assert "a week and a half" not in make_plan(str(tmp_path / "demand.csv")).text()
@@ -286,7 +286,7 @@ def test_suggested_commands_run_with_special_characters_in_the_resource_name(
         ),
     ],
 )
-def test_invalid_or_doubtful_input_gets_a_helpful_message(
+def test_invalid_or_suspicious_input_produces_a_helpful_message(
     alternating_demand: str,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
@@ -309,13 +309,13 @@ def test_invalid_or_doubtful_input_gets_a_helpful_message(
     assert "Traceback" not in output.err
 
 
-def test_single_team_headline_does_not_mention_pooling(tmp_path: Path) -> None:
+def test_report_headline_does_not_mention_pooling_if_there_is_only_one_team(tmp_path: Path) -> None:
     report = make_plan(table(tmp_path, {"maps": [1.0, 3.0]}), quotas=quotas(tmp_path, maps=4)).text()
     assert "There is only one team" in report
     assert "pool" not in report.split("\n")[0]
 
 
-def test_demand_capped_at_the_quota_gets_a_warning(tmp_path: Path) -> None:
+def test_report_warns_if_demand_appears_to_be_capped_at_the_quota(tmp_path: Path) -> None:
     path = table(tmp_path, {"maps": [4.0, 4.0, 1.0], "search": [2.0]})
     plan = make_plan(path, quotas=quotas(tmp_path, maps=4, search=6))
     assert "seems to show usage rather than demand" in " ".join(plan.text().split())
@@ -353,7 +353,7 @@ def test_demand_trend_is_reported(tmp_path: Path, last: float, message: str) -> 
     assert "pass each team's current quota with --quotas" in text
 
 
-def test_coinciding_peaks_are_reported_as_giving_no_savings(tmp_path: Path) -> None:
+def test_report_says_that_pooling_saves_nothing_if_the_teams_peak_together(tmp_path: Path) -> None:
     """Both teams peak at the same times."""
     path = table(tmp_path, {"a": [8.0, 2.0], "b": [8.0, 2.0]})
     plan = make_plan(path, quotas=quotas(tmp_path, a=8, b=8))

@@ -107,7 +107,7 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     assert [required_capacity(*case, standard) for case in cases] == bisected
 
 
-def test_non_monotonic_search_returns_a_capacity_above_the_largest_failing_capacity() -> None:
+def test_search_returns_a_capacity_above_the_largest_failing_one_if_results_are_not_monotonic() -> None:
     assert not SHARING_RULES["learned"].rule(work_of(0)).static
     assert (
         capacity._index_after_last_failure(
@@ -129,7 +129,7 @@ def test_service_level_that_is_met_exactly_is_accepted_despite_rounding_errors(s
             assert not simulate_queues(work, sharing_rule, np.array([work.today])).waits.any()
 
 
-def test_bids_learned_on_coarser_steps_lose_at_most_one_per_cent_of_the_value_served(
+def test_learning_bids_at_a_coarser_time_resolution_loses_at_most_one_per_cent_of_the_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     work = replace(work_of(0, steps=3_000), patience=np.array([1, 200, 200, 30, 30]))
@@ -166,7 +166,9 @@ def test_required_capacity_for_the_gpu_teams_example_is_accurate_to_one_per_cent
 
 @pytest.mark.slow
 @given(st.integers(0, 10_000), st.sampled_from(list(SHARING_RULES)), st.booleans())
-def test_served_late_waiting_and_lost_shares_sum_to_one(seed: int, rule: str, idle: bool) -> None:
+def test_fractions_of_work_that_are_on_time_or_late_or_waiting_or_lost_sum_to_one(
+    seed: int, rule: str, idle: bool
+) -> None:
     work = work_of(seed, steps=20)
     if idle:
         work.quotas[0] = 0.0

@@ -158,7 +158,9 @@ def test_team_names_may_be_numeric(text: str) -> None:
         ("beds", "patients", 86_400),
     ],
 )
-def test_heading_may_be_a_synonym_of_the_resource(heading: str, resource: str, step: float) -> None:
+def test_quota_column_heading_may_be_a_synonym_of_the_resource_name(
+    heading: str, resource: str, step: float
+) -> None:
     quotas = read(f"team,{heading}|maps,12|ads,8", resources=[resource], step=step)
     assert first_resource(quotas) == {"maps": 12, "ads": 8}
 
