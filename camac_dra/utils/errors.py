@@ -96,7 +96,7 @@ class PlantError(CamacError, RuntimeError):
 
 
 class OracleError(CamacError, RuntimeError):
-    """The linear programme of the clairvoyant optimum could not be solved."""
+    """The linear programme for the optimal allocation with perfect foresight could not be solved."""
 
     exit_code = 1
 
@@ -110,7 +110,7 @@ class ModelError(CamacError, ValueError):
 
 
 class ExperienceError(CamacError, ValueError):
-    """A transition does not fit the replay buffer, or the buffer holds fewer than were requested."""
+    """A transition is incompatible with the replay buffer, or more transitions were requested than exist."""
 
 
 class CheckpointError(CamacError, RuntimeError):
@@ -228,9 +228,9 @@ def check_integer(
 def check_number(
     name: str, value: Any, error: type[Exception], *, least: float = -math.inf, of: str = "a number"
 ) -> float:
-    """Check that ``value`` is a number no smaller than ``least`` and not NaN, and return it as a float.
+    """Check that ``value`` is a number, is not NaN and is at least ``least``; return it as a float.
 
-    ``of`` describes the expected quantity in the error message.
+    ``of`` is the phrase for the expected quantity in the error message, such as ``"a number"``.
     """
     if isinstance(value, int | float) and not math.isnan(value) and value >= least:
         return float(value)
@@ -252,7 +252,10 @@ def check_array(
 
 
 def check_each(name: str, values: np.ndarray, fits: np.ndarray, rule: str, error: type[Exception]) -> None:
-    """Check that the mask ``fits`` is true everywhere; the error shows the first offending element."""
+    """Raise ``error`` unless the boolean mask ``fits`` is true for every element of ``values``.
+
+    The message shows the first element for which the mask is false.
+    """
     if not fits.all():
         position = tuple(int(index) for index in np.argwhere(~fits)[0])
         raise error(f"{name} must be {rule}, got {values[position]} at {list(position)}")
@@ -267,7 +270,10 @@ def check_instance(name: str, value: Any, kind: type[_T], error: type[Exception]
 
 
 def check_list(name: str, value: Any, of: str, error: type[Exception]) -> list[Any]:
-    """Return an iterable as a list, rejecting strings. ``of`` describes the items in the error message."""
+    """Convert an iterable to a list; raise ``error`` if ``value`` is a string or is not iterable.
+
+    ``of`` is the phrase that describes the expected items in the error message.
+    """
     if isinstance(value, Iterable) and not isinstance(value, str | bytes):
         return list(value)
     raise error(f"{name} must be a list of {of}, got {value!r}")

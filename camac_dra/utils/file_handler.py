@@ -113,7 +113,7 @@ class DataLoader:
         return data
 
     def load_hdf5(self, filename: str, dataset: str) -> np.ndarray:
-        """Return one array, such as ``/trajectories/agent_0`` of ``trajectories.hdf5``."""
+        """Load one array from an HDF5 file, such as ``/trajectories/agent_0`` from ``trajectories.hdf5``."""
         return FileHandler.load(self._path(filename, ".hdf5"), dataset)
 
     def save_csv(self, data: pd.DataFrame, filename: str) -> None:

@@ -69,9 +69,10 @@ class TolerantStream:
         return next((error for number, error in self._errors.items() if number not in reader_closed), None)
 
     def release(self) -> None:
-        """Flush the stream and, if a write has failed, redirect it to the null device.
+        """Flush the stream and, if a write has failed, redirect the stream to the null device.
 
-        Python flushes it again at exit, and another failure would change the exit code to 120.
+        Python flushes the stream again at exit. Without the redirection, that flush could fail too and
+        change the exit code to 120.
         """
         self.flush()
         if self._errors:

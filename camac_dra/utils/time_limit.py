@@ -75,7 +75,7 @@ def duration(seconds: float) -> str:
 
 
 class StepBudget:
-    """Shares the current time limit among similar steps, and aborts early if they will not all fit."""
+    """Divides the current time limit among similar steps, and aborts early if they cannot finish in time."""
 
     def __init__(self, steps: int) -> None:
         self._steps = steps

@@ -75,7 +75,7 @@ class ConfigLoader:
 
     @staticmethod
     def get_default_config() -> dict[str, Any]:
-        """Return the default configuration with every setting, in the same form as `load_config`."""
+        """Return the default configuration, complete and in the same form that `load_config` returns."""
         return LoadedConfig.of({})
 
 
@@ -221,8 +221,8 @@ def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
 def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
     """Return the configuration as a plain dict. With ``changed_only``, default values are omitted.
 
-    If ``environment.agreement`` is set, ``coordination.protocol`` is omitted. Otherwise the protocol, even
-    the value ``none``, would override ``environment.agreement`` when the dict is loaded again.
+    If ``environment.agreement`` is set, ``coordination.protocol`` is omitted. The reason is that any explicit
+    protocol, even ``none``, would override ``environment.agreement`` when the dict is loaded again.
     """
     data = plain(config.model_dump(exclude_defaults=changed_only))
     if config.environment.agreement is not None:
@@ -255,7 +255,7 @@ def _check_plain(value: Any, path: str) -> None:
     elif not isinstance(value, _SAVED_TYPES):
         raise ConfigurationError(
             f"{path}: must be a number, string, list or mapping to be saved, got {shown(value)}. Pass a "
-            "name instead, and look the object up in your class"
+            "name instead of the object, and have your class look up the object by that name"
         )
 
 
@@ -290,7 +290,10 @@ class _Placeholder:
 
 
 def as_yaml(config: Config, *, changed_only: bool = False) -> str:
-    """Return YAML that loads to an equal configuration; ``changed_only`` omits the defaults."""
+    """Return the configuration as YAML text. With ``changed_only``, default values are omitted.
+
+    Loading the text gives a configuration equal to the original.
+    """
     return dump_yaml(as_portable_dict(config, changed_only=changed_only))
 
 
@@ -307,7 +310,7 @@ def import_path(function: Callable[..., Any]) -> str:
 
 
 class ScriptPath(str):
-    """A dotted path that also holds the class it names, for classes defined in a script or notebook.
+    """The dotted path of a class that is defined in a script or notebook, bundled with the class itself.
 
     Other processes cannot import such a class. When Ray sends this path to another process, the class is
     pickled by value and sent too.

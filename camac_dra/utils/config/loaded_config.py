@@ -205,7 +205,7 @@ class LoadedConfig(_ObservedDict):
         return LoadedConfig, (dict(self), self._explicit)
 
     def _derive(self) -> tuple[Config, dict[str, str]]:
-        """Return the effective configuration, and a dict of the reasons why settings are ignored, by path."""
+        """Return the effective configuration, and the reason each ignored setting is ignored, by path."""
         explicit = dict(self._explicit)
         if explicit.get("model.type") == "dqn":  # a `DQNAgent` has one Q-value for an agent's whole request
             explicit["training.factored_credit"] = False
@@ -244,12 +244,18 @@ class LoadedConfig(_ObservedDict):
 
 
 def _is_stale(stored: Any, effective: Any) -> bool:
-    """Return whether a stored value should be replaced, without computing the observation size."""
+    """Return whether a setting's stored value should be replaced by its effective value.
+
+    A `_LazySize` on either side gives True, because comparing it would compute the observation size.
+    """
     return isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != effective
 
 
 def _flatten(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of all sections as plain data by dotted path; a `_LazySize` stays unresolved."""
+    """Return the settings of all sections as plain data, keyed by dotted path.
+
+    `_LazySize` placeholders are returned as they are, so the observation size is not computed.
+    """
     settings: dict[str, Any] = {}
     for prefix, section in config.items():
         if isinstance(section, Mapping):

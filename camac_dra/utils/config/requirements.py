@@ -58,7 +58,7 @@ class ResourceEstimate:
     seconds: float = 0.0
 
     def excess(self) -> float:
-        """Return the larger of two ratios: memory to the memory limit, and time to the time limit."""
+        """Return the larger of two ratios: ``memory / memory limit`` and ``time / time limit``."""
         memory = memory_bytes()
         return max(
             0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
@@ -212,12 +212,15 @@ def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
 
 
 def _row_bytes(problem: ProblemSizes) -> int:
-    """Return the bytes of one agent's observation and its action or action mask."""
+    """Return the size in bytes of one agent's observation plus its action or action mask."""
     return 4 * problem.observation + problem.action
 
 
 def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: int) -> float:
-    """Return the bytes needed for one iteration's fragments (``fragment`` bytes each), including copies."""
+    """Return the memory in bytes for one iteration's rollout fragments and their copies.
+
+    ``fragment`` is the size of one rollout fragment in bytes.
+    """
     fragments = fragment * max(1, config.training.num_workers)
     joint = 4 * problem.agents * problem.own if config.training.critic == "centralized" else 0
     freed = min(2 * fragments, MAX_RETAINED_BYTES)  # see `keep_freed_memory`

@@ -57,7 +57,7 @@ def validated(data: Any, origin: Origin | None = None) -> Config:
 
 
 def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, str]]:
-    """Validate plain data; return the typed configuration and the reasons why any settings are ignored.
+    """Validate plain data; return the typed configuration and the reason each ignored setting is ignored.
 
     The reasons are keyed by dotted path. Unlike `validated`, this function does not log them.
 
@@ -118,7 +118,10 @@ def plain(value: Any) -> Any:
 
 
 def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> ConfigurationError:
-    """Return one error that lists the problems by path; an empty path means the whole configuration."""
+    """Return a single error that lists all the problems, each with the path of its setting.
+
+    A problem with an empty path applies to the whole configuration.
+    """
     origin = origin or Origin()
     lines = [
         (f"{path}: " if path else "") + message + origin.place_of(path) for path, message in problems.items()
@@ -130,7 +133,7 @@ def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> Config
 
 
 def problems_of(error: ValidationError, kind: type[Section]) -> dict[str, str]:
-    """Convert pydantic's errors for a section into messages by path.
+    """Convert pydantic's errors for a section into a dict of messages, keyed by setting path.
 
     Several errors about the same value, one for each member of a union, are merged into one.
     """

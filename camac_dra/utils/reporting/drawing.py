@@ -174,7 +174,10 @@ def _sample_edges(topology: Any) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _draw_edges(axes: Axes, ends: np.ndarray, weights: np.ndarray) -> None:
-    """Draw edges between the endpoints (E, 2, 2), colored by weight (E,) if the weights differ."""
+    """Draw the edges, and color them by weight unless all weights are equal.
+
+    ``ends`` (E, 2, 2) holds the coordinates of each edge's two endpoints. ``weights`` has shape (E,).
+    """
     from matplotlib.cm import ScalarMappable
     from matplotlib.collections import LineCollection
     from matplotlib.colors import LinearSegmentedColormap
@@ -249,7 +252,10 @@ def _cap_infinite_distances(distances: np.ndarray) -> np.ndarray:
 
 @contextmanager
 def default_style() -> Iterator[None]:
-    """Override the user's Matplotlib style with the default one, as a context manager or decorator."""
+    """Return a context manager that temporarily applies Matplotlib's default style instead of the user's.
+
+    The result can also be used as a decorator.
+    """
     import matplotlib.style
 
     with matplotlib.style.context("default"):

@@ -38,7 +38,7 @@ _MAX_WIDTH = 1000
 
 
 class Display:
-    """Prints training progress as periodic lines. Step counts are summed over all environments."""
+    """Prints a line of training progress at regular intervals. Step counts are summed over environments."""
 
     def __init__(self, stream: TextIO | None = None, seconds: float = SECONDS_BETWEEN_LINES) -> None:
         """Write to ``stream``, or stay silent if it is None. Lines that cannot be written are dropped."""
@@ -157,7 +157,7 @@ class StopRequest:
     """
 
     def __init__(self, on_request: Callable[[], None] | None = None) -> None:
-        """``on_request`` is called at the first signal, to notify the user."""
+        """Store ``on_request``, a callback that notifies the user when the first signal arrives."""
         self.signal_number: int | None = None
         self._on_request = on_request
         self._handlers = contextlib.ExitStack()

@@ -37,7 +37,10 @@ class About(Section):
 
 
 class CoordinationConfig(Section):
-    """How agents agree on their requests, and how conflicts are resolved. Ignored with a ``factory``."""
+    """How agents agree on their requests, and how conflicts are resolved.
+
+    This section is ignored if ``environment.factory`` is set.
+    """
 
     protocol: Literal["none", "centralized", "distributed_consensus", "gossip"] = setting(
         "none", "Choose how agents agree on their requests before they submit them."
@@ -51,8 +54,8 @@ class CoordinationConfig(Section):
     conflict_resolver: Mechanism | None = setting(None, "This is an alias of environment.mechanism.")
     message_timeout: Positive = setting(
         5.0,
-        "Set the timeout in seconds for a message, and therefore for a decision. It is used only in "
-        "deployment.",
+        "Set the message timeout in seconds, which also limits how long a decision can take. It is used "
+        "only in deployment.",
     )
     sync_interval: Count = setting(
         10,
@@ -140,7 +143,7 @@ class Config(Section):
         default.
 
         Returns:
-            The reason why each reset setting has no effect, keyed by dotted path.
+            A dict that maps the dotted path of each setting that was reset to the reason it has no effect.
         """
         ignored = dict[str, str]()
         built_in = self.environment.factory is None
@@ -168,7 +171,7 @@ class Config(Section):
         return ignored
 
     def _choose_bidding(self) -> None:
-        """Default ``model.bidding`` to ``slack`` for a market model if work has deadlines."""
+        """Default ``model.bidding`` to ``slack`` if the model is ``market`` and demand has deadlines."""
         model = self.model
         left_open = model.type == "market" and model.bidding is None and model.body is None
         if left_open and self.environment.patience is not None:
@@ -208,14 +211,14 @@ class Config(Section):
             self._allow_full_requests()
 
     def _allow_full_requests(self) -> None:
-        """Apply the defaults for runs with a protocol: no limit on requests, and a deferral price.
+        """Apply the defaults for runs with a coordination protocol: unlimited requests and a deferral price.
 
         The protocol reduces requests to fit the capacity, so agents can safely request their whole queue.
 
-        The deferral price gives an agent an immediate reward for postponing work. Without that reward, two
-        problems arise. First, the benefit of waiting for a cheap hour comes too late for the agent to learn
-        from. Second, an agent that yields to another agent is credited with all the service that the other
-        agent receives, although that service would have happened anyway.
+        The deferral price gives an agent an immediate reward for postponing work. That reward solves two
+        problems. First, the saving from waiting for a cheap hour arrives too late to be a useful learning
+        signal. Second, when agent A yields capacity to agent B, A is credited with all the service that B
+        receives, even though B would have been served eventually anyway.
         """
         environment = self.environment
         if self._is_default("environment.max_multiple") and environment.action_type != "bids":
@@ -303,7 +306,7 @@ class Config(Section):
             )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Yield the conflicts between sections."""
+        """Yield (path, message) for each conflict between settings, including those in different sections."""
         environment = self.environment
         model = self.model
         training = self.training

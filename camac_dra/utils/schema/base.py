@@ -48,10 +48,10 @@ def _overflow_to_inf(value: Any) -> Any:
 
 
 def _find_file(path: str) -> str:
-    """Return the path of an existing file.
+    """Check that the file at ``path`` exists, and return its path.
 
-    If an absolute path does not exist, the project may have moved, so the file is looked for under the
-    current folder.
+    If an absolute path does not exist, the project may have been moved. In that case, the trailing parts of
+    the path are tried relative to the current folder.
     """
     path = os.path.expanduser(path)
     if path.startswith(BUILTIN) or Path(local_copy(path)).is_file():
@@ -151,7 +151,7 @@ def setting_metadata(section: type[Section], prefix: str = "") -> Iterator[tuple
 
 
 def _takes_null(field: FieldInfo) -> bool:
-    """Return whether null is passed to the field unchanged, rather than selecting its default."""
+    """Return whether a null value is passed to the field as is, instead of being replaced by the default."""
     return field.is_required() or type(None) in get_args(field.annotation)
 
 
@@ -207,7 +207,7 @@ class Section(BaseModel):
         return schema
 
     def settle(self) -> dict[str, str]:
-        """Fill in derived settings; return a dict that explains, by path, why any settings are ignored."""
+        """Fill in derived settings; return a dict that maps each ignored setting's path to a reason."""
         return {}
 
     def contradictions(self) -> Iterator[tuple[str, str]]:

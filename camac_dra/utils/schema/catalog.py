@@ -176,7 +176,7 @@ def step_into(node: Node, key: int | str) -> Node | None:
 
 @cache
 def settings(kind: type[Section] = Config) -> dict[str, Node]:
-    """Return the schema node of every setting by path; a section precedes its contents."""
+    """Return the schema node of every setting, keyed by path. Each section is listed before its settings."""
     return dict(_walk(inlined_schema(kind), ""))
 
 

@@ -10,7 +10,7 @@ from camac_dra.utils.schema.base import Count, NonNegative, Positive, Section, T
 
 
 class GroupConfig(Section):
-    """One capacity group: the agents that share a limit, per resource."""
+    """A capacity group: a set of agents that share a capacity limit for each resource."""
 
     name: Text = Field(description="This name identifies the group in messages and plots.")
     agents: list[Whole | Text] = Field(description="List the members by index (from 0) or by agent id.")
@@ -25,7 +25,7 @@ class GroupConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Require at least one member, unless the group only records a quota (``lent``)."""
+        """Check that the group has at least one member. A group with ``lent: true`` may be empty."""
         if not self.agents and not self.lent:
             yield "agents", "must have at least 1 entry, got []"
 

@@ -59,7 +59,7 @@ class ObjectiveWeights(Section):
         "holding and loss costs, in fair shares.",
     )
     cost: NonNegative = setting(
-        0.0, "Set the weight of the cost objective: the negative price of the grants, in fair shares."
+        0.0, "Set the weight of the cost objective: minus the price paid for the grants, in fair shares."
     )
     fairness: NonNegative = setting(
         0.0,
@@ -68,7 +68,7 @@ class ObjectiveWeights(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Require at least one positive weight."""
+        """Check that at least one weight is positive."""
         if not any(vars(self).values()):
             yield (
                 "service",
@@ -87,7 +87,7 @@ SUM_OVER_RESOURCES: dict[str, str | None] = {
 
 
 class EnvironmentConfig(ForeignProblem):
-    """The decision problem: the allocation problem, or a third-party environment made by ``factory``."""
+    """The environment: either the built-in allocation problem or a third-party one made by ``factory``."""
 
     num_agents: Count = setting(10, "Set the number of agents.")
     agent_prefix: Text = setting("agent", "Agents are named PREFIX_0, PREFIX_1 and so on.")
@@ -110,8 +110,8 @@ class EnvironmentConfig(ForeignProblem):
     max_episode_length: Count = setting(200, "Episodes are truncated (not terminated) after this many steps.")
     horizon: Count | None = setting(
         None,
-        "Agents can observe the time left in an episode only during this many final steps. If null, they "
-        "observe it from the start.",
+        "Agents observe the time left in an episode only once this many steps or fewer remain. If null, "
+        "they observe it from the start.",
     )
     constraints: ConstraintsConfig = setting(
         ConstraintsConfig, "This section defines capacity groups, per-agent limits and access to resources."
@@ -218,7 +218,8 @@ class EnvironmentConfig(ForeignProblem):
         "partial",
         "Choose the observation: the agent's own state plus sums over its neighbours (partial), the state "
         "of all agents (full), one row for the agent and for each neighbour (graph), only the scenario's "
-        "features (field), or the agent's queue by slack, the prices and the pool's backlog (slack).",
+        "features (field), or the prices, the pool's backlog and the agent's queue grouped by time to "
+        "deadline (slack).",
     )
     observation_size: Count = setting(
         64, "Partial and full observations are padded with zeros to at least this size."
@@ -295,7 +296,7 @@ class EnvironmentConfig(ForeignProblem):
             yield "objective_weights", "is required when reward_function is 'weighted'"
 
     def _check_references(self) -> Iterator[tuple[str, str]]:
-        """Yield references to agents or resources that do not exist."""
+        """Yield (path, message) for each setting that names an unknown agent or resource."""
         constraints = self.constraints
         groups = list(enumerate(self.constraints.groups or ()))
         access = constraints.access or {}
@@ -384,7 +385,7 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def drawn_weights(self) -> tuple[list[float], list[float]]:
-        """The possible agent weights and their probabilities, used if ``weights`` is null."""
+        """The values from which agent weights are drawn if ``weights`` is null, and their probabilities."""
         return ([1.0, 2.0, 4.0], [0.5, 0.3, 0.2]) if self.dynamics.kind == "synthetic" else ([1.0], [1.0])
 
     @property
@@ -396,7 +397,7 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def resource_ids(self) -> list[str]:
-        """Names of the resources: those of ``resource_limits``, then ``resource_3``, ``resource_4``, ..."""
+        """The resource names: the keys of ``resource_limits``, then generated names like ``resource_3``."""
         named = list(self.resource_limits)
         return named + [f"resource_{r}" for r in range(len(named), self.num_resources)]
 
@@ -422,7 +423,7 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def agent_ids(self) -> list[str]:
-        """Names of the agents, ``agent_names`` or ``PREFIX_0`` to ``PREFIX_{N-1}``."""
+        """The agent names: ``agent_names`` if it is set, and otherwise ``PREFIX_0`` to ``PREFIX_{N-1}``."""
         if self.agent_names is not None:
             return list(self.agent_names)
         return [f"{self.agent_prefix}_{i}" for i in range(self.num_agents)]

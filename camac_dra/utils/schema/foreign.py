@@ -45,7 +45,7 @@ class ForeignProblem(Section):
         return data if self.factory is None else {name: data[name] for name in ALL_FOREIGN if name in data}
 
     def foreign_contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check that baseline names are unique, and that ``max_episode_length`` is set if ``factory`` is."""
+        """Check that baseline names are unique. If ``factory`` is set, require ``max_episode_length``."""
         names = ["trained", "random", *(path.rpartition(".")[2] for path in self.baselines)]
         for i, name in enumerate(names[2:]):
             if name in names[: i + 2]:

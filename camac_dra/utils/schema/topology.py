@@ -35,7 +35,7 @@ class EdgeConfig(Section):
 
 
 class TopologyOptions(Section):
-    """Parameters of the topology generators; each description names the topologies that use it."""
+    """Parameters of the topology generators. Each parameter applies only to the topologies it mentions."""
 
     edge_probability: Probability = setting(
         0.3,

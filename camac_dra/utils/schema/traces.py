@@ -77,9 +77,13 @@ Range = Annotated[list[Positive], Field(min_length=2, max_length=2), AfterValida
 
 
 class SyntheticConfig(Section):
-    """Arrivals with a daily cycle, noise and bursts; time-of-use prices, outages and absences.
+    """Settings for synthetic dynamics.
 
-    Arrivals of agent i and resource r: ``load * capacity / N * base * day * noise * burst / E[burst]``.
+    Demand has a daily cycle, noise and bursts. Prices vary with the time of day. Resources can have outages,
+    and agents can be absent.
+
+    The demand that arrives for each agent and resource is
+    ``load * capacity / N * base * day * noise * burst / E[burst]``.
     """
 
     load: NonNegative = setting(0.85, "Set the mean demand as a fraction of capacity.")
@@ -119,16 +123,16 @@ class SyntheticConfig(Section):
 
 
 class ReplayEvaluation(Section):
-    """The trace to evaluate on; other settings are the same as in training."""
+    """The trace used for evaluation. Settings that are not listed here are the same as in training."""
 
     demand: File | None = setting(
         None, "Give the path of the demand trace. If null, the training trace is used."
     )
     price: File | None = setting(
-        None, "Give the path of the price trace. If null, the training trace is used."
+        None, "Give the path of the price trace. If null, the price trace from training is used."
     )
     capacity: File | None = setting(
-        None, "Give the path of the capacity trace. If null, the training trace is used."
+        None, "Give the path of the capacity trace. If null, the capacity trace from training is used."
     )
     start: float | Text | None = setting(
         None, "Set the first timestamp to use. If null, the trace is used from its beginning."
@@ -147,7 +151,10 @@ class ReplayEvaluation(Section):
 
 
 class ReplayConfig(Section):
-    """Replay of a trace: CSV with the columns timestamp, agent_id, resource_type, amount (others ignored).
+    """Settings for replaying a recorded demand trace.
+
+    The trace is a CSV file with the columns timestamp, agent_id, resource_type and amount. Any other columns
+    are ignored.
 
     A missing row means no demand. Timestamps are evenly spaced numbers or ISO 8601 dates. Prices are per fair
     share (capacity divided by the number of agents), on the same scale as the agents' weights.
@@ -187,8 +194,8 @@ class ReplayConfig(Section):
     timezone: Timezone | None = setting(
         None,
         "Give the time zone of the trace, such as Europe/Berlin. Agents deployed on a real plant read the "
-        "time of day in this zone. If null, the UTC offset of the timestamps is used, or failing that the "
-        "zone of the machine that runs deploy.",
+        "time of day in this zone. If null, the UTC offset of the timestamps is used. If they have no "
+        "offset, the zone of the machine that runs deploy is used.",
     )
     evaluation: ReplayEvaluation | None = setting(
         None, "This section selects the trace for evaluation. If null, the training trace is used."
@@ -200,7 +207,7 @@ class ReplayConfig(Section):
 
 
 class SessionsEvaluation(Section):
-    """The days to evaluate on; other settings are the same as in training."""
+    """The days used for evaluation. Settings that are not listed here are the same as in training."""
 
     sessions: File | None = setting(
         None, "Give the path of the sessions file, or builtin:NAME. If null, the training file is used."
@@ -239,15 +246,17 @@ class SessionPlan(Section):
     worth: Positive = setting(16.0, "Set the value of one served unit, in the same unit as the price.")
     choices: list[Stay] | None = setting(
         None,
-        "List one `stay` probability for each action level. An agent's action selects a probability, and "
-        "the agent requests the amount planned with it, regardless of max_multiple. If null, action levels "
-        "are amounts.",
+        "List one `stay` probability for each action level. An agent's action selects the probability "
+        "used to compute its schedule. The agent then requests the scheduled amount, regardless of "
+        "max_multiple. If null, each action level stands for an amount to request.",
         min_length=2,
     )
 
 
 class SessionsConfig(Section):
-    """Jobs that arrive at stations with an amount and a deadline: charging sessions, batch jobs, bookings.
+    """Settings for sessions: jobs that arrive at a station and need a given amount by a deadline.
+
+    Examples are vehicle charging sessions, batch jobs and bookings.
 
     ``environment.agent_names`` selects the stations. By default, all stations in the sessions file are used,
     sorted by name.
@@ -289,13 +298,14 @@ class SessionsConfig(Section):
     )
     shuffle_prices: bool = setting(
         False,
-        "Give each training episode the prices of a random day. Evaluation always uses the real prices.",
+        "Give each training episode the prices of a random day. Evaluation uses each day's own prices.",
     )
     service_order: Literal["index", "arrival", "deadline", "laxity", "experience"] = setting(
         "index",
         "Choose which sessions are served first: those with the lowest index, the earliest arrival, the "
         "earliest announced departure (deadline) or the least slack (laxity). The experience option also "
-        "uses slack, but corrects announced stays using the sessions of the last two weeks.",
+        "uses slack, but first corrects the announced departure times based on the sessions of the last "
+        "two weeks.",
         If.FIRST_COME,
     )
     tariff: dict[Hour, NonNegative] = setting(

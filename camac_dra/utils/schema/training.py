@@ -23,7 +23,7 @@ from camac_dra.utils.schema.conditions import If
 
 
 class TrainingConfig(Section):
-    """Sampling, optimisation, evaluation, checkpoints."""
+    """Settings for sampling, optimisation, evaluation and checkpoints."""
 
     num_episodes: Count = setting(
         1600, "Train for this many episodes, counted across all environments.", resumable=True
@@ -42,8 +42,8 @@ class TrainingConfig(Section):
 
     num_workers: CountOrZero = setting(
         0,
-        "Set the number of sampling processes. Their weights lag the learner's by one update. With 0, the "
-        "main process does the sampling.",
+        "Set the number of sampling processes. Their policy weights are one update behind the learner. "
+        "With 0, the main process does the sampling.",
         resumable=True,
     )
     min_workers: Count | None = setting(
@@ -55,8 +55,8 @@ class TrainingConfig(Section):
     )
     wait_limit: NonNegative | None = setting(
         None,
-        "Wait at most this many seconds for a cluster's cores or GPU. If null, the limit is 600, or 0 when "
-        "the cluster is too small and has no autoscaler.",
+        "Wait at most this many seconds for a cluster's cores or GPU. If null, the limit is 600 seconds, "
+        "but there is no wait if the cluster is too small and has no autoscaler.",
         resumable=True,
     )
     num_envs: Count | None = setting(
@@ -173,9 +173,9 @@ class TrainingConfig(Section):
     )
     factored_credit: bool | None = setting(
         None,
-        "Credit the action for each resource with only that resource's reward. If null, this is disabled, "
-        "except that dqn with a protocol enables it, along with multi_discrete actions, when rewards are "
-        "sums over resources.",
+        "Credit the action for each resource with only that resource's reward. If null, this is enabled "
+        "only for dqn with a protocol, and only if rewards are sums over resources. In that case, "
+        "multi_discrete actions are enabled too.",
         If.ALLOCATION,
         If.BUILT_IN_REWARD,
         If.OWN_TRAINER,
@@ -202,7 +202,7 @@ class TrainingConfig(Section):
     evaluation_time_limit: NonNegative = setting(
         300.0,
         "Allow this many seconds for computing the optimum and running the heuristics in the final "
-        "comparison. Any that take longer are skipped.",
+        "comparison. Any computation that does not fit in this time is skipped.",
         resumable=True,
     )
     early_stopping: bool = setting(

@@ -39,7 +39,7 @@ class _Loader(yaml.SafeLoader):
     yaml_implicit_resolvers: dict[str, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
-        """Report a value that does not match its tag as a YAML error with a position."""
+        """Construct a node's value; raise a YAML error with its position if it is invalid for its tag."""
         try:
             return super().construct_object(node, deep)
         except (ArithmeticError, AttributeError, LookupError, ValueError) as error:
@@ -76,7 +76,7 @@ class _Dumper(yaml.SafeDumper):
         return True
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
-        """Escape unprintable characters, including all kinds of line break."""
+        """Return the YAML node for a string, escaping any unprintable characters and line breaks."""
         style = None if text.isprintable() else '"'
         return self.represent_scalar(TEXT, text, style=style)
 

@@ -16,7 +16,10 @@ _SAMPLE = 20  # numbers sampled to detect a column's decimal separator
 
 
 def detect_decimal_sign(text: str) -> str:
-    """Return a number's decimal separator, or ``""`` if it has none (12) or is ambiguous (1,234)."""
+    """Return a number's decimal separator, or ``""`` if the separator cannot be determined.
+
+    For example, ``12`` has no separator, and the comma in ``1,234`` is ambiguous.
+    """
     signs: list[str] = re.findall(r"[.,]", text)
     if len(signs) > 1:
         return OTHER[signs[0]] if signs[0] == signs[-1] else signs[-1]  # 1,234,567 and 1,234.5
@@ -24,7 +27,7 @@ def detect_decimal_sign(text: str) -> str:
 
 
 def detect_decimal_signs(cells: pd.Series, separator: str) -> set[str]:
-    """Return the decimal separators used by the unambiguous numbers in some cells."""
+    """Return the set of decimal separators that appear in the unambiguous numbers in ``cells``."""
     signs = set()
     for sign in OTHER:
         marked = cells[cells.str.contains(sign, regex=False)]

@@ -47,7 +47,7 @@ def read_frame(path: Path) -> pd.DataFrame:
 
 
 def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
-    """Rewrite the numeric columns in place, with decimal points."""
+    """Rewrite the numeric columns in place so that they use a point as the decimal separator."""
     numeric = [column for column in range(len(header.names)) if _has_numbers(cells[column])]
     shown = [decimals.detect_decimal_signs(cells[column], header.separator) for column in numeric]
     for column, sign in zip(numeric, decimals.decimal_signs(shown, header.separator), strict=True):
@@ -59,7 +59,7 @@ def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
 
 
 def _has_numbers(cells: pd.Series) -> bool:
-    """Whether all cells are numbers, or pandas's markers for missing and infinite values."""
+    """Whether every cell is either a number or one of pandas's markers for a missing or infinite value."""
     if cells[cells != ""].str.fullmatch(_IP_ADDRESS).all():
         return False
     others = cells[~cells.str.fullmatch(decimals.NUMBER)].drop_duplicates()

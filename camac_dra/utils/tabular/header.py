@@ -24,7 +24,7 @@ class Header:
 
     @property
     def notes(self) -> list[str]:
-        """A list with one note for the user if lines above the header are skipped, or else an empty list."""
+        """Notes for the user: one note if lines above the header are skipped, and none otherwise."""
         return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
 
 
@@ -106,7 +106,10 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 
 
 def _find_header_below_title(head: str, first: Header) -> Header | None:
-    """Return the real header if the row ``first`` has so few cells that it must be a title, or else None."""
+    """Return the real header if the row ``first`` is only a title, or None if no such header is found.
+
+    A row is taken to be a title if it has too few cells to be the header.
+    """
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:
         return None

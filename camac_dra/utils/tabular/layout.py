@@ -43,7 +43,7 @@ def find_layout(head: str) -> TextLayout | None:
 
 
 def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
-    """Return the stripped cells of the first rows, and the line in which each begins."""
+    """Return the first rows as lists of stripped cells, and the line number at which each row starts."""
     lines = islice(io.StringIO(head), _LINES)  # splitlines would also split at form feeds
     reader = csv.reader(lines, delimiter=separator)
     rows: list[list[str]] = []
@@ -164,7 +164,7 @@ def _with_groups(groups: list[str], names: list[str]) -> list[str]:
 
 
 def _unique_names(names: Sequence[str]) -> list[str]:
-    """Normalise the names, and use the column number to fill in blanks and to distinguish duplicates."""
+    """Normalise column names. A blank or duplicate name is made unique by adding the column's number."""
     results = dict[str, None]()
     for number, name in enumerate(names, 1):
         plain = " ".join(unicodedata.normalize("NFKC", name).split()) or f"column {number}"

@@ -51,7 +51,7 @@ class TextFile:
         self._encoding = self._find_encoding()
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the text in UTF-8, without a byte order mark; line breaks are those of the file."""
+        """Yield the text in UTF-8 chunks, without a byte order mark. Line endings are left unchanged."""
         chunks = self._raw()
         first = next(chunks, b"").removeprefix(codecs.BOM_UTF8)
         chunks = chain([first], chunks)
@@ -129,7 +129,7 @@ def _decompress(path: Path, file: gzip.GzipFile, max_bytes: int) -> Iterator[byt
 
 
 def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:
-    """Return the line and value of the first byte that is not UTF-8; None if there is none."""
+    """Return the line number and value of the first byte that is invalid UTF-8, or None if all are valid."""
     line = 1
     try:
         for text in codecs.iterdecode(chunks, "utf-8"):

@@ -41,7 +41,7 @@ _MIN_Y_RANGE = 0.1  # minimum y range as a fraction of the maximum, so that smal
 
 @dataclass(frozen=True)
 class Line:
-    """A curve. All arrays have the same length; values that are not finite are left out."""
+    """One curve of a chart. Its arrays must have equal lengths. Non-finite values are not plotted."""
 
     label: str
     y: Any
@@ -271,7 +271,10 @@ def _keep_units_attached(text: str) -> Markup:
 
 
 def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int) -> dict[str, Any]:
-    """Return the outline and y ticks of the area between a line and zero, with coordinates in per cent."""
+    """Return the template data for a chart's backdrop, which is the area between ``line`` and zero.
+
+    The data includes the area's outline and its y-axis ticks, with coordinates in per cent.
+    """
     x, y, *_ = _downsample(line, max_points)
     low = float(y.min(initial=0.0))
     high = float(y.max(initial=0.0))
