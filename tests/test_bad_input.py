@@ -429,7 +429,7 @@ def test_truncated_or_oversized_gzip_traces_are_rejected(
 
 
 @pytest.mark.slow
-def test_subprocess_exits_with_2_and_one_error_line(folder: Path) -> None:
+def test_bad_input_makes_the_process_exit_with_code_2_and_print_one_error_line(folder: Path) -> None:
     """Run a real subprocess, to check that there is no traceback and that scripts see the exit code."""
     command = [sys.executable, "-m", "camac_dra.run", "--config", "nowhere.yaml"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)

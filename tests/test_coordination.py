@@ -75,7 +75,7 @@ def test_residual_is_near_zero_when_all_agents_agree(bus: MessageBus, strategy: 
     assert outcome["residual"] <= 0.01
 
 
-def test_resolved_shares_fit_the_capacity() -> None:
+def test_shares_from_every_conflict_strategy_fit_the_capacity() -> None:
     conflict = [("a", "cpu", 6.0, 1.0), ("b", "cpu", 6.0, 3.0)]
     for strategy in ConflictResolver().get_available_strategies():
         shares = ConflictResolver(strategy).resolve(conflict)
@@ -88,7 +88,7 @@ def test_scheduler_gives_every_agent_a_turn() -> None:
     assert [scheduler.schedule(["a", "b"]) for _ in range(3)] == [[("a",)], [("b",)], [("a",)]]
 
 
-def test_states_are_synchronised(bus: MessageBus) -> None:
+def test_state_sync_delivers_the_state_of_one_agent_to_another(bus: MessageBus) -> None:
     first = StateSync("a", bus)
     second = StateSync("b", bus)
     first.update({"load": 0.5})

@@ -46,7 +46,7 @@ def test_grants_exceed_neither_requests_nor_capacity(mechanism: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reward_function", ["efficiency", "fairness", "hybrid"])
-def test_fair_share_earns_more_than_the_smallest_and_largest_requests(reward_function: str) -> None:
+def test_fair_share_request_earns_more_than_the_smallest_and_largest_requests(reward_function: str) -> None:
     config = {**SMALL, "reward_function": reward_function, "credit": "team"}
     nothing, fair, everything = (np.mean([run_episode(config, n, s)[0] for s in range(5)]) for n in (0, 3, 9))
     assert fair > max(nothing, everything)

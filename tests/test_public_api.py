@@ -207,7 +207,7 @@ def test_agents_share_their_states_once_per_sync_interval(
                 agent.close()
 
 
-def test_default_environment_returns_dicts_by_agent(root: Path) -> None:
+def test_default_environment_returns_observations_and_rewards_keyed_by_agent(root: Path) -> None:
     config = ConfigLoader.load_config(root / "rllib_configs" / "default.yaml")
     names = [f"agent_{index}" for index in range(config["environment"]["num_agents"])]
     env = Environment(config)
@@ -291,7 +291,7 @@ def test_basic_setting_can_be_overridden_in_python(tmp_path: Path, path: str, va
     assert len(trainer.train(num_episodes=1, num_steps=3)["episode_rewards"]) == 1
 
 
-def test_manual_episode_earns_the_return_that_evaluate_reports(root: Path) -> None:
+def test_hand_written_episode_loop_earns_the_return_that_evaluate_reports(root: Path) -> None:
     """An agent trained with a protocol requests its whole backlog, so the manual loop must run it too."""
     config = ConfigLoader.load_config(root / "rllib_configs" / "specification.yaml")
     config["environment"].update(max_episode_length=50)

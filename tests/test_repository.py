@@ -237,7 +237,7 @@ def test_all_tools_use_the_same_line_length(root: Path) -> None:
     assert tools["pytest"]["ini_options"]["filterwarnings"][0] == "error"
 
 
-def test_text_files_have_unix_line_endings_and_no_checkout_path(root: Path) -> None:
+def test_text_files_have_unix_line_endings_and_do_not_contain_the_path_of_the_repository(root: Path) -> None:
     suffixes = (".py", ".toml", ".txt", ".md", ".yaml", ".yml", ".json", "")
     carriage_returns = []
     absolute_paths = []

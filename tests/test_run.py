@@ -61,7 +61,7 @@ def config_of(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Config]:
     return begin
 
 
-def test_no_arguments_trains_on_the_default_problem(config_of: Callable[..., Config]) -> None:
+def test_command_without_arguments_uses_the_default_configuration(config_of: Callable[..., Config]) -> None:
     assert config_of() == build_config()
 
 
@@ -271,7 +271,7 @@ def test_resume_extends_a_finished_run(
     assert metrics_of(tmp_path / "r")["curves"]["iteration"] == [1, 2, 3, 4, 5, 6]
 
 
-def test_divergence_exits_with_1_and_names_the_last_good_checkpoint(
+def test_divergence_exits_with_code_1_and_names_the_last_good_checkpoint(
     tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = ["--config", small, "--training.output_dir", str(tmp_path), "--quiet"]

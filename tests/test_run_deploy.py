@@ -137,7 +137,7 @@ def test_deployment_prints_progress(
     assert "2 of 2 decisions: " in captured.out + captured.err
 
 
-def test_failed_plant_cleanup_exits_with_1_but_still_prints_the_summary(tmp_path, capsys, monkeypatch):
+def test_failed_plant_cleanup_exits_with_code_1_but_still_prints_the_summary(tmp_path, capsys, monkeypatch):
     def fail_to_close(plant):
         raise PlantError("the server is gone")
 

@@ -63,7 +63,9 @@ def run_in_a_process(folder: Path, process_env: dict[str, str], *arguments: str)
 
 
 @pytest.mark.slow
-def test_train_compares_and_prints_result_paths_without_starting_ray(root: Path, tmp_path: Path) -> None:
+def test_train_command_prints_a_comparison_and_result_paths_without_starting_ray(
+    root: Path, tmp_path: Path
+) -> None:
     """Runs in a folder without configuration files, like an installed package."""
     result = run_in_a_process(tmp_path, process_env(root), "--training.name", "mine", *settings(TINY))
     out = result.stdout
@@ -146,7 +148,7 @@ def test_killed_run_resumes_bit_exactly(root: Path, tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("hangup_not_ignored")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_signals_save_a_checkpoint_and_end_cleanly(
+def test_run_saves_a_checkpoint_and_exits_cleanly_on_a_signal(
     tmp_path: Path,
     small: str,
     monkeypatch: pytest.MonkeyPatch,
@@ -243,7 +245,7 @@ class FullDisk(Display):
 
 
 @pytest.mark.slow
-def test_full_disk_reports_an_error_and_keeps_the_last_checkpoint(
+def test_run_on_a_full_disk_reports_an_error_and_keeps_the_last_checkpoint(
     tmp_path: Path, small: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("camac_dra.utils.reporting.progress.make_display", lambda quiet: FullDisk())

@@ -70,7 +70,7 @@ def test_the_same_seed_gives_the_same_episodes(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted({*SHORT} - {"manufacturing", "supply_chain"}))  # cost time and stock
-def test_demand_equals_served_plus_lost_plus_backlog(name: str) -> None:
+def test_total_demand_equals_the_sum_of_served_lost_and_backlogged_demand(name: str) -> None:
     env = VectorEnvironment(build_config(name, SHORT[name]).environment, 4, seed=1, autoreset=False)
     env.reset()
     rng = np.random.default_rng(0)

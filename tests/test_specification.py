@@ -87,7 +87,7 @@ def run_unit_tests(namespace: dict[str, Any]) -> None:
 
 @pytest.mark.ray
 @pytest.mark.slow
-def test_snippets_run_in_order_in_one_session(blocks: list[Block], root: Path, tmp_path: Path) -> None:
+def test_snippets_run_in_order_in_one_python_process(blocks: list[Block], root: Path, tmp_path: Path) -> None:
     (tmp_path / "rllib_configs").symlink_to(root / "rllib_configs")
     code = "".join(
         f"{SET_UP.get(block.heading.partition(':')[0], '')}\n{block.code}\n"

@@ -28,7 +28,7 @@ def test_config_file_is_merged_with_the_defaults(tmp_path: Path) -> None:
     assert ConfigLoader.validate_config(config)
 
 
-def test_invalid_setting_error_names_the_rule_and_line(tmp_path: Path) -> None:
+def test_error_for_an_invalid_setting_states_the_requirement_and_the_line_number(tmp_path: Path) -> None:
     (tmp_path / "own.yaml").write_text("environment:\n  num_agents: -3\n")
     with pytest.raises(ConfigurationError, match=r"num_agents: must be a whole number .* got -3 \(line 2\)"):
         ConfigLoader.load_config(tmp_path / "own.yaml")

@@ -41,7 +41,7 @@ def test_table_summary_is_printed_before_the_simulation_starts(products, monkeyp
     assert "Traceback" not in screen.err
 
 
-def test_table_summary_is_printed_once_and_before_quota_errors(products, capsys):
+def test_table_summary_is_printed_once_and_even_if_the_quota_file_is_invalid(products, capsys):
     assert main(["plan", products]) == 0
     assert capsys.readouterr().out.count("Leftover 85 %") == 1
     pd.DataFrame({"team": ["X1", "X2"], "units": 9}).to_csv("quotas.csv", index=False)
@@ -58,7 +58,7 @@ def test_summary_lists_the_largest_teams_and_aggregates_the_rest(tmp_path, capsy
     assert "--agent none" in lines[2]
 
 
-def test_table_without_a_time_column_gets_a_hint_to_number_the_rows(tmp_path, capsys):
+def test_error_for_a_table_without_a_time_column_suggests_adding_row_numbers(tmp_path, capsys):
     table = pd.DataFrame({"week": np.arange(60) // 5 % 4 + 1, "orders": 50 + np.arange(60) * 7 % 13})
     table.to_csv(tmp_path / "demand.csv", index=False)
     assert main(["plan", str(tmp_path / "demand.csv")]) != 0

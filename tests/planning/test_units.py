@@ -62,7 +62,7 @@ def report_text(plan) -> str:
         ("orders", "MS", "240 orders a month are", 12),
     ],
 )
-def test_unit_label_and_annual_savings_follow_the_step_length(
+def test_unit_label_and_annual_savings_depend_on_the_step_length(
     tmp_path, heading, every, headline, periods_per_year
 ):
     plan = make_plan(alternating_demand(tmp_path, heading, every), cost=2.0, in_time=100.0)
@@ -70,7 +70,7 @@ def test_unit_label_and_annual_savings_follow_the_step_length(
     assert plan.answers[0].saved == pytest.approx(240 * 2.0 * periods_per_year)
 
 
-def test_unknown_unit_is_priced_per_hour_by_default(tmp_path):
+def test_demand_in_an_unknown_unit_is_priced_per_hour_by_default(tmp_path):
     path = alternating_demand(tmp_path, "demand", "D")
     plan = make_plan(path, cost=1.0, in_time=100.0)
     assert plan.answers[0].saved == 240 * 8_760
@@ -101,7 +101,7 @@ def test_sessions_may_have_a_duration_instead_of_an_end(tmp_path):
     assert make_plan(write(tmp_path, table), in_time=100.0).text().startswith("200 kW are enough")
 
 
-def test_charging_energy_is_planned_in_kwh_if_the_amount_option_requests_a_sum(tmp_path):
+def test_charging_demand_is_planned_in_kwh_if_the_amount_option_has_the_sum_prefix(tmp_path):
     path = write(tmp_path, sessions())
     assert read_demand(path).amounts.max() == 50.0
     assert "kWh" in make_plan(path, columns={"amount": "sum:kWh"}).headline()
@@ -123,7 +123,7 @@ def test_quotas_in_kw_are_converted_for_kwh_readings(tmp_path):
     assert make_plan(alternating_demand(tmp_path, "kWh", "15min"), quotas=quotas).answers[0].today == 500.0
 
 
-def test_spending_is_reported_as_a_budget(tmp_path):
+def test_plan_recommends_a_budget_if_the_demand_is_money(tmp_path):
     path = alternating_demand(tmp_path, "cost", "D")
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "cost": [50, 50]}), "quotas.csv")
     assert report_text(make_plan(path, in_time=100.0)).startswith("A budget of 240 cost a day is enough")
@@ -164,7 +164,7 @@ def test_resampling_averages_gpus_but_sums_kwh(tmp_path, heading, each):
     assert any("last 2 of the table's own steps" in note for note in demand.notes)
 
 
-def test_events_are_binned_into_steps_that_divide_the_deadline(tmp_path):
+def test_events_are_binned_by_day_unless_a_deadline_or_the_step_option_sets_a_shorter_step(tmp_path):
     seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
     path = write(tmp_path, pd.DataFrame({"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "tokens": 5}))
     for options, step in (({}, 86_400), ({"patience": "4h"}, 3_600), ({"step": "6h"}, 21_600)):
@@ -195,7 +195,7 @@ def test_step_length_that_gives_too_many_steps_is_rejected(tmp_path):
         make_plan(write(tmp_path, sessions()), step="1s")
 
 
-def test_session_quotas_in_kwh_are_rejected(tmp_path):
+def test_quotas_in_kwh_are_rejected_for_charging_sessions(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"station": ["north", "south"], "kWh": [150, 150]}), "quotas.csv")
     with pytest.raises(TraceError, match="needs a column 'kW'"):
         make_plan(write(tmp_path, sessions()), quotas=quotas)
@@ -257,7 +257,7 @@ def test_alternative_spellings_of_energy_units_are_recognized(tmp_path, heading,
     )
 
 
-def test_sessions_of_several_resources_are_each_planned_in_kw(tmp_path):
+def test_charging_sessions_are_planned_in_kw_for_each_of_several_resources(tmp_path):
     path = write(tmp_path, sessions().assign(plug=["AC", "DC", "DC", "AC"] * 15))
     result = make_plan(path, columns={"resource": "plug"}, in_time=100.0).to_dict()["resources"]
     assert {name: resource["enough"] for name, resource in result.items()} == {"AC": 100.0, "DC": 100.0}
@@ -276,7 +276,7 @@ def test_merging_steps_is_rejected_if_the_demand_unit_is_unknown(tmp_path):
         make_plan(alternating_demand(tmp_path, "demand", "D"), step="2d")
 
 
-def test_steps_are_never_finer_than_the_readings_of_a_meter(tmp_path):
+def test_step_or_deadline_shorter_than_the_meter_reading_interval_is_rejected(tmp_path):
     rng = np.random.default_rng(0)
     times = pd.to_datetime(1.7e9 // 900 * 900 + 900 * np.arange(400) + rng.integers(1, 20, 400), unit="s")
     path = write(
@@ -316,7 +316,7 @@ def test_quota_files_that_could_overstate_capacity_are_rejected(tmp_path, text, 
         ("kWh per team", 300),
     ],
 )
-def test_quota_period_is_taken_from_the_heading(tmp_path, heading, each):
+def test_quota_period_is_read_from_the_column_heading(tmp_path, heading, each):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], heading: each}), "quotas.csv")
     assert make_plan(alternating_demand(tmp_path, "kWh", "h"), quotas=quotas).answers[
         0
@@ -334,7 +334,7 @@ def test_quota_period_is_unchanged_when_a_deadline_shortens_the_step(tmp_path):
     assert "Quotas of tokens are assumed to be per day" in plan.text()
 
 
-def test_per_day_rate_is_priced_per_day_even_with_weekly_rows(tmp_path):
+def test_demand_given_per_day_is_priced_per_day_even_if_the_rows_are_weekly(tmp_path):
     plan = make_plan(alternating_demand(tmp_path, "gpu_hours_per_day", "7D"), cost=1.0, in_time=100.0)
     assert report_text(plan).startswith("240 gpu_hours_per_day (10 gpus on average) are enough")
     assert plan.answers[0].saved == 240 * 365

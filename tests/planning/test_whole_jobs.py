@@ -52,7 +52,7 @@ def test_job_that_never_starts_is_counted_as_lost():
     assert outcome.total_waits[:, 0].tolist() == [2, 1]
 
 
-def test_per_team_pools_equal_the_quotas_without_rounding_errors():
+def test_fixed_split_gives_each_team_exactly_its_quota_without_rounding_errors():
     quotas = np.arange(1.0, 50.0)
     rows = [(0, 10, quota, team) for team, quota in enumerate(quotas)] * 2
     jobs = jobs_of(*rows, quotas=(*quotas, 0.0))
@@ -73,7 +73,7 @@ def test_a_long_job_counts_in_each_week_in_which_it_runs():
 
 
 @pytest.mark.parametrize("size", [1.0, 8.0, 0.25, 1e9])
-def test_jobs_that_cannot_be_split_need_whole_multiples_of_their_size(size):
+def test_required_capacity_is_a_whole_multiple_of_the_job_size(size):
     jobs = jobs_of(*[(0, 10, size, 0)] * 5, (1_000, 10, size, 0), deadline=10.0)
     assert required_job_capacity(jobs, ANY_WAIT) == Need(3 * size, 3 * size)
     assert required_job_capacity(jobs, ServiceLevel(0.99, np.zeros((1, 1)))) == Need(3 * size, 5 * size)

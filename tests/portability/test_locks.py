@@ -24,7 +24,9 @@ sys.stdin.read()
 
 
 @pytest.mark.slow
-def test_lock_held_by_an_older_package_version_blocks_until_its_process_is_killed(tmp_path: Path) -> None:
+def test_folder_locked_by_an_older_package_version_cannot_be_locked_until_that_process_is_killed(
+    tmp_path: Path,
+) -> None:
     command = [sys.executable, "-c", RELEASED, tmp_path / LOCK]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as released:
         assert released.stdout.readline()

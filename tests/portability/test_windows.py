@@ -83,7 +83,9 @@ def test_only_files_open_for_writing_are_synced(tmp_path: Path, monkeypatch: pyt
 
 
 @pytest.mark.usefixtures("windows")
-def test_writes_wait_for_a_reader_to_close(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_atomic_writes_retry_a_rename_that_fails_temporarily(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     make_os_call_fail(monkeypatch, "replace", 2)
     make_os_call_fail(monkeypatch, "rename", 2)
     with atomic_directory(tmp_path / "folder") as folder:
@@ -103,7 +105,7 @@ def test_overwrite_fails_and_leaves_the_file_intact_if_another_program_has_it_op
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
 
 
-def test_a_journal_closes_while_another_process_has_it_open(
+def test_message_bus_closes_even_if_another_process_has_its_journal_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with MessageBus(backend="local", journal=tmp_path):
@@ -142,7 +144,7 @@ def test_printed_commands_are_quoted_for_cmd(word: str, printed: str) -> None:
 
 
 @pytest.mark.parametrize("platform", ["win32", "darwin"])
-def test_control_groups_are_rejected_outside_linux(
+def test_cgroups_are_rejected_on_platforms_other_than_linux(
     platform: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = problem(cpu=2.0)

@@ -44,7 +44,7 @@ SPACES = {"default_policy": (spaces.Box(-1.0, 1.0, (3,), np.float32), spaces.Dis
         ("SAC", ("twin_q",)),
     ],
 )
-def test_spec_without_a_class_gets_the_default_module_class(name: str, keys: tuple[str, ...]) -> None:
+def test_module_spec_without_a_class_gets_the_default_module_class(name: str, keys: tuple[str, ...]) -> None:
     config = KINDS[name]().rl_module(rl_module_spec=RLModuleSpec(model_config={"network": {}}))
     spec = config.get_multi_rl_module_spec(spaces=SPACES).rl_module_specs["default_policy"]
     assert spec.module_class in MODULES
@@ -154,5 +154,5 @@ def test_tune_can_rebuild_the_config_from_a_dict() -> None:
     assert rebuilt.env_runner_cls is config.env_runner_cls
 
 
-def test_private_metrics_export_interval_is_readable():
+def test_metrics_export_interval_can_be_read_from_a_private_ray_api():
     assert 0.5 <= refresh_seconds() <= 5.0

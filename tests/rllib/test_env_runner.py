@@ -101,7 +101,9 @@ def test_array_runner_records_and_respects_action_masks() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("normalised", [True, False])
-def test_action_scaling_follows_normalize_actions(normalised: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_actions_are_rescaled_only_if_normalize_actions_is_set(
+    normalised: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The environment takes actions in [0, 1]; network outputs are mapped from [-1, 1] only if normalised."""
     env_actions = []
     step = VectorEnvironment.step
@@ -264,7 +266,7 @@ def test_array_runner_rejects_recurrent_networks() -> None:
 
 
 @pytest.mark.slow
-def test_observation_scaling_requires_network_spec() -> None:
+def test_observation_scaling_rejects_networks_not_built_with_network_spec() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays").rl_module(rl_module_spec=RLModuleSpec()))
     with pytest.raises(
         CapabilityError, match="ObservationScaling requires networks built with network_spec, got a Def"

@@ -10,7 +10,7 @@ from camac_dra.rllib.learners import minibatches
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reshuffle", [True, False])
-def test_each_epoch_has_every_row_once_in_random_order(reshuffle):
+def test_each_epoch_contains_every_row_once_in_random_order(reshuffle):
     torch.manual_seed(0)
     rows = {"many": torch.arange(30), "few": torch.arange(5)}
     parts = {

@@ -71,7 +71,7 @@ def test_multi_discrete_components_may_differ_in_size() -> None:
     assert float(first.logp(rows).exp().sum()) == pytest.approx(1.0, abs=1e-5)
 
 
-def test_recurrent_outputs_match_between_steps_and_sequences() -> None:
+def test_recurrent_module_gives_the_same_outputs_step_by_step_as_for_a_whole_sequence() -> None:
     module = build_module("PPO", recurrent_size=4)
     observations = torch.randn(2, 6, 3)  # (rows, T, F)
     state = {key: value.expand(2, -1) for key, value in module.get_initial_state().items()}

@@ -171,7 +171,9 @@ SAVED: dict[str, Callable[[], AlgorithmConfig]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", SAVED)
-def test_checkpoint_actions_match_the_algorithm(case: str, build: Build, tmp_path: Path) -> None:
+def test_saved_policy_takes_the_same_actions_as_the_algorithm(
+    case: str, build: Build, tmp_path: Path
+) -> None:
     algorithm = build(SAVED[case]())
     algorithm.train()
     assert_checkpoint_matches(algorithm, tmp_path / "saved")
@@ -258,6 +260,6 @@ def test_network_spec_rejects_a_local_class() -> None:
         network_spec(type=Local)
 
 
-def test_unsavable_option_logs_a_warning_before_training(caplog: pytest.LogCaptureFixture) -> None:
+def test_network_spec_warns_about_an_option_that_cannot_be_saved(caplog: pytest.LogCaptureFixture) -> None:
     network_spec(type=Wide, options={"squash": lambda x: x})
     assert "save_policies will not be able to save this network: model.options.squash" in caplog.text

@@ -73,7 +73,7 @@ def test_non_finite_observation_stops_training() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", ["Dropout", "BatchNorm1d"])
-def test_action_probabilities_match_in_sampling_and_learning(layer: str) -> None:
+def test_action_probabilities_are_the_same_during_sampling_and_learning(layer: str) -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays", type=ModeDependent, options={"layer": layer}))
     module = runner.module["shared"]
     batch = {Columns.OBS: torch.randn(10, *module.actor.input_shape)}

@@ -136,7 +136,7 @@ def test_any_error_of_a_remote_environment_is_raised() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["PPO", "APPO"])
-def test_training_waits_for_lost_runners_until_a_deadline(
+def test_training_waits_for_lost_env_runners_until_a_timeout(
     algorithm: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Control returns to the training loop while waiting, so a signal can stop the run with a checkpoint."""
@@ -159,7 +159,9 @@ def test_training_waits_for_lost_runners_until_a_deadline(
 
 
 @pytest.mark.slow
-def test_aborted_iteration_keeps_the_validated_weights(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aborted_iteration_leaves_the_last_validated_weights_in_the_training_state(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with training("PPO", {}) as trainer:
         trainer.train()
         validated = trainer.get_training_state()["learner"]["weights"]

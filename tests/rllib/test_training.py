@@ -56,7 +56,7 @@ ALL_COMBINATIONS = [
     [*TRAINED, *(pytest.param(*case, marks=pytest.mark.performance) for case in ALL_COMBINATIONS)],
     ids=lambda parameter: parameter if isinstance(parameter, str) else "-".join(map(str, parameter.values())),
 )
-def test_algorithm_trains_and_checkpoint_actions_match(
+def test_algorithm_trains_and_its_saved_policy_takes_the_same_actions(
     name: str, settings: dict[str, Any], ray_cluster: Any, tmp_path: Path
 ) -> None:
     algorithm = small(name, strategy="tests.rllib.small.smallest_first", **settings).build_algo()

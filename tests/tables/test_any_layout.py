@@ -152,7 +152,7 @@ def test_options_accept_column_numbers(tmp_path: Path) -> None:
     ],
     ids=["columns", "agents", "agents with a row each", "one word"],
 )
-def test_oversized_tables_are_rejected_with_the_limit(tmp_path: Path, text: str, message: str) -> None:
+def test_error_for_an_oversized_table_states_the_limit(tmp_path: Path, text: str, message: str) -> None:
     (tmp_path / "table.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
         read_demand(tmp_path / "table.csv")

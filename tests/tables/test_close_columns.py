@@ -41,7 +41,7 @@ def test_summary_names_the_end_or_duration_column(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).notes[0].endswith("; rows last for runtime")
 
 
-def test_complementary_end_columns_are_merged(tmp_path: Path) -> None:
+def test_two_end_time_columns_are_merged_if_each_row_fills_only_one(tmp_path: Path) -> None:
     table = jobs().assign(cpus=counts(most=9))
     failed = counts(seed=3) % 5 == 0
     split = table.assign(completed=table["end"].where(~failed), failed=table["end"].where(failed))
@@ -55,7 +55,7 @@ def test_average_job_memory_is_not_the_default_amount(tmp_path: Path) -> None:
     assert (demand.resources, demand.close) == (["units"], {"amount": ("held:rows", "avg_mem")})
 
 
-def test_required_date_is_not_an_end_time(tmp_path: Path) -> None:
+def test_required_date_column_is_not_read_as_an_end_time(tmp_path: Path) -> None:
     assert demand_of(tmp_path, orders(required_date=9)).amounts.sum() == 400
 
 
@@ -76,13 +76,13 @@ def test_identifier_is_not_mistaken_for_money(tmp_path: Path, name: str) -> None
     assert (demand.amounts.sum(), demand.close.get("amount")) == (400, None)
 
 
-def test_only_one_of_several_columns_that_summarize_the_same_metric_is_used(tmp_path: Path) -> None:
+def test_only_one_column_is_used_if_several_summarize_the_same_metric(tmp_path: Path) -> None:
     table = sites("beds_used_avg", "beds_used_sum", "beds_used_coverage", "beds_avg")
     table["beds_avg"] += table["beds_used_avg"]
     assert demand_of(tmp_path, table).resources == ["beds_used_avg"]
 
 
-def test_shortest_heading_is_chosen_among_many_metrics(tmp_path: Path) -> None:
+def test_column_with_the_shortest_heading_is_the_default_amount_among_many_metrics(tmp_path: Path) -> None:
     kinds = ("beds", "icu_beds", "rooms", "icu_rooms", "seats", "machines")
     names = [*(f"adult_and_paediatric_{kind}_occupied" for kind in kinds), "beds_used"]
     table = sites(*names)
@@ -97,7 +97,7 @@ def test_every_product_column_becomes_a_resource_by_default(tmp_path: Path) -> N
     assert (demand.resources, demand.close["amount"][1]) == (names, "tea")
 
 
-def test_a_total_is_found_although_some_rows_do_not_add_up(tmp_path: Path) -> None:
+def test_total_column_is_detected_even_if_some_rows_do_not_add_up(tmp_path: Path) -> None:
     table = sites("farm water", "home water", "mill water")
     table["water"] = table.iloc[:, 2:].sum(axis=1) + 15 * (np.arange(400) % 10 == 0)
     assert demand_of(tmp_path, table).resources == ["water"]
@@ -108,7 +108,7 @@ def test_per_capita_amount_is_not_a_resource(tmp_path: Path) -> None:
     assert demand.resources == ["water"]
 
 
-def test_an_agent_outside_all_subtotals_is_kept(tmp_path: Path) -> None:
+def test_agent_that_belongs_to_no_subtotal_is_kept(tmp_path: Path) -> None:
     names = ["ash", "elm", "pike", "eel", "bee"]
     table = sites(*names).drop(columns="site").assign(date=HOURS)
     table["trees"] = table["ash"] + table["elm"]
@@ -116,7 +116,7 @@ def test_an_agent_outside_all_subtotals_is_kept(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == names
 
 
-def test_hospital_is_preferred_to_condition_group_as_the_agent(tmp_path: Path) -> None:
+def test_hospital_column_is_preferred_to_condition_group_column_as_the_agent(tmp_path: Path) -> None:
     table = jobs().drop(columns="user").assign(condition_group=np.array([*"abcdefg"])[counts(seed=6) % 7])
     table["hospital_id"] = [f"H{number}" for number in counts(most=90, seed=7)]
     assert demand_of(tmp_path, table).agents[0] == "H1"
@@ -142,7 +142,7 @@ def test_export_timestamps_are_not_used_as_the_time(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).notes[0].split()[1] == "placed"
 
 
-def test_arrival_near_the_scheduled_time_is_not_an_end_time(tmp_path: Path) -> None:
+def test_arrival_time_close_to_the_scheduled_time_is_not_read_as_an_end_time(tmp_path: Path) -> None:
     table = orders()
     planned = DAYS[0] + pd.to_timedelta(8 + counts(most=9, seed=2), unit="h")
     arrived = planned + pd.to_timedelta(counts(most=30, seed=3) - 20, unit="min")
@@ -157,7 +157,7 @@ def test_departments_and_clinicians_are_agents(tmp_path: Path, name: str, other:
     assert demand_of(tmp_path, table).agents == [*"abcdef"]
 
 
-def test_order_date_is_preferred_to_the_start_of_its_month(tmp_path: Path) -> None:
+def test_order_date_column_is_preferred_to_month_start_column_as_the_time(tmp_path: Path) -> None:
     table = pd.DataFrame({"order_date": event_times(400, 700).normalize(), "quantity": counts()})
     table["order_month_start"] = table["order_date"].dt.to_period("M").dt.start_time
     assert len(demand_of(tmp_path, table).times) > 24 * 2

@@ -39,14 +39,14 @@ def test_user_is_prompted_to_choose_between_ambiguous_columns(
     assert asked == ["Which value is right for --amount? 1: 'running', 2: 'pending' [1] "]
 
 
-def test_end_of_input_keeps_the_best_column(ambiguous_table: Path) -> None:
+def test_best_guess_column_is_used_if_the_prompt_gets_eof(ambiguous_table: Path) -> None:
     def ask(_: str) -> str:
         raise EOFError
 
     assert read_interactively(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == 2.0
 
 
-def test_non_interactive_init_prints_a_command_for_each_choice(
+def test_non_interactive_init_prints_a_command_for_each_candidate_column(
     ambiguous_table: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(ambiguous_table.parent)
@@ -60,13 +60,13 @@ def test_non_interactive_init_prints_a_command_for_each_choice(
     )
 
 
-def test_a_suggested_command_has_each_option_once(ambiguous_table: Path) -> None:
+def test_suggested_command_does_not_repeat_an_option(ambiguous_table: Path) -> None:
     demand = read_demand(ambiguous_table)
     demand.close = {"amount": ("mean:running", "sum:running")}
     _, *commands = describe_ambiguities(demand, ambiguous_table, Columns(amount="running"))
     assert [command.count("--amount") for command in commands] == [1, 1]
 
 
-def test_user_capacities_are_not_rounded(ambiguous_table: Path) -> None:
+def test_capacities_given_by_the_user_are_not_rounded(ambiguous_table: Path) -> None:
     known = {"resource_limits": {"memory": 16.0 * 2**30}}
     assert "memory: 17179869184\n" in configuration(read_demand(ambiguous_table), "a.csv", "a.csv.gz", known)

@@ -30,7 +30,7 @@ def test_nested_totals_are_left_out(tmp_path: Path, long: bool) -> None:
     assert (demand.agents, demand.amounts.sum()) == ([*"abcde"], parts.to_numpy().sum())
 
 
-def test_column_shared_by_all_agents_is_not_demand(tmp_path: Path) -> None:
+def test_column_with_the_same_values_for_all_agents_is_not_read_as_demand(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"ds": HOURS.repeat(3), "id": ["a", "b", "c"] * 400, "y": rng.random(1200)})
     table["x1"], table["x2"] = rng.random(400).repeat(3) * 40, rng.integers(900, 999, 400).repeat(3)
@@ -39,7 +39,7 @@ def test_column_shared_by_all_agents_is_not_demand(tmp_path: Path) -> None:
     assert "x1 (the same for all agents at each time)" in "\n".join(demand.notes)
 
 
-def test_sensor_state_holds_until_the_next_change(tmp_path: Path) -> None:
+def test_sensor_state_persists_until_the_next_change(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     rows = []
     for sensor in ("door", "gate"):
@@ -65,7 +65,7 @@ def test_choice_between_ambiguous_columns_ignores_their_order(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("names", [("on", "off"), ("occupied", "vacant")], ids=" ".join)
-def test_switch_counts_as_one_while_it_is_on(tmp_path: Path, names: tuple[str, str]) -> None:
+def test_switch_has_a_demand_of_one_while_it_is_on(tmp_path: Path, names: tuple[str, str]) -> None:
     times = HOURS[0] + pd.to_timedelta(np.arange(400) * 3600 + np.arange(400) % 2 * 900, unit="s")
     table = pd.DataFrame({"changed": times.repeat(2), "room": ["a", "b"] * 400})
     table["state"] = [names[row // 2 % 2] for row in range(800)]
@@ -85,7 +85,7 @@ def test_date_with_start_and_end_times_gives_a_duration(tmp_path: Path) -> None:
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(lasts.total_seconds())
 
 
-def test_job_log_roles_are_inferred_from_values_alone(tmp_path: Path) -> None:
+def test_column_roles_in_a_job_log_are_inferred_from_the_values_alone(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     begins = HOURS[0] + pd.to_timedelta(np.arange(600) * 1700, unit="s")
     minutes = rng.integers(9, 200, 600)
@@ -99,7 +99,7 @@ def test_job_log_roles_are_inferred_from_values_alone(tmp_path: Path) -> None:
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(held)
 
 
-def test_total_of_proportional_cost_columns_is_detected(tmp_path: Path) -> None:
+def test_total_cost_column_is_kept_and_costs_proportional_to_usage_are_left_out(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"date": HOURS.repeat(2), "team": ["a", "b"] * 400, "cores": rng.random(800)})
     table["gpus"] = rng.integers(0, 3, 800)
@@ -108,7 +108,7 @@ def test_total_of_proportional_cost_columns_is_detected(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).resources == ["cores", "gpus", "total cost"]
 
 
-def test_on_off_attribute_of_requests_is_not_a_switch(tmp_path: Path) -> None:
+def test_on_off_column_in_a_request_log_is_not_mistaken_for_a_switch_state(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     times = HOURS[0] + pd.to_timedelta(np.sort(rng.integers(0, 10**6, 900)), unit="s")
     table = pd.DataFrame({"time": times, "team": rng.choice([*"ab"], 900)})

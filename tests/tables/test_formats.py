@@ -51,7 +51,7 @@ def test_parquet_durations_are_read(tmp_path: Path) -> None:
     assert demand.amounts[2:72, 0, 0].tolist() == [6.0] * 70
 
 
-def test_text_that_starts_like_another_format_is_read_as_text(tmp_path: Path) -> None:
+def test_csv_file_whose_first_bytes_resemble_another_format_is_read_as_csv(tmp_path: Path) -> None:
     rows = [f"{n % 5 + 1},{hour}" for n, hour in enumerate(HOURS)]
     assert read_text(tmp_path, ["PKW,time", *rows]).amounts.sum() == 213.0
     assert read_text(tmp_path, [f"200,{hour}" for hour in HOURS]).amounts.sum() == 200.0 * len(HOURS)
@@ -79,7 +79,7 @@ def test_gzip_file_may_have_trailing_zeros(tmp_path: Path) -> None:
     assert read_demand(tmp_path / "table.csv.gz").amounts.sum() == hourly_table()["cpus"].sum()
 
 
-def test_indexed_frame_is_read_from_parquet_and_gzip(tmp_path: Path) -> None:
+def test_data_frame_with_a_time_index_is_read_from_parquet_and_gzipped_csv(tmp_path: Path) -> None:
     frame = hourly_table().pivot(index="time", columns="team", values="cpus")
     frame.to_parquet(tmp_path / "table.parquet")
     (tmp_path / "table.csv.gz").write_bytes(gzip.compress(frame.to_csv().encode()))
@@ -127,7 +127,7 @@ def test_energy_of_a_json_charging_session_is_counted_at_its_start_time(tmp_path
     np.testing.assert_allclose(demand.amounts.sum(axis=(1, 2)), 3.25 + np.arange(len(begins)))
 
 
-def test_swf_jobs_demand_processors_from_their_submit_time(tmp_path: Path) -> None:
+def test_processor_demand_of_an_swf_job_starts_at_its_submit_time(tmp_path: Path) -> None:
     lines = ["; Version: 2.2", "; UnixStartTime: 1709251200", ";"]
     lines += [
         f"{n} {900 * n} 60 1800 {n % 4 + 1} -1 -1 {n % 4 + 1} 3600 -1 1 {n % 2 + 1} 1 1 1 1 -1 -1"
@@ -170,7 +170,7 @@ def test_grid_engine_accounting_file_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_minute_headings_without_a_date_form_one_day(tmp_path: Path) -> None:
+def test_columns_numbered_1_to_1440_are_read_as_the_minutes_of_one_day(tmp_path: Path) -> None:
     calls = np.random.default_rng(0).poisson(1.0, (20, 1440))
     table = pd.DataFrame(calls, columns=range(1, 1441))
     table.insert(0, "function", [f"f{n}" for n in range(20)])
@@ -283,7 +283,7 @@ def test_swf_job_without_a_time_is_left_out(tmp_path: Path, odd: str) -> None:
     assert (demand.times[0], demand.amounts.sum()) == ("2024-03-01T00:00:00", 99 * 2 * 2)
 
 
-def test_key_value_cells_with_unique_keys_are_not_split(tmp_path: Path) -> None:
+def test_key_value_cells_are_not_split_if_the_keys_differ_in_every_row(tmp_path: Path) -> None:
     lines = ["time|cpus|tags", *(f"{hour}|2|a{n}=1,b{n}=2" for n, hour in enumerate(HOURS))]
     assert "not used  tags (different in each row)" in read_text(tmp_path, lines).notes
 

@@ -69,7 +69,9 @@ def test_job_steps_add_no_demand(tmp_path: Path, ids: str, fields: Sequence[str]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("id_fields", [("JobID",), ("JobIDRaw",), ("JobID", "JobIDRaw")])
-def test_steps_of_a_missing_job_add_no_demand(tmp_path: Path, id_fields: Sequence[str]) -> None:
+def test_job_steps_add_no_demand_even_if_their_job_is_missing_from_the_log(
+    tmp_path: Path, id_fields: Sequence[str]
+) -> None:
     fields = (*id_fields, *FIELDS[1:])
     expected = read_sacct(tmp_path, sacct_rows(IDS["short"], ())[1:], fields)
     demand = read_sacct(tmp_path, sacct_rows(IDS["short"], ["0"])[1:], fields)
@@ -122,7 +124,7 @@ def test_a_preempted_job_counts_once(tmp_path: Path, *, summary: bool) -> None:
     np.testing.assert_array_equal(read_swf(tmp_path, lines).amounts, expected.amounts)
 
 
-def test_allocated_processors_replace_an_unknown_request(tmp_path: Path) -> None:
+def test_allocated_processor_count_is_used_if_the_requested_count_is_unknown(tmp_path: Path) -> None:
     expected = read_swf(tmp_path, [swf_line(n) for n in range(60)])
     demand = read_swf(tmp_path, [swf_line(n, known=n % 9 > 0) for n in range(60)])
     assert demand.resources == ["requested_processors"]
@@ -174,7 +176,7 @@ def test_grid_engine_parallel_tasks_add_no_extra_demand(tmp_path) -> None:
     assert sizes_in(tmp_path, lines) == [4] * 60
 
 
-def test_pbs_array_counts_only_its_subjobs(tmp_path) -> None:
+def test_only_the_subjobs_of_a_pbs_job_array_are_counted(tmp_path) -> None:
     lines = []
     for n in range(30):
         start = 1_740_000_000 + 3_700 * n

@@ -14,7 +14,7 @@ from camac_dra.tables.io.files import read_cells
 
 
 @pytest.mark.slow
-def test_a_long_table_takes_little_memory_for_each_row(tmp_path: Path) -> None:
+def test_reading_a_long_table_uses_little_memory_per_row(tmp_path: Path) -> None:
     amounts = np.random.default_rng(0).integers(0, 30, (4_000, 100))
     times = pd.date_range("2025-01-01", periods=len(amounts), freq="5min", name="time")
     teams = pd.Index([f"t{team:02}" for team in range(100)], name="team")

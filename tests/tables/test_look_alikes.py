@@ -61,7 +61,7 @@ def test_occupancy_count_column_is_preferred_to_another_count_column(tmp_path: P
     assert "amount" in demand.close
 
 
-def test_readings_with_a_later_fetch_time_column_are_still_averaged(tmp_path: Path) -> None:
+def test_readings_are_averaged_even_if_a_second_column_has_a_later_fetch_time(tmp_path: Path) -> None:
     read = event_times(3000, days=10)
     table = {"time": read, "garage": np.array([*"ab"])[counts(3000) % 2], "occupied": 100 + counts(3000)}
     demand = demand_of(tmp_path, table | {"fetched": read + pd.to_timedelta(counts(3000, seed=3), unit="s")})
@@ -84,7 +84,9 @@ def test_sparse_agent_is_not_mistaken_for_a_total(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("swapped", [40, 200])
-def test_mixed_date_orders_are_rejected_with_an_example_of_each(tmp_path: Path, swapped: int) -> None:
+def test_error_for_mixed_day_first_and_month_first_dates_gives_an_example_of_each(
+    tmp_path: Path, swapped: int
+) -> None:
     days = pd.date_range("2022-01-01", periods=400)
     dates = [*days[:swapped].strftime("%d/%m/%Y"), *days[swapped:].strftime("%m/%d/%Y")]
     with pytest.raises(
@@ -94,7 +96,9 @@ def test_mixed_date_orders_are_rejected_with_an_example_of_each(tmp_path: Path, 
 
 
 @pytest.mark.slow
-def test_skipped_hour_is_filled_in_hour_ending_tables(tmp_path: Path) -> None:
+def test_hour_skipped_by_daylight_saving_is_interpolated_if_rows_are_labelled_by_their_end_time(
+    tmp_path: Path,
+) -> None:
     ends = pd.date_range("2021-03-10 01:00", periods=200, freq="h").drop(pd.Timestamp("2021-03-14 03:00"))
     demand = demand_of(tmp_path, {"hour ending": ends, "load": 2 * counts(199)})
     place = demand.times.index("2021-03-14T03:00:00")
@@ -115,7 +119,7 @@ def test_identical_array_jobs_are_all_counted(tmp_path: Path) -> None:
     assert demand_of(tmp_path, {"submit": event_times().repeat(3), "cpus": cpus}).amounts.sum() == cpus.sum()
 
 
-def test_small_numeric_column_does_not_replace_the_submit_time(tmp_path: Path) -> None:
+def test_column_of_small_numbers_is_not_chosen_as_the_time_instead_of_the_submit_time(tmp_path: Path) -> None:
     table = {"user": np.array([*"abc"])[counts() % 3], "gpus": counts(most=5, seed=1)}
     table |= {"submit_time": counts(most=20_000, seed=2), "duration": counts(seed=3)}
     demand = demand_of(tmp_path, {**table, "interval": 4 + counts(most=22, seed=4)})
@@ -125,14 +129,14 @@ def test_small_numeric_column_does_not_replace_the_submit_time(tmp_path: Path) -
     assert note in demand.notes
 
 
-def test_receipt_number_is_not_a_counter(tmp_path: Path) -> None:
+def test_receipt_number_is_not_mistaken_for_a_cumulative_counter(tmp_path: Path) -> None:
     items = counts(1500, 3)  # of each receipt
     table = {"time": event_times(1500, days=60).repeat(items), "kuitti": np.arange(1, 1501).repeat(items)}
     demand = demand_of(tmp_path, {**table, "item": np.array([*"abcdef"])[counts(items.sum(), seed=1) % 6]})
     assert demand.amounts.sum() == items.sum()
 
 
-def test_energy_is_spread_until_the_selected_end_column(tmp_path: Path) -> None:
+def test_energy_is_spread_between_the_start_and_end_columns_named_by_the_time_option(tmp_path: Path) -> None:
     ends = pd.Series(HOURS[::8] + pd.Timedelta(hours=16))
     ends[10] = pd.NaT
     table = {"plugin": HOURS[::8], "plugout": ends, "kWh": 10}
@@ -212,7 +216,7 @@ def test_old_rows_without_an_end_time_are_treated_as_cancelled(tmp_path: Path) -
     assert demand_of(tmp_path, table, amount="rows").amounts.sum() == 400
 
 
-def test_total_and_overlapping_category_are_not_resources(tmp_path: Path) -> None:
+def test_total_and_a_category_that_overlaps_the_others_are_not_read_as_resources(tmp_path: Path) -> None:
     parts = {name: counts(800, seed=n) for n, name in enumerate(["homes", "shops", "mills"])}
     total = sum(parts.values())
     wide = {"time": HOURS.repeat(2), "site": ["a", "b"] * 400, **parts, "Total": total}
@@ -234,14 +238,14 @@ def test_column_next_to_a_capacity_column_can_be_read_as_unused_capacity(tmp_pat
 
 
 @pytest.mark.slow
-def test_week_headings_are_times_unless_there_is_a_time_column(tmp_path: Path) -> None:
+def test_week_headings_are_read_as_times_unless_there_is_a_time_column(tmp_path: Path) -> None:
     weeks = {f"W{n}": counts(30, seed=n) for n in range(52)}
     table = {"product": [f"P{n}" for n in range(30)], **weeks, "MIN": np.min([*weeks.values()], axis=0)}
     assert demand_of(tmp_path, table).amounts.shape == (52, 30, 1)
     assert demand_of(tmp_path, {"step": range(30), **weeks}).amounts.shape == (30, 52, 1)
 
 
-def test_year_first_dates_are_recognized_despite_a_gap(tmp_path: Path) -> None:
+def test_year_first_dates_are_recognized_despite_a_gap_in_the_data(tmp_path: Path) -> None:
     times = event_times(days=90)
     times = times[(times.month != 6) | (times.day > 20)]
     table = {"created": times.strftime("%y/%m/%d %H:%M:%S"), "kWh": counts(len(times))}
@@ -254,7 +258,7 @@ def test_overall_count_is_offered_as_an_alternative_to_the_icu_count(tmp_path: P
     assert demand_of(tmp_path, table | beds).close == {"amount": ("total_in_icu", "total_in")}
 
 
-def test_tiny_count_column_is_not_an_agent_by_default(tmp_path: Path) -> None:
+def test_column_of_comparatively_small_counts_is_not_an_agent_by_default(tmp_path: Path) -> None:
     sectors = {name: counts(seed=n) for n, name in enumerate(["Retail", "Telecom", "Banking"])}
     demand = demand_of(tmp_path, {"time": HOURS, **sectors, "#lines": counts(most=5, seed=5)})
     assert demand.agents == [*sectors]
@@ -278,7 +282,7 @@ def test_pbs_accounting_uses_only_finished_jobs(tmp_path: Path) -> None:
     assert demand.amounts.sum() == pytest.approx(1600)
 
 
-def test_a_file_that_is_too_large_is_rejected_with_the_limit(
+def test_error_for_an_oversized_file_states_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(files, "MAX_BYTES", 1000)
@@ -358,13 +362,15 @@ def test_columns_derived_from_energy_are_ignored(tmp_path: Path, other: dict[str
     ],
     ids=["beds", "kinds of beds", "a mean stay"],
 )
-def test_bed_census_is_unaffected_by_related_columns(tmp_path: Path, other: dict[str, np.ndarray]) -> None:
+def test_demand_for_beds_is_read_from_the_occupied_beds_column_despite_related_columns(
+    tmp_path: Path, other: dict[str, np.ndarray]
+) -> None:
     days = pd.date_range("2024-01-01", periods=400)
     demand = demand_of(tmp_path, {"date": days, "occupied beds": counts()} | other)
     assert demand.amounts.ravel().tolist() == counts().tolist()
 
 
-def test_sales_at_slowly_changing_prices_are_added_up(tmp_path: Path) -> None:
+def test_sale_amounts_are_summed_even_if_they_change_slowly(tmp_path: Path) -> None:
     prices = (35 + 5 * np.sin(np.arange(400) / 30)).round(1)
     demand = demand_of(tmp_path, {"time": event_times(), "money": prices})
     assert demand.amounts.sum() == pytest.approx(prices.sum())
@@ -378,20 +384,22 @@ def test_consecutive_billing_periods_are_not_mistaken_for_jobs(tmp_path: Path) -
     assert demand.close == {"amount": ("P1,P2,P3,P4", "P1")}
 
 
-def test_column_of_small_values_is_not_mistaken_for_a_term_of_a_total_column() -> None:
+def test_column_of_small_values_is_not_mistaken_for_part_of_a_total() -> None:
     cost = 900 * counts(seed=1)
     profit = 700 * counts(seed=2)
     assert sums_among(np.array([counts(most=9), cost, profit, cost + profit], float)) == {3: [1, 2]}
 
 
 @pytest.mark.parametrize("column", ["duration category", "category"])
-def test_grades_and_duration_classes_are_not_resources(tmp_path: Path, column: str) -> None:
+def test_category_labels_such_as_low_or_under_3_hours_are_not_read_as_resources(
+    tmp_path: Path, column: str
+) -> None:
     names = ["Low", "High"] if column == "category" else ["under 3 hours", "longer"]
     table = {"time": event_times(), "user": [f"u{n % 7}" for n in counts()], "kWh": counts(seed=1) / 7}
     assert demand_of(tmp_path, table | {column: np.array(names)[counts(seed=2) % 2]}).resources == ["kWh"]
 
 
-def test_approximate_total_among_agents_gives_a_warning(tmp_path: Path) -> None:
+def test_agent_about_as_large_as_all_others_combined_triggers_a_warning(tmp_path: Path) -> None:
     table = {name: counts(seed=n) for n, name in enumerate("abcde")}
     assert "as large as" not in notes_of(demand_of(tmp_path, {"time": HOURS} | table))
     table["00+"] = sum(table.values()) * np.linspace(1.02, 1.12, 400)
@@ -408,7 +416,7 @@ def test_time_option_sets_the_unit_of_numeric_times(tmp_path: Path, arrival: np.
     assert "assumed" not in notes_of(demand)
 
 
-def test_time_unit_is_suggested_for_numbers_and_rejected_for_dates(tmp_path: Path) -> None:
+def test_time_unit_prefix_is_suggested_for_numeric_times_and_rejected_for_dates(tmp_path: Path) -> None:
     table = {"arrival time": np.sort(counts(most=40_000)) / 100, "tokens": counts(seed=1)}
     assert "--time 'hours:arrival time'" in notes_of(demand_of(tmp_path, table))
     with pytest.raises(TraceError, match="'days:' applies only to plain numbers, but 'at' contains dates"):
@@ -437,7 +445,7 @@ def test_occupied_count_next_to_an_occupancy_rate_is_not_mistaken_for_a_capacity
     assert demand_of(tmp_path, table | {name: counts()}).amounts.ravel().tolist() == counts().tolist()
 
 
-def test_rooms_with_a_hyphen_are_agents(tmp_path: Path) -> None:
+def test_hyphenated_room_numbers_are_read_as_agents(tmp_path: Path) -> None:
     rooms = np.array(["1-101", "1-102", "2-101"])
     table = {"time": event_times(), "Lokal": rooms[counts() % 3], "kWh": counts(seed=1) / 7}
     assert demand_of(tmp_path, table).agents == rooms.tolist()

@@ -83,7 +83,7 @@ def notes_of(prices: Prices) -> str:
         dated(PEAK[12:] + PEAK[:12], "2019-01-01 12:00"),
     ],
 )
-def test_single_day_of_prices_repeats(lines: list[str]) -> None:
+def test_prices_for_a_single_day_are_repeated_every_day(lines: list[str]) -> None:
     prices = aligned(lines)
     assert values(prices) == PEAK * 4
     assert "one day of prices, which repeats" in notes_of(prices)
@@ -113,7 +113,7 @@ WEEK = [(day, hour) for day in range(7) for hour in range(24)]
         dated((weekly(day, hour) for day, hour in WEEK), "2018-01-01"),  # a Monday
     ],
 )
-def test_single_week_of_prices_repeats_aligned_by_weekday(lines: list[str]) -> None:
+def test_prices_for_a_single_week_are_repeated_and_aligned_by_weekday(lines: list[str]) -> None:
     assert values(aligned(lines)) == PEAK + [2.0] * 48 + PEAK
 
 
@@ -145,7 +145,7 @@ def test_prices_from_another_year_are_used_if_no_prices_cover_the_demand_period(
     assert "the prices for the same dates in 2021 are used" in notes_of(prices)
 
 
-def test_short_gaps_and_edges_are_filled() -> None:
+def test_missing_prices_are_filled_in_short_gaps_and_at_the_edges_of_the_period() -> None:
     lines = dated(range(2, 96), "2024-03-01 02:00")
     prices = aligned(lines[:10] + lines[13:])
     assert values(prices) == [2, 2, *range(2, 96)]
@@ -179,13 +179,17 @@ def test_negative_prices_count_as_zero(negative: str) -> None:
     ("start", "expected"),
     [("2024-03-31", [23, 24, 24, 25, 26]), ("2024-10-27", [22, 23, 24.5, 26, 27])],
 )
-def test_prices_in_utc_follow_daylight_saving(start: str, expected: list[float]) -> None:
+def test_utc_prices_are_aligned_with_local_demand_across_daylight_saving_changes(
+    start: str, expected: list[float]
+) -> None:
     lines = dated(range(96), str(pd.Timestamp(start) - pd.Timedelta(days=1)), zone="Z")
     assert values(aligned(lines, demand(24, start), "Europe/Berlin"))[:5] == expected
 
 
 @pytest.mark.parametrize("lines", [["time,price", "07:00,3", "22:00,1"], dated(PEAK, zone="+01:00")])
-def test_a_local_tariff_follows_daylight_saving(lines: list[str]) -> None:
+def test_local_time_tariff_is_aligned_with_utc_demand_across_a_daylight_saving_change(
+    lines: list[str],
+) -> None:
     prices = aligned(lines, demand(48, "2024-03-30", offset=0.0), "Europe/Berlin")
     assert np.flatnonzero(np.diff(values(prices)) > 0).tolist() == [5, 24 + 4]  # from 06:00, then 05:00 UTC
 
@@ -241,7 +245,7 @@ def test_bad_tables_are_rejected(lines: list[str], message: str) -> None:
         aligned(lines)
 
 
-def test_undated_demand_needs_numbered_prices_or_a_step_length() -> None:
+def test_demand_without_dates_requires_prices_by_step_number_or_a_known_step_length() -> None:
     numbered = Demand([str(step) for step in range(48)], np.ones((48, 1, 1)), ["a"], ["gpus"], None)
     tariff = ["time,price", "07:00,3", "22:00,1"]
     assert values(aligned(["step,price", *(f"{n},{n % 5}" for n in range(60))], numbered))[:6] == [

@@ -50,7 +50,7 @@ def test_long_table_is_read_with_any_separator(tmp_path: Path, separator: str, c
 
 
 @pytest.mark.parametrize("name", ["Ressource", "Was"])
-def test_resource_column_is_found_under_any_heading(tmp_path: Path, name: str) -> None:
+def test_resource_column_is_found_regardless_of_its_heading(tmp_path: Path, name: str) -> None:
     rows = [f"Zeitpunkt;Team;{name};Menge"]
     rows += [f"{hour};{who};{what};1,5" for hour in HOURS for who in ("a", "b") for what in ("CPU", "GPU")]
     demand = demand_of(tmp_path, "\n".join(rows))
@@ -133,7 +133,7 @@ def test_different_formats_give_the_same_demand(tmp_path: Path, form: str) -> No
     assert (demand.amounts == 1234.5).all()
 
 
-def test_missing_row_in_a_wide_table_is_zero_and_reported(tmp_path: Path) -> None:
+def test_missing_row_in_a_wide_table_is_reported_and_read_as_zero_demand(tmp_path: Path) -> None:
     rows = [f"{day}/5/2024,{day},{2 * day}" for day in range(1, 31) if day != 7]
     demand = demand_of(tmp_path, "date,north,south\n" + "\n".join(rows))
     assert (demand.agents, demand.resources) == (["north", "south"], ["units"])
@@ -164,12 +164,14 @@ def test_headings_are_split_into_team_and_resource(tmp_path: Path, names: list[s
         ["rack1-host1", "rack1-host2", "rack2-host1", "rack2-host2"],
     ],
 )
-def test_agent_names_are_not_split(tmp_path: Path, names: list[str]) -> None:
+def test_headings_that_are_agent_names_are_not_split_into_team_and_resource(
+    tmp_path: Path, names: list[str]
+) -> None:
     rows = [f"{step},{','.join('1' * len(names))}" for step in range(30)]
     assert demand_of(tmp_path, "\n".join([f"step,{','.join(names)}", *rows])).agents == names
 
 
-def test_total_team_in_split_headings_is_left_out(tmp_path: Path) -> None:
+def test_team_named_total_is_left_out_when_headings_are_split_into_team_and_resource(tmp_path: Path) -> None:
     head = [
         f"{team} {resource}" for team in ("maps", "search", "Total") for resource in ("GPU", "memory", "cpu")
     ]
@@ -275,7 +277,7 @@ EXACT = pytest.mark.parametrize(
 
 @pytest.mark.slow
 @EXACT
-def test_times_with_an_offset_need_no_clock_correction(tmp_path: Path, form: Any) -> None:
+def test_times_with_a_utc_offset_need_no_daylight_saving_correction(tmp_path: Path, form: Any) -> None:
     rows = year_of_demand("Europe/Berlin", 60)
     rows["time"] = form(rows["time"])
     demand = demand_of(tmp_path, rows.to_csv(index=False))
@@ -316,7 +318,7 @@ def test_steps_in_local_time_keep_their_length_across_daylight_saving_changes(
         np.testing.assert_array_equal(demand.amounts[:, 0, 0], amounts)
 
 
-def test_demand_of_a_cumulative_meter_is_its_increase(tmp_path: Path) -> None:
+def test_increase_of_a_cumulative_meter_is_read_as_the_demand(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(0, 4, 240)
     rows = [f"{hour},{28480 + total}" for hour, total in enumerate(np.append(0, used.cumsum()))]
     demand = demand_of(tmp_path, "\n".join(["step,kWh", *rows]))
@@ -379,7 +381,7 @@ def test_events_are_summed_and_the_summary_says_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("days", "held_out"), [(10, 2), (14, 7), (60, 12)])
-def test_traces_of_two_weeks_or_more_hold_out_at_least_a_week(
+def test_at_least_a_week_is_held_out_from_traces_of_two_weeks_or_more(
     tmp_path: Path, days: int, held_out: int
 ) -> None:
     hours = [datetime(2024, 3, 4, tzinfo=UTC) + timedelta(hours=hour) for hour in range(24 * days)]
@@ -410,7 +412,9 @@ def test_amount_option_selects_a_column(tmp_path: Path) -> None:
         (",maps,", ",maps,,", "1 line does not have 4 cells, such as line 2: left out."),
     ],
 )
-def test_a_bad_row_is_left_out_and_counted(tmp_path: Path, wrong: str, right: str, note: str) -> None:
+def test_bad_row_is_left_out_and_the_number_of_bad_rows_is_reported(
+    tmp_path: Path, wrong: str, right: str, note: str
+) -> None:
     demand = demand_of(tmp_path, long_table().replace(wrong, right, 1))
     assert note in "\n".join(demand.notes)
     assert demand.amounts.sum() == 240.0 - 1.5
@@ -474,7 +478,7 @@ def test_row_between_two_steps_is_counted_in_the_earlier_one(tmp_path: Path) -> 
         ("", r"the file is empty\. Expected a header"),
     ],
 )
-def test_ambiguous_or_malformed_tables_are_rejected_with_their_line(
+def test_ambiguous_or_malformed_tables_are_rejected_with_the_line_number(
     tmp_path: Path, text: str, message: str
 ) -> None:
     with pytest.raises(TraceError, match=message):

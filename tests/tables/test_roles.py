@@ -24,7 +24,7 @@ def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     return read_demand(folder / "table.csv", Columns(**columns))
 
 
-def test_column_that_identifies_each_series_is_the_agent_under_any_heading(tmp_path: Path) -> None:
+def test_column_that_identifies_each_series_is_the_agent_regardless_of_its_heading(tmp_path: Path) -> None:
     table = pd.DataFrame({"x": HOURS.repeat(3), "state": np.array([*"uv"])[counts(1200) % 2]})
     table["kohde"], table["maara"] = [4, 7, 9] * 400, counts(1200)
     demand = demand_of(tmp_path, table)
@@ -49,7 +49,7 @@ def test_devices_0_and_1_are_agents_despite_timestamp_jitter(tmp_path: Path) -> 
     assert demand_of(tmp_path, table).agents == ["0", "1"]
 
 
-def test_agent_is_kept_if_its_suffix_resembles_a_unit(tmp_path: Path) -> None:
+def test_agent_is_kept_even_if_its_name_ends_in_a_letter_that_resembles_a_unit(tmp_path: Path) -> None:
     zones = {f"dma_{letter}": counts(seed=seed) for seed, letter in enumerate("efgh")}
     assert demand_of(tmp_path, pd.DataFrame({"time": HOURS, **zones})).agents == [*zones]
 
@@ -60,7 +60,7 @@ def test_team_column_is_preferred_to_service_column_as_the_agent(tmp_path: Path)
     assert (demand.agents, demand.resources) == ([*"abc"], ["EC2", "S3"])
 
 
-def test_a_unit_column_names_resources(tmp_path: Path) -> None:
+def test_values_of_a_unit_column_become_the_resource_names(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "Volume": counts(800), "Unit": ["m3", "kWh"] * 400})
     demand = demand_of(tmp_path, table)
     assert (demand.agents, demand.resources) == (["all"], ["kWh", "m3"])
@@ -82,18 +82,20 @@ def test_unknown_column_next_to_the_demand_is_reported_as_ambiguous(tmp_path: Pa
     assert demand.close == {"amount": ("load,xa,xb,xc", "load")}
 
 
-def test_job_demands_one_unit_per_task_for_its_whole_wall_time(tmp_path: Path) -> None:
+def test_demand_of_a_job_is_one_unit_per_task_for_its_whole_wall_time(tmp_path: Path) -> None:
     table = pd.DataFrame({"submit": event_times(), "wall_time": 7200, "n_tasks": counts(600, 9)})
     assert demand_of(tmp_path, table).amounts.sum() == pytest.approx(2 * table["n_tasks"].sum())
 
 
 @pytest.mark.parametrize("name", ["Number of flights", "reattends_day"])
-def test_only_numeric_column_is_the_amount_under_any_heading(tmp_path: Path, name: str) -> None:
+def test_sole_numeric_column_is_the_amount_regardless_of_its_heading(tmp_path: Path, name: str) -> None:
     table = pd.DataFrame({"time": HOURS, name: 100 + counts()})
     assert demand_of(tmp_path, table).amounts.sum() == table[name].sum()
 
 
-def test_quantity_is_identified_from_price_times_quantity(tmp_path: Path) -> None:
+def test_quantity_column_is_identified_when_another_column_equals_price_times_quantity(
+    tmp_path: Path,
+) -> None:
     table = pd.DataFrame(
         {"aika": event_times(), "hinta": counts(600, 5000) / 10, "kpl": counts(600, 9, seed=1)}
     )
@@ -101,7 +103,7 @@ def test_quantity_is_identified_from_price_times_quantity(tmp_path: Path) -> Non
     assert (demand.amounts.sum(), demand.close) == (table["kpl"].sum(), {})
 
 
-def test_capacity_is_identified_from_a_ratio_column(tmp_path: Path) -> None:
+def test_denominator_of_a_ratio_column_is_identified_as_the_capacity(tmp_path: Path) -> None:
     table = pd.DataFrame({"aika": HOURS, "a": 900 + counts(seed=1), "b": counts()})
     demand = demand_of(tmp_path, table.assign(c=(100 * table["b"] / table["a"]).round(1)))
     assert demand.agents == ["b"]
@@ -162,14 +164,16 @@ def test_column_options_accept_several_columns_or_no_column(tmp_path: Path) -> N
         demand_of(tmp_path, table, amount="team")
 
 
-def test_amount_prefix_selects_the_aggregation(tmp_path: Path) -> None:
+def test_prefix_of_the_amount_option_selects_the_aggregation(tmp_path: Path) -> None:
     table = pd.DataFrame({"from": HOURS[:40], "to": HOURS[2:42], "kWh": 2 * np.arange(40) ** 2})
     assert demand_of(tmp_path, table, amount="increase:kWh").amounts.sum() == 2 * 39**2
     assert demand_of(tmp_path, table, amount="held:kWh").amounts.sum() == 2 * table["kWh"].sum()
 
 
 @pytest.mark.parametrize(("order", "first"), [("dmy", "2024-02-01"), ("mdy", "2024-01-02")])
-def test_time_prefix_selects_the_date_order(tmp_path: Path, order: str, first: str) -> None:
+def test_prefix_of_the_time_option_selects_day_first_or_month_first_dates(
+    tmp_path: Path, order: str, first: str
+) -> None:
     table = pd.DataFrame({"day": [f"01/02/2024 {hour}:00" for hour in range(24)], "kWh": counts(24)})
     assert demand_of(tmp_path, table, time=f"{order}:day").times[0].startswith(first)
 

@@ -20,7 +20,7 @@ def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", [0, 3, 41], ids=["from 0", "after some use", "a used meter"])
-def test_counter_reset_is_handled(tmp_path: Path, first: int) -> None:
+def test_counter_reset_causes_no_negative_demand_or_spike(tmp_path: Path, first: int) -> None:
     used = np.random.default_rng(0).integers(0, 4, 400)
     readings = 28480 + used.cumsum() - used
     readings[200:] = first + used[200:].cumsum() - used[200:]
@@ -30,7 +30,7 @@ def test_counter_reset_is_handled(tmp_path: Path, first: int) -> None:
     assert demand.amounts[:, 0, 0].tolist() == expected.tolist()
 
 
-def test_daily_counter_resets_at_midnight(tmp_path: Path) -> None:
+def test_demand_is_read_from_a_counter_that_resets_every_midnight(tmp_path: Path) -> None:
     used = np.random.default_rng(0).gamma(2.0, 1.0, (16, 24)).round(2)
     readings = used.cumsum(axis=1).ravel().round(2)
     demand = demand_of(tmp_path, pd.DataFrame({"time": HOURS[:384], "energy today (kWh)": readings}))
@@ -43,7 +43,7 @@ def test_gauge_with_a_sawtooth_pattern_is_not_mistaken_for_a_counter(tmp_path: P
     assert demand_of(tmp_path, pd.DataFrame({"time": HOURS, "memory": leaked})).amounts.sum() == leaked.sum()
 
 
-def test_short_rising_series_is_a_counter_only_if_it_starts_high(tmp_path: Path) -> None:
+def test_short_rising_series_is_read_as_a_counter_only_if_its_first_value_is_large(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(5, 20, 30)
     days = pd.date_range("2024-03-01", periods=30)
     demand = demand_of(tmp_path, pd.DataFrame({"date": days, "kWh": 28480 + used.cumsum() - used}))
@@ -52,7 +52,7 @@ def test_short_rising_series_is_a_counter_only_if_it_starts_high(tmp_path: Path)
     assert demand_of(tmp_path, growing).amounts.sum() == growing["kWh"].sum()
 
 
-def test_size_label_does_not_displace_the_agent_or_amount(tmp_path: Path) -> None:
+def test_column_of_size_labels_is_not_chosen_as_the_agent_or_amount(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame(
         {"time": np.repeat(HOURS, 2), "team": ["a", "b"] * 400, "n": rng.integers(1, 9, 800)}
@@ -67,7 +67,7 @@ def jobs(ends: pd.Series | pd.DatetimeIndex, name: str = "end") -> pd.DataFrame:
     return pd.DataFrame({"start": HOURS[::3], name: ends, "pod": "web", "cpus": 2})
 
 
-def test_end_time_is_distinguished_from_the_start_in_another_time_zone(tmp_path: Path) -> None:
+def test_start_time_repeated_in_another_time_zone_is_not_mistaken_for_an_end_time(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, jobs(HOURS[::3] + pd.Timedelta(hours=6)))
     assert demand.amounts[1:134, 0, 0].tolist() == [4.0] * 133
     clocks = demand_of(tmp_path, jobs(HOURS[::3] + pd.Timedelta(hours=6), "UTC"))
@@ -90,7 +90,7 @@ def test_short_jobs_are_prorated_across_steps(tmp_path: Path, on: str) -> None:
     )
 
 
-def test_range_labels_are_not_agents(tmp_path: Path) -> None:
+def test_labels_such_as_low_and_high_are_not_read_as_agents(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(1, 20, 400)
     table = pd.DataFrame({"time": HOURS, "n": used, "load": np.where(used < 8, "low", "high")})
     demand = demand_of(tmp_path, table)
@@ -121,7 +121,7 @@ def test_na_and_none_are_valid_agent_names(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("year", ["2042", "1924"])
 @pytest.mark.parametrize("rows", [30, 400])
-def test_a_mistyped_year_is_left_out(tmp_path: Path, year: str, rows: int) -> None:
+def test_row_with_a_mistyped_year_is_left_out(tmp_path: Path, year: str, rows: int) -> None:
     times = pd.Series(HOURS[:rows].strftime("%Y-%m-%d %H:%M"))
     times[7] = year + times[7][4:]
     demand = demand_of(tmp_path, pd.DataFrame({"time": times, "a": 1 + np.arange(rows) % 5}))
@@ -173,7 +173,7 @@ def test_household_metrics_are_resources_and_the_price_is_ignored(tmp_path: Path
     assert (demand.agents, demand.resources) == (["all"], ["active power", "gas costs"])
 
 
-def test_national_total_is_left_out_under_any_name(tmp_path: Path) -> None:
+def test_national_total_is_left_out_regardless_of_its_name(tmp_path: Path) -> None:
     visits = pd.DataFrame(
         np.random.default_rng(0).integers(100, 900, (400, 3)), columns=["Dalarna", "Skane", "Uppsala"]
     )
@@ -199,7 +199,7 @@ def test_counters_and_gauges_can_share_a_column(tmp_path: Path) -> None:
     assert demand.amounts[:399, 0].tolist() == np.stack([threads, done], axis=1)[:399].tolist()
 
 
-def test_years_without_a_century_are_completed(tmp_path: Path) -> None:
+def test_year_0024_is_read_as_2024(tmp_path: Path) -> None:
     times = HOURS.strftime("%Y-%m-%d %H:%M:%S").str.replace("2024", "0024")
     assert demand_of(tmp_path, pd.DataFrame({"created": times, "kwh": 2.5})).times[0] == "2024-03-01T00:00:00"
 
@@ -251,7 +251,7 @@ def test_numeric_timestamp_is_not_an_amount(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).amounts.sum() == 900.0
 
 
-def test_single_typo_creates_no_agent_or_resource(tmp_path: Path) -> None:
+def test_single_typo_does_not_create_an_extra_agent_or_resource(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS, "team": ["a", "b"] * 200, "type": "cpu", "n": 2})
     table.loc[7, "type"] = "cqu"
     table.loc[0, "team"] = "A."
@@ -294,7 +294,7 @@ def test_duplicate_rows_count_once(tmp_path: Path) -> None:
     assert f"{len(again)} of {400 + len(again)} rows are duplicates of other rows: left out." in demand.notes
 
 
-def test_date_is_joined_with_the_time_of_day_and_not_the_agent_id(tmp_path: Path) -> None:
+def test_agent_ids_from_1_to_24_are_not_mistaken_for_the_hour_of_the_day(tmp_path: Path) -> None:
     """The column of numbers from 1 to 24 identifies the call agent, not the hour."""
     rng = np.random.default_rng(0)
     event_times = pd.Timestamp("2024-03-01") + pd.to_timedelta(rng.integers(0, 20 * 24, 3000), unit="h")
@@ -365,7 +365,7 @@ def test_percentages_next_to_their_counts_are_ignored(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == ["Trains: Total Riders", "Buses: Total Riders"]
 
 
-def test_meter_names_with_widely_separated_value_ranges_are_agents(tmp_path: Path) -> None:
+def test_meter_names_are_read_as_agents_even_if_each_has_its_own_range_of_values(tmp_path: Path) -> None:
     """Each name has its own range of values, like a size class, but the ranges are far apart."""
     rng = np.random.default_rng(0)
     names = np.tile(["pump", "oven", "car"], 300)
@@ -409,7 +409,7 @@ def test_subtotal_column_is_left_out(tmp_path: Path) -> None:
     assert "wind+sun (a total of the others)" in "\n".join(demand.notes)
 
 
-def test_incomplete_day_column_is_not_an_agent(tmp_path: Path) -> None:
+def test_day_of_month_column_with_missing_values_is_not_read_as_the_agent(tmp_path: Path) -> None:
     days = pd.date_range("2020-01-01", "2022-12-31")
     table = pd.DataFrame({"year": days.year, "month": days.month, "day": days.day.astype(float)})
     table.loc[700:, "day"] = np.nan
@@ -437,7 +437,7 @@ def test_separate_start_and_end_date_and_time_columns_give_durations(tmp_path: P
 
 
 @pytest.mark.parametrize("names", [["Total"], ["Subtotal"], ["Subtotal", "Grand total"]], ids=" ".join)
-def test_totals_with_a_date_are_not_agents(tmp_path: Path, names: list[str]) -> None:
+def test_total_rows_are_not_read_as_agents_even_if_they_have_a_date(tmp_path: Path, names: list[str]) -> None:
     """A subtotal row follows each week, and a grand total follows the last day."""
     days = pd.date_range("2024-03-04", periods=35).repeat(2)
     table = pd.DataFrame({"date": days, "team": [*"ab"] * 35})
@@ -467,7 +467,7 @@ def test_store_ids_written_as_integer_and_as_float_are_the_same_agent(tmp_path: 
     assert demand_of(tmp_path, table, kind="jobs").agents == ["1 / small", "2 / small"]
 
 
-def test_many_rows_without_an_amount_give_a_note_instead_of_an_error(tmp_path: Path) -> None:
+def test_many_rows_without_an_amount_are_left_out_with_a_note_instead_of_an_error(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "team": [*"ab"] * 400, "kWh": [1, 2, 3, None] * 200})
     assert (
         "200 of 800 rows have no amount in 'kWh', such as line 5: left out."

@@ -77,7 +77,7 @@ def sites(path: str) -> None:
         (read_links, "src,dst,channel,pdr\n1,2,11,0.9\n1,2,12,90\n", "line 3: pdr must be from 0 to 1"),
     ],
 )
-def test_invalid_columns_units_and_times_are_rejected_with_their_line(
+def test_invalid_columns_units_and_times_are_rejected_with_the_line_number(
     tmp_path: Path, load: Callable[[str], object], text: str, message: str
 ) -> None:
     (tmp_path / "trace.csv").write_text(text)
@@ -132,7 +132,7 @@ print(large - small)
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="relies on the unit of ru_maxrss on Linux")
-def test_text_does_not_stay_in_memory(tmp_path: Path) -> None:
+def test_csv_text_is_not_kept_in_memory(tmp_path: Path) -> None:
     row = f"2024-03-01T08:00:00+01:00,{'somebody with a long name' * 12},1.5\n"
     for name, number in (("small", 5_000), ("large", 100_000)):
         (tmp_path / name).write_text("when,who,much\n" + row * number)

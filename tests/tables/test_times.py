@@ -61,7 +61,7 @@ def test_numeric_times_of_day_are_read(tmp_path: Path, clock: dict[str, np.ndarr
     assert (demand.step_seconds, demand.amounts.ravel().tolist()) == (seconds, AMOUNTS.tolist())
 
 
-def test_year_week_and_day_hour_columns_form_times(tmp_path: Path) -> None:
+def test_year_and_week_columns_or_day_and_hour_columns_are_combined_into_times(tmp_path: Path) -> None:
     weeks = WEEKS.isocalendar().reset_index()
     demand = demand_of(tmp_path, year=weeks["year"], week=weeks["week"], beds=AMOUNTS)
     assert demand.times == [week.isoformat() for week in WEEKS]
@@ -85,7 +85,7 @@ def test_subsecond_readings_get_one_second_steps(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("every", ["YE", "ME"])
-def test_last_field_is_read_as_the_two_digit_year_in_yearly_and_monthly_dates(
+def test_two_digit_year_is_read_from_the_last_field_of_yearly_and_monthly_dates(
     tmp_path: Path, every: str
 ) -> None:
     dates = pd.date_range("2001", "2025", freq=every).strftime("%d/%m/%y")
@@ -98,19 +98,19 @@ def test_time_with_99_minutes_is_left_out(tmp_path: Path) -> None:
     assert demand_of(tmp_path, time=times, load=AMOUNTS).amounts.ravel()[4:6].tolist() == [0, AMOUNTS[5]]
 
 
-def test_short_elapsed_times_are_minutes_and_seconds(tmp_path: Path) -> None:
+def test_elapsed_times_with_two_fields_are_read_as_minutes_and_seconds(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, submit=HOURS, elapsed=["30:00", "1:30:00"] * 48, cpus=4)
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(4 * 96 * 3600)
 
 
-def test_irregular_months_are_not_treated_as_seconds(tmp_path: Path) -> None:
+def test_irregularly_spaced_months_give_monthly_steps(tmp_path: Path) -> None:
     months = np.cumsum(np.resize([4, 5, 7], 30))
     demand = demand_of(tmp_path, date=[f"{2000 + n // 12}-{1 + n % 12:02d}-01" for n in months], sales=3)
     assert demand.step_seconds is None
     assert np.flatnonzero(demand.amounts).tolist() == (months - 4).tolist()
 
 
-def test_row_numbers_do_not_replace_unparsable_times(tmp_path: Path) -> None:
+def test_unparsable_times_raise_an_error_instead_of_falling_back_to_row_numbers(tmp_path: Path) -> None:
     with pytest.raises(
         TraceError, match=r"'week' must contain times such as .* got 'no. 0 of 24'.* --time row"
     ):

@@ -134,7 +134,7 @@ def test_shared_strings_count_towards_the_text_limit(tmp_path: Path, monkeypatch
         read_demand(tmp_path / "book.xlsx")
 
 
-def test_a_value_in_the_far_corner_of_a_sheet_is_rejected(tmp_path: Path) -> None:
+def test_sheet_with_a_distant_cell_is_rejected_for_exceeding_the_cell_limit(tmp_path: Path) -> None:
     book = a_workbook({"all": hours(1.0)}, last='<row r="90000"><c r="ZZ90000"><v>1</v></c></row>')
     (tmp_path / "book.xlsx").write_bytes(book)
     with pytest.raises(

@@ -107,7 +107,7 @@ def test_checkpoint_records_the_action_mode_with_the_higher_validation_score(run
 
 
 @pytest.mark.slow
-def test_evaluate_uses_the_checkpoint_mode_unless_overridden(run, tmp_path, capsys):
+def test_evaluate_uses_the_action_mode_of_the_checkpoint_unless_overridden(run, tmp_path, capsys):
     followed = evaluated(run, tmp_path)
     assert followed["action_mode"] == "sampled"
     assert followed["rows"][0]["reward"] > 4 * (RANDOM + 2)
@@ -120,7 +120,7 @@ def test_evaluate_uses_the_checkpoint_mode_unless_overridden(run, tmp_path, caps
 
 
 @pytest.mark.slow
-def test_act_uses_the_checkpoint_mode_unless_overridden(run):
+def test_act_uses_the_action_mode_of_the_checkpoint_unless_overridden(run):
     policy = load_policy(run)
     policy.seed(0)
     assert np.mean([policy.act(OBSERVATION) for _ in range(400)]) == pytest.approx(0.25, abs=0.12)
@@ -149,7 +149,7 @@ def test_unseeded_policies_sample_independently(run):
 
 
 @pytest.mark.slow
-def test_episode_batches_sample_different_actions(run):
+def test_sampled_actions_differ_between_batches_of_episodes(run):
     policy = load_policy(run)
     returns = run_policy(policy, ForeignFactory.of(policy.config.environment), 64, 0).reward
     assert returns[:32].tolist() != returns[32:].tolist()
@@ -219,7 +219,7 @@ def set_mode(run, mode):
 
 
 @pytest.mark.slow
-def test_policy_keeps_its_mode_when_loaded_for_more_agents(finished):
+def test_policy_keeps_its_action_mode_when_loaded_for_more_agents(finished):
     set_mode(finished, "sampled")
     problem = load_policy(finished).config.environment.with_value("num_agents", 5)
     policy = load_policy_for(finished, problem)
@@ -230,7 +230,7 @@ def test_policy_keeps_its_mode_when_loaded_for_more_agents(finished):
 
 
 @pytest.mark.slow
-def test_unknown_mode_in_a_manifest_is_reported_as_damage(finished):
+def test_checkpoint_with_an_unknown_action_mode_is_reported_as_damaged(finished):
     checkpoint = find_checkpoint(finished, prefer_best=True)
     set_mode(finished, "boldest")
     with pytest.raises(CheckpointError, match=r"damaged.*action_mode"):
@@ -239,7 +239,7 @@ def test_unknown_mode_in_a_manifest_is_reported_as_damage(finished):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_deploy_uses_the_checkpoint_mode_and_matches_evaluate(finished, tmp_path):
+def test_deploy_uses_the_action_mode_of_the_checkpoint_and_matches_evaluate(finished, tmp_path):
     set_mode(finished, "sampled")
     earned = {}
     for options in ([], ["--action_mode", "most_likely"]):

@@ -88,7 +88,7 @@ def one_agent(rewards, values, *, terminated=(), done=(), active=None, final_val
     )[:, 0, 0].tolist()
 
 
-def test_truncation_bootstraps_and_termination_does_not() -> None:
+def test_advantages_bootstrap_after_truncation_but_not_after_termination() -> None:
     assert one_agent([1, 1], [0, 0, 8]) == [1 + 0.5 * (1 + 4), 1 + 4]  # cut by the fragment only
     assert one_agent([1, 1], [0, 0, 8], done=[1], final_values=[4]) == [1 + 0.5 * (1 + 2), 1 + 2]
     assert one_agent([1, 1], [0, 0, 8], terminated=[1]) == [1.5, 1]
@@ -99,7 +99,7 @@ def test_advantages_do_not_cross_episode_boundaries() -> None:
     assert one_agent([1, 100], [0, 0, 0], done=[0], final_values=[2])[0] == 1 + 0.5 * 2
 
 
-def test_inactive_steps_are_skipped() -> None:
+def test_advantages_skip_the_steps_in_which_the_agent_is_inactive() -> None:
     there = one_agent([1, 2, 3], [5, 6, 7, 8])
     away = one_agent([1, 0, 0, 2, 3], [5, 99, 99, 6, 7, 8], active=[1, 0, 0, 1, 1])
     assert [away[0], *away[3:]] == there

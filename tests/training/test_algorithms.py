@@ -60,7 +60,7 @@ def test_algorithm_learns_the_toy_task(
 @pytest.mark.slow
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_same_seed_gives_the_same_curve(make: Make, kind: str, policies: str) -> None:
+def test_the_same_seed_gives_the_same_learning_curve(make: Make, kind: str, policies: str) -> None:
     one, two = (make(INACTIVE_AGENTS, kind, policies=policies, seed=7, **EVERYTHING) for _ in range(2))
     assert curve(one, 4) == curve(two, 4)
     assert same(weights(one), weights(two))
@@ -118,7 +118,7 @@ def test_saved_state_is_not_modified_by_further_training(make: Make) -> None:
     assert_equal_states(state, torch.load(file, weights_only=True))
 
 
-def test_training_does_not_use_the_global_generators(make: Make) -> None:
+def test_training_does_not_use_the_global_random_number_generators(make: Make) -> None:
     algorithm = make({"absent": True})
     before = torch.get_rng_state(), np.random.get_state()[1].tolist()  # noqa: NPY002
     algorithm.train()

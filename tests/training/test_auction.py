@@ -138,7 +138,7 @@ def test_always_inactive_agent_is_not_updated() -> None:
     assert set(metrics) == {"agent_1", "agent_2", "agent_3"}
 
 
-def test_mechanisms_other_than_highest_bid_and_one_step_episodes_are_rejected() -> None:
+def test_auction_rejects_one_step_episodes_and_any_mechanism_other_than_highest_bid() -> None:
     config = problem(mechanism="proportional")
     with pytest.raises(
         CapabilityError, match=r"requires environment\.mechanism to be 'highest_bid', got 'proportional'"

@@ -204,7 +204,7 @@ def finished_runs(small: Any, tmp_path: Path) -> list[Run]:
     return [*runs, Run("far", "b", 1, config)]
 
 
-def test_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Path) -> None:
+def test_result_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Path) -> None:
     findings = BenchmarkResults.of(finished_runs)
     scores = {(row["scenario"], row["algorithm"]): round(row["score"], 9) for row in findings.scores}
     assert scores == {
@@ -284,7 +284,7 @@ def test_third_party_environment_can_be_benchmarked(
     assert "signals: no optimum is known, so 100 % is the best training run." in page
 
 
-def test_report_requires_a_scenario_with_baseline_results_and_a_finished_run(
+def test_report_requires_a_scenario_with_both_baseline_results_and_a_finished_run(
     finished_runs: list[Run],
 ) -> None:
     for left in ([run for run in finished_runs if run.algorithm == RULES], finished_runs[1:2]):
