@@ -141,7 +141,7 @@ def _filter_to_scalers(connector: env_to_module.MeanStdFilter) -> dict[str, Weig
 def check_filter_is_supported(actor: Actor, scales: bool) -> None:
     """Check that the actor's observation scaler can replace a `MeanStdFilter`.
 
-    ``scales`` is True if the scaler is already in use.
+    ``scales`` is True if the actor already scales its observations, in which case the check fails.
     """
     if scales:
         raise CapabilityError(
@@ -156,7 +156,7 @@ def check_filter_is_supported(actor: Actor, scales: bool) -> None:
 
 
 def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weights:
-    """Return the weights rescaled to output actions in [-1, 1] instead of in the units of ``space``.
+    """Rescale the weights so that the actor outputs actions in [-1, 1], not in the units of ``space``.
 
     Raises:
         CapabilityError: the actor does not end in the built-in linear output layer.

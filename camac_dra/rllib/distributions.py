@@ -12,10 +12,11 @@ from ray.rllib.core.distribution.torch.torch_distribution import TorchCategorica
 
 
 class Categorical(Distribution):
-    """Equivalent of RLlib's `TorchCategorical` for logits (..., A) that takes a quarter of the time.
+    """Replacement for RLlib's `TorchCategorical` that is four times as fast. Logits have shape (..., A).
 
-    Torch vectorises softmax poorly over a short last axis, so this class moves the category axis first.
-    It normalises lazily, because PPO builds a distribution from the old logits even without a KL loss.
+    Torch vectorises softmax poorly over a short last axis, so this class moves the category axis to the
+    front. The logits are normalised only on first use, because PPO builds a distribution from the old logits
+    even when there is no KL loss to use it.
     """
 
     def __init__(self, logits: torch.Tensor) -> None:
@@ -37,15 +38,15 @@ class Categorical(Distribution):
         return self.logits.movedim(-1, 0).log_softmax(0)  # (A, ...)
 
     def logp(self, value: torch.Tensor, **kwargs: Any) -> torch.Tensor:
-        """Return the log-probabilities (...) of actions (...)."""
+        """Return the log-probability of each action in ``value``, in the same shape as ``value``."""
         return self._log_probabilities.gather(0, value.long()[None])[0]
 
     def entropy(self, **kwargs: Any) -> torch.Tensor:
-        """Return entropies (...) in nats."""
+        """Return the entropy in nats, with the batch shape of the logits."""
         return -(self._log_probabilities.exp() * self._log_probabilities).sum(0)
 
     def kl(self, other: Categorical, **kwargs: Any) -> torch.Tensor:
-        """Return the Kullback-Leibler divergence (...) of ``other`` from this distribution."""
+        """Return the Kullback-Leibler divergence KL(self || other), with the batch shape of the logits."""
         return (self._log_probabilities.exp() * (self._log_probabilities - other._log_probabilities)).sum(0)
 
     def sample(self, *, sample_shape: tuple[int, ...] | None = None, **kwargs: Any) -> torch.Tensor:

@@ -120,7 +120,11 @@ class ArrayEnvRunner(ReportingEnvRunner):
         }
 
     def make_module(self) -> None:
-        """Create the networks. Recurrent ones are rejected: their hidden state needs RLlib's episodes."""
+        """Create the networks.
+
+        Recurrent networks are rejected, because their hidden state is stored in RLlib's episode objects,
+        which this runner does not use.
+        """
         super().make_module()
         if self.module is not None and self.module.is_stateful():
             raise CapabilityError(RECURRENT_UNSUPPORTED)

@@ -54,7 +54,7 @@ class ArrayEpisodes(MultiAgentEpisode):
         return len(self)
 
     def agent_steps(self) -> int:
-        """Return the number of active steps, summed over agents."""
+        """Return the number of steps in which an agent was active, summed over all agents."""
         return sum(map(len, self.agent_episodes.values()))
 
     def slice(self, slice_: slice, **kwargs: Any) -> ArrayEpisodes:
@@ -76,7 +76,7 @@ class ArrayEpisodes(MultiAgentEpisode):
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:
-        """Do nothing, so that RLlib 2.61 keeps inactive agents. Their rows are masked out anyway."""
+        """Do nothing, to stop RLlib 2.61 from deleting inactive agents, whose rows are masked out anyway."""
 
 
 def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
@@ -93,7 +93,7 @@ def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
 def agents_by_module(modules: Sequence[str]) -> list[tuple[str, Any]]:
     """Return (module, agent indices) pairs, given the module of each agent (N,).
 
-    A module shared by all agents gets a slice, which indexes without copying.
+    If all agents share one module, the indices are a slice, so that indexing with them copies no data.
     """
     names = dict.fromkeys(modules)
     agent_modules = np.array(modules)
@@ -103,7 +103,7 @@ def agents_by_module(modules: Sequence[str]) -> list[tuple[str, Any]]:
 
 
 def without_mask(observation: Any) -> Any:
-    """Return an observation or observation space with the action mask removed, if it is a Dict."""
+    """Remove the action mask from a Dict observation or observation space; return other inputs unchanged."""
     if not isinstance(observation, Mapping | spaces.Dict):
         return observation
     (features,) = (part for name, part in observation.items() if name != MASK)

@@ -1,8 +1,9 @@
 """Propagation of errors from remote env runners to the driver.
 
-RLlib logs any exception from a remote env runner, restarts the runner and continues. That suits a lost
-process, but an environment that returns NaN fails again after every restart. A `ReportingEnvRunner` therefore
-returns this project's errors as results, and `raise_reported_errors` makes the algorithm raise them.
+RLlib logs any exception from a remote env runner, restarts the runner and continues. A restart helps if the
+runner's process died, but an environment that returns NaN fails again after every restart. A
+`ReportingEnvRunner` therefore returns this project's exceptions instead of raising them, and
+`raise_reported_errors` makes the algorithm raise them in the driver.
 """
 
 from __future__ import annotations
@@ -18,14 +19,17 @@ from camac_dra.utils.errors import CamacError
 
 
 class ReportingEnvRunner(MultiAgentEnvRunner):
-    """RLlib's env runner, whose remote calls return a `CamacError` instead of raising it."""
+    """Variant of RLlib's env runner whose remote calls return a `CamacError` instead of raising it."""
 
     def apply(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Call ``func`` with this runner. Synchronous algorithms sample through this method."""
         return super().apply(partial(_result_or_error, func), *args, **kwargs)
 
     def sample_get_state_and_metrics(self) -> Any:
-        """Return the sampling result, or the `CamacError` it raised. APPO and IMPALA sample through this."""
+        """Return the result of sampling, or the `CamacError` that sampling raised.
+
+        APPO and IMPALA sample through this method.
+        """
         return _result_or_error(super().sample_get_state_and_metrics)
 
 

@@ -40,13 +40,13 @@ class MaskedLoss(TorchLearner):
 class InStep(MaskedLoss):
     """Learner mixin that makes all learners update the same modules the same number of times.
 
-    Every module update averages gradients across learners and blocks until all have arrived. A learner would
-    deadlock the others if it had no rows for a module (because its agents were inactive), had fewer
-    minibatches, or raised an error.
+    Every module update averages gradients across learners, so it blocks until all learners reach that update.
+    Without this mixin, a learner would deadlock the others if it had no rows for a module (because the
+    module's agents were inactive), had fewer minibatches, or raised an error.
     """
 
     def build(self) -> None:
-        """Build the learner and switch Adam to its fused implementation, unless one was already chosen."""
+        """Build the learner, and use fused Adam unless an Adam implementation was already chosen."""
         super().build()
         keep_freed_memory()
         for name in self.module.keys():  # noqa: SIM118 (not a dict)

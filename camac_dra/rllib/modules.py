@@ -79,7 +79,7 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     if kind in ALGORITHMS and kind not in _FULLY_CONNECTED_TYPES:
         raise ConfigurationError(
             f"model.type: {kind!r} is an algorithm, but network_spec expects a network type, since RLlib "
-            "provides the algorithm. Omit it to use fully connected layers"
+            "provides the algorithm. Omit model.type to use fully connected layers"
         )
     for name in (*training_settings, "target_update_freq", "target_update_rate"):
         if getattr(config.model, name) != getattr(defaults, name):
@@ -141,7 +141,10 @@ class NetworkSpec(RLModuleSpec):
 
 
 class _Catalog:
-    """Stub catalog that RLlib queries for the action distribution. ``setup`` builds everything else."""
+    """Stub of the catalog that RLlib queries for the action distribution.
+
+    The catalog builds no networks, because each module builds them in its ``setup`` method.
+    """
 
     def __init__(self, **_: Any) -> None:
         """Ignore all arguments."""
@@ -173,7 +176,7 @@ def _make_actor(module: TorchRLModule, config: Config) -> Actor:
 
 
 def _split_observations(batch: dict[str, Any]) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return the observations (rows, *shape) and the bool action mask (rows, A), or None for no mask."""
+    """Return the observations (rows, *shape) and the bool action mask (rows, A), which is None if absent."""
     observations = batch[Columns.OBS]
     masks = observations[MASK].bool() if isinstance(observations, dict) else batch.get(MASK)
     return without_mask(observations).float(), masks
@@ -215,7 +218,11 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         return outputs | {Columns.STATE_OUT: {MEMORY: embeddings[:, -1]}}
 
     def _embeddings(self, actor: Actor, batch: dict[str, Any]) -> torch.Tensor:
-        """Return the actor's and critic's input: scaled observations (rows, ...) or states (rows, T, M)."""
+        """Return the input of the actor and the critic.
+
+        The input is the scaled observations (rows, ...), or the hidden states (rows, T, M) if the network is
+        recurrent.
+        """
         observations = _split_observations(batch)[0]
         if not actor.memory_size:
             return actor.scaled(observations)
@@ -226,7 +233,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
     def _action_dist_inputs(
         self, actor: Actor, batch: dict[str, Any], embeddings: torch.Tensor
     ) -> torch.Tensor:
-        """Return the inputs of RLlib's distribution (rows, O), or (rows, T, O)."""
+        """Return the action distribution's inputs: (rows, O), or (rows, T, O) for a recurrent network."""
         features = embeddings.flatten(0, 1) if actor.memory_size else actor.torso(embeddings)
         inputs = actor.from_features(features).t()
         masks = _split_observations(batch)[1]
@@ -266,7 +273,7 @@ class QNetworkModule(DefaultDQNTorchRLModule):
     """The project's networks for DQN. Outputs are Q-values, or advantages if ``dueling`` is set."""
 
     def setup(self) -> None:
-        """Use the network as RLlib's encoder, adding only a state-value head for dueling."""
+        """Build the network as RLlib's encoder, and add a state-value head if ``dueling`` is set."""
         config = network_config(self.model_config[NETWORK])
         self.uses_double_q = self.model_config["double_q"]
         self.uses_dueling = self.model_config["dueling"]

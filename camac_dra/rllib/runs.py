@@ -71,7 +71,7 @@ _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linear
 
 
 class RunEnvironment(RLlibEnvironment):
-    """`RLlibEnvironment` with the agreement protocol and rewards of a training run's configuration."""
+    """`RLlibEnvironment` that takes its agreement protocol and rewards from a run's configuration."""
 
     def __init__(self, config: EnvContext) -> None:
         """Create the environment from the `Config` in ``config["run"]``."""
@@ -224,7 +224,7 @@ class RLlibTraining:
 
 
 def _build(config: AlgorithmConfig) -> Algorithm:
-    """Return the algorithm, or raise the error that keeps its remote env runners from starting."""
+    """Build the algorithm. If its remote env runners fail to start, raise their original error."""
     try:
         algorithm = config.build_algo()
     except IndexError:

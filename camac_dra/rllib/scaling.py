@@ -41,7 +41,7 @@ class _FromRaw(ObservationScaler):
         return (x - self.mean).mul_(self.scale).clamp_min_(-self.limit).clamp_max_(self.limit)
 
     def set_moments(self, moments: RunningMoments) -> None:
-        """Use these moments for scaling until the next call."""
+        """Set the moments used to scale observations, replacing any previous moments."""
         super().set_moments(moments)
         self.limit.fill_(self.clip)
 

@@ -113,8 +113,8 @@ class EnvRunnersDownError(Exception):
 def raise_without_env_runners(algorithm: Algorithm) -> None:
     """Make an iteration raise `EnvRunnersDownError` if all remote env runners are down.
 
-    Otherwise PPO, DQN and SAC would wait forever, and APPO and IMPALA would sample from a runner that has no
-    environment.
+    Without this check, PPO, DQN and SAC would wait forever, and APPO and IMPALA would sample from a runner
+    that has no environment.
     """
     restore = algorithm.restore_env_runners  # RLlib calls it before every training step
 

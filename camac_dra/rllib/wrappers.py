@@ -74,7 +74,8 @@ def _custom_classes(env: Any, core: Any) -> list[type]:
 class _Recording(VectorEnvironment):
     """Environment that records observations and requests as the base class sees them.
 
-    The observations are recorded before a subclass can modify them, and the requests afterwards.
+    Observations are recorded before a subclass can modify them. Requests are recorded after a subclass has
+    made any modifications.
     """
 
     recorded_observations: np.ndarray  # (B, N, ...)

@@ -85,7 +85,7 @@ class Column:
 
     @cached_property
     def padded(self) -> bool:
-        """Whether some cells have leading zeros, as codes do."""
+        """Whether some cells are numbers with leading zeros, which suggests that they are identifiers."""
         return share(self.texts, r"^0\d+$") > 0.0
 
     def rows(self, values: np.ndarray | None = None) -> np.ndarray:
@@ -125,7 +125,10 @@ def are_different_metrics(columns: Sequence[Column]) -> bool:
 
 
 def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str]]]:
-    """Combine two columns into one with names such as "a / b"; also return the two parts of each name."""
+    """Combine two columns into one whose cells have the form "a / b".
+
+    Also return a mapping from each combined cell to its two parts.
+    """
     both = one.codes.astype(np.int64) * other.distinct + other.codes
     pairs, codes = np.unique(np.where((one.codes < 0) | (other.codes < 0), -1, both), return_inverse=True)
     codes = codes - int(pairs[0] < 0)
@@ -202,7 +205,7 @@ def _make_column(name: str, cells: pa.DictionaryArray) -> Column:
 
 
 def _blank_out(column: Column, texts: Sequence[str]) -> Column:
-    """Return a column in which cells that match one of the lower-case ``texts`` are empty."""
+    """Return a copy of a column, emptying each cell whose lower-case form is in ``texts``."""
     empty = pc.is_in(pc.utf8_lower(column.texts), pa.array(texts)).to_numpy(zero_copy_only=False)
     if not empty.any():
         return replace(column)

@@ -24,7 +24,7 @@ Is that right? If not: --time COLUMN --agent COLUMN --resource COLUMN --amount C
 --amount mean:COLUMN averages readings, --amount sum:COLUMN adds up events, --amount rows counts rows.
 --agent none treats all rows as one agent, or each column of amounts as an agent."""
 _EQUAL_WEIGHTS = """\
-  # All agents count equally. To favour some: weights: [2, 1, ...], one for each agent.
+  # All agents count equally. To favour some, set `weights: [2, 1, ...]`, with one weight per agent.
 """
 _GUESSED = """\
   # GUESSED: the 90th percentile of total demand. Replace it with the real capacity per step.
@@ -39,9 +39,9 @@ _PATIENCE = """\
   holding_cost: 0.0
 """
 _COSTS = """\
-  # A unit of work is worth the mean price of the training time, {mean:g}, times its relative --worth.
+  # The value of a unit of work is its relative --worth times {mean:g}, the mean price in the training period.
   weights: {weights}
-  # ASSUMED: late work costs {times} times its worth, which is at least twice the highest price in training.
+  # ASSUMED: late work costs {times} times its value. The cost is at least twice the top price in training.
   loss_cost: {loss_cost}
 """
 
@@ -84,7 +84,7 @@ class Schedule:
 
 @dataclass(frozen=True)
 class Costs:
-    """The value of work and the cost of lateness, in the unit of the prices."""
+    """The value of completed work and the cost of late work, in the same unit as the prices."""
 
     weights: list[float]  # by agent
     loss_cost: int
@@ -115,7 +115,7 @@ class NewFiles:
 
     @classmethod
     def of(cls, source: Path, output: str | None, *, priced: bool = False) -> NewFiles:
-        """Return the output paths for a table; without ``output``, they are named after the table.
+        """Return the output paths for a table. If ``output`` is None, the files are named after the table.
 
         Raises:
             ConfigurationError: ``output`` is not a YAML file, or one of the files already exists.
@@ -219,7 +219,7 @@ environment:
 {waiting}{weights}{constraints}\
   # ASSUMED: each resource is useful on its own. If jobs need all of them at once: `coupling: leontief`, and
   # `type: actor_critic` below.
-  max_episode_length: {schedule.episode_length}  # steps of an episode
+  max_episode_length: {schedule.episode_length}  # steps per episode
   dynamics:
     kind: replay
     replay:
@@ -231,7 +231,7 @@ environment:
 {equal_weights_hint}  contention: 0.0  # above 0 if overload makes part of the capacity unusable
 
 model:
-  type: market  # agents learn what waiting is worth to them, and trade: docs/market.md
+  type: market  # agents learn the value of waiting and trade with each other; see docs/market.md
   hidden_sizes: {inline_yaml(schedule.hidden_sizes)}
   learning_rate: {schedule.learning_rate}
 

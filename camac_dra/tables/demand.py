@@ -49,7 +49,7 @@ class Demand:
     sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
 
     def __post_init__(self) -> None:
-        """Give resources an unknown unit by default."""
+        """If no units were given, mark the unit of each resource as unknown."""
         self.units = self.units or [Unit(name) for name in self.resources]
 
     def trace(self) -> pd.DataFrame:
@@ -76,15 +76,15 @@ class Demand:
 
     @property
     def has_gaps(self) -> bool:
-        """Whether the table has steps without rows that should be treated as missing data.
+        """Whether the table has missing data.
 
-        Such steps are treated as missing data if they are rare, and as idle time if they are common.
+        Steps without rows count as missing data if they are rare, and as idle time if they are common.
         """
         return bool(self.gaps.any() and self.gaps.mean() <= _MAX_GAP_SHARE)
 
     @property
     def dated(self) -> bool:
-        """Whether times are dates."""
+        """Whether the steps are labelled with dates rather than plain numbers."""
         return "T" in self.times[0]
 
     @property

@@ -72,7 +72,10 @@ def _steps_of_listed_jobs(column: Column) -> np.ndarray:
 
 
 def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
-    """Return a mask (J,) of the job steps in sacct output without a JobID, based on their blank fields."""
+    """Return a mask (J,) of the job steps in ``sacct`` output that has no JobID column.
+
+    Job steps are recognized by their blank User and Partition fields.
+    """
     fields = {column.name: column for column in columns if column.kind is not Kind.NOTHING}
     if any(re.match(_SACCT_AMOUNT, heading) for heading in fields):
         if blank := [fields[heading].codes < 0 for heading in ("User", "Partition") if heading in fields]:

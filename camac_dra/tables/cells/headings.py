@@ -110,7 +110,7 @@ def quantities(name: str) -> frozenset[str]:
 
 
 def is_count(name: str) -> bool:
-    """Return whether a heading begins like "Number of flights" or n_jobs."""
+    """Return whether a heading names a count, as "Number of flights" and n_jobs do."""
     tokens = words(name)
     return len(tokens) > 1 and _has_topic(tokens[0], "number of") and not is_about(name, "who")
 
@@ -131,7 +131,7 @@ def is_code(name: str) -> bool:
 
 
 def unit_of_time(name: str, default: float = 1.0) -> float:
-    """Return the unit of time in a heading, in seconds."""
+    """Return the length in seconds of the time unit that a heading names, or ``default`` if it names none."""
     tokens = reversed(words(name))  # min_hours is in hours
     return next(
         (unit for word in tokens for form, unit in _SECONDS.items() if re.fullmatch(form, word)), default
@@ -153,7 +153,10 @@ def rate(name: str) -> tuple[str, float] | None:
 
 
 def unit_time(name: str) -> tuple[str, float] | None:
-    """Split a heading such as gpu_hours into its resource and seconds (gpus, 3600), or return None."""
+    """Split a heading such as gpu_hours into a resource and a time unit in seconds: ("gpus", 3600).
+
+    Return None if the heading does not have this form.
+    """
     if (found := _HELD.search(name)) is None:
         return None
     return f"{found[1].removesuffix('s')}s", unit_of_time(found[2].lower())

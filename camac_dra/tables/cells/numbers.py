@@ -67,7 +67,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
 
 
 def own_decimal_sign(texts: pa.Array) -> str:
-    """Return a column's decimal separator if several of its cells are unambiguous, or else ""."""
+    """Return a column's decimal separator, or "" unless several of its cells show it unambiguously."""
     votes = Counter(filter(None, map(detect_decimal_sign, sample_texts(texts).to_pylist())))
     return next((sign for sign, number in votes.most_common(1) if number >= _MIN_VOTES), "")
 

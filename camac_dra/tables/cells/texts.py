@@ -34,7 +34,7 @@ def share(texts: pa.Array, pattern: str) -> float:
 
 
 def parts(texts: pa.Array, pattern: str) -> pd.DataFrame:
-    """Return the named groups of a pattern for each text (D,); they are empty for texts that do not match."""
+    """Extract a pattern's named groups from each text (D,). If a text does not match, its groups are ""."""
     found = pc.extract_regex(texts, pattern)
     names = re.findall(r"\?P<(\w+)>", pattern)
     return pd.DataFrame({name: pc.fill_null(pc.struct_field(found, name), "").to_pandas() for name in names})
@@ -46,7 +46,7 @@ def floats(texts: pd.Series) -> np.ndarray:
 
 
 def abridge(names: Iterable[str], between: str = ", ", most: int = 4) -> str:
-    """Join the first few names, and append the number of remaining ones."""
+    """Join the first few names, and summarize any others with a suffix such as "and 3 more"."""
     listed = list(names)
     more = f" and {len(listed) - most} more" * (len(listed) > most + 1)
     return between.join(listed[: most if more else most + 1]) + more

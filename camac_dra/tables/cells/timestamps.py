@@ -123,7 +123,7 @@ class ParsedTimestamps:
 
 
 def normalize_notation(texts: pa.Array) -> pa.Array:
-    """Rewrite rare date notations in a common one, such as 2024M03 as 2024-03."""
+    """Convert rare date notations to common ones. For example, 2024M03 becomes 2024-03."""
     for form, common in _REWRITES:
         if share(texts, form) > 0.5:
             texts = pc.replace_substring_regex(texts, form, common)
@@ -197,7 +197,7 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:
-    """Return examples of a day-first and a month-first date, or None unless both orders are common."""
+    """Return a day-first and a month-first example date if both orders are common in ``texts``, else None."""
     high = r"(1[3-9]|2\d|3[01])"
     low = r"(0?[1-9]|1[0-2])"
     days, months = (
@@ -241,7 +241,8 @@ def _longest_gap(days: np.ndarray) -> float:
 class _Day(NamedTuple):
     """The year, month and day of a parsed date.
 
-    If ``sign`` holds the date's separator, the order was ambiguous, so ``month`` and ``day`` may be swapped.
+    If the notation does not show whether the day or the month comes first, ``sign`` holds the date's
+    separator, and ``month`` and ``day`` may need to be swapped. For all other dates, ``sign`` is empty.
     """
 
     year: int
@@ -251,10 +252,12 @@ class _Day(NamedTuple):
 
 
 def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None) -> tuple[np.ndarray, str]:
-    """Convert distinct dates (D,) to seconds since 1970, and also return an ambiguous date, or "" if none.
+    """Convert distinct dates (D,) to seconds since 1970.
 
-    The dates may not reveal whether the day or the month comes first. If the table also has times of day
-    (``has_clock``), the order that makes the dates span the shorter period is then chosen.
+    The dates may not reveal whether the day or the month comes first. In that case, if the table also has
+    times of day (``has_clock``), the order that makes the dates span the shorter period is chosen.
+
+    The second return value is an example of an ambiguous date if the order remains unknown, or else "".
     """
     written = [_read_day(text) for text in texts]
     if day_first is not None:

@@ -3,8 +3,8 @@
 The best candidates are the key columns, which together distinguish the rows that share a timestamp. The key
 columns are ranked by their headings, and by the number and distribution of the names in their cells.
 
-An event log has no key columns, so its columns are ranked by the same criteria alone. In an event log, teams,
-users and stations are preferred to places, and places are preferred to products.
+An event log has no key columns, so all of its candidate columns are ranked by their headings and names. In an
+event log, teams, users and stations are preferred to places, and places are preferred to products.
 
 A column that only describes current conditions, such as the weather, is not an agent column. Neither is a
 job's state or its list of nodes. An agent whose demand is the sum of other agents' demand is removed later,
@@ -134,7 +134,7 @@ class AgentColumns:
         return units or sum(has_topic(name, "held") for name in names) > len(names) / 2
 
     def _relation_score(self, column: Column) -> float:
-        """Return the part of the agent score that depends on the time and on other columns."""
+        """Score a column as the agent column, using only its relation to the time and to other columns."""
         key = self.key or []
         number = column.kind is Kind.NUMBER
         if column.distinct < 2:
@@ -283,7 +283,7 @@ def _may_be_code(column: Column) -> bool:
 
 
 def _looks_like_counts(column: Column) -> bool:
-    """Return whether numbers get rarer as they grow, as counts do and identifiers do not."""
+    """Return whether larger values are rarer in a column, which is typical of counts but not of IDs."""
     rows = pd.Series(_rows_per_value(column))
     if column.distinct < _MAX_RANGE_LABELS or column.has_topic("code") or rows.nunique() == 1:
         return False

@@ -115,7 +115,10 @@ class Amounts:
         return max((rank.points for rank in self.ranks.values()), default=0.0)
 
     def one(self) -> tuple[list[Column], list[Column]]:
-        """Return the best amount column and an equally likely runner-up, each as a list of at most one."""
+        """Return two lists: one with the best amount column, and one with an equally likely runner-up.
+
+        Each list is empty if there is no such column.
+        """
         best = sorted(self._best(), key=_demand_order, reverse=True)
         return best[:1], best[1:2]
 
@@ -382,7 +385,7 @@ def _words_outside_topic(column: Column, topic: str) -> tuple[str, ...]:
 
 
 def _has_only_topics(column: Column, *topics: str) -> bool:
-    """Return whether a heading only has words of these topics."""
+    """Return whether every word of a column's heading, apart from "of", belongs to one of ``topics``."""
     return all(word == "of" or any(has_topic(word, topic) for topic in topics) for word in words(column.name))
 
 
@@ -450,11 +453,11 @@ def _find_variants(columns: Sequence[Column]) -> list[Column]:
 
 
 def _base_heading(column: Column) -> str:
-    """Return a heading without the numeric suffix that made it unique."""
+    """Return a column's heading without any suffix, such as " (2)", that was added to make it unique."""
     return re.sub(r" \(\d+\)$", "", column.name)
 
 
 def _demand_order(column: Column) -> tuple[bool, int, float]:
-    """Return a sort key: whether the heading names demand, the number of non-zero rows, and their total."""
+    """Return a column's sort key: (whether its heading names demand, number of non-zero values, sum)."""
     values = np.nan_to_num(column.rows())
     return column.has_topic("core"), int(np.count_nonzero(values)), float(values.sum())

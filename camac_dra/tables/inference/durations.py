@@ -32,10 +32,11 @@ _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
 
 def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
-    """Return each row's duration (J,) in the unit of the times, and the names of the source columns.
+    """Return each row's duration (J,) in the same unit as the rows' times, and the source columns' names.
 
-    Rows of a consumable amount, such as kWh, have durations only if they are sessions (such as EV charging
-    sessions) or if the user named an end column. For other such rows, None is returned as the durations.
+    If the amounts are consumable, such as kWh, durations are inferred in only two cases: the rows are
+    sessions (such as EV charging sessions), or the user named an end column. For all other tables of
+    consumable amounts, the returned durations are None.
     """
     when = roles.when
     if not (are_held(roles) or roles.sessions):
@@ -89,7 +90,7 @@ def time_limit(
 
 
 def limits_in(column: Column, roles: Roles) -> np.ndarray:
-    """Return the time limits (J,) in the unit of the times; NaN for cells such as UNLIMITED."""
+    """Return the time limits (J,) in the same unit as the rows' times. Cells such as UNLIMITED give NaN."""
     unit = 60.0 if column.name.casefold() == _RAW_LIMIT else roles.when.unit
     return _in_seconds(column, unit) / roles.when.unit
 
@@ -130,7 +131,10 @@ def _names_time_limit(column: Column) -> bool:
 
 
 def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]] | None:
-    """Return Slurm jobs' runtimes (J,) in seconds, derived from their CPU time, and the columns used."""
+    """Derive the runtimes (J,) of Slurm jobs, in seconds, from their CPU time and number of CPUs.
+
+    Return the runtimes and the names of the two source columns, or None if either column is missing.
+    """
     numeric = [one for one in columns if one.kind in (Kind.NUMBER, Kind.CLOCK)]
     times = [one for one in numeric if re.fullmatch(_CPU_TIME, one.name)]
     counts = [one for heading in _CPUS for one in numeric if re.fullmatch(heading, one.name)]

@@ -33,7 +33,7 @@ _SIGNIFICANCE = 1e-9
 
 
 def combined(*codes: np.ndarray) -> np.ndarray:
-    """Return a zero-based index (J,) for each row's combination of codes (J,)."""
+    """Merge several arrays of codes (J,) into one (J,), numbering each distinct combination from 0."""
     both = np.zeros(len(codes[0]), np.int64)
     for one in codes:
         both = pd.factorize(both * (int(one.max(initial=0)) + 2) + one + 1)[0]
@@ -41,7 +41,7 @@ def combined(*codes: np.ndarray) -> np.ndarray:
 
 
 def pairs(*codes: np.ndarray) -> int:
-    """Return the number of different combinations of codes (J,)."""
+    """Return the number of distinct row-wise combinations of values in several arrays of codes (J,)."""
     return int(combined(*codes).max(initial=-1)) + 1
 
 
@@ -63,7 +63,7 @@ def determines(one: Column, other: Column) -> bool:
 
 
 def rises(values: np.ndarray) -> bool:
-    """Return whether values (J,) never fall, and mostly rise."""
+    """Return whether ``values`` (J,) never decrease, and increase in more than half of the rows."""
     steps = np.diff(values[np.isfinite(values)][:SAMPLE_ROWS])
     return len(steps) > _FEW_ROWS and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
 
@@ -80,7 +80,7 @@ def durations_vary(durations: np.ndarray | None) -> bool:
 
 
 def usual_gap(times: np.ndarray) -> tuple[float, float]:
-    """Return the most common gap between different times, and its share of all gaps."""
+    """Return the most common gap between consecutive distinct times, and the share of gaps of that length."""
     gaps, number = np.unique(np.diff(np.unique(times[np.isfinite(times)])).round(6), return_counts=True)
     return (float(gaps[number.argmax()]), number.max() / number.sum()) if len(gaps) else (1.0, 0.0)
 
@@ -209,7 +209,10 @@ class Sample:
         return [] if times >= enough and self.even else None
 
     def _separates_rows(self, series: np.ndarray, enough: float) -> bool:
-        """Return whether simultaneous rows belong to different series (J,) far more often than by chance."""
+        """Return whether rows that share a timestamp are in different series far more often than by chance.
+
+        ``series`` (J,) gives the series that each row belongs to.
+        """
         at_once = np.bincount(self.instants)
         different = pairs(self.instants, series)
         by_chance = (at_once * (at_once - 1) / 2).sum() * ((np.bincount(series) / len(series)) ** 2).sum()
@@ -277,7 +280,10 @@ class Sample:
         )
 
     def is_sticky(self, column: Column) -> bool:
-        """Return whether a column's labels come in long, recurring runs, like the weather or a tariff."""
+        """Return whether a column's labels persist over long runs of rows, and later recur.
+
+        Examples are columns that give the weather or the current tariff.
+        """
         changes = np.count_nonzero(np.diff(column.codes))
         by_chance = 1 - ((np.bincount(column.codes + 1) / len(column.codes)) ** 2).sum()
         return column.distinct < changes < 0.7 * by_chance * len(column.codes)

@@ -31,7 +31,10 @@ _MAX_STATES = 30  # distinct values in a status column
 
 
 class Rank(NamedTuple):
-    """A score for how likely a column is to hold demand, and the reason to show if it is not chosen."""
+    """A score for how likely a column is to hold demand.
+
+    ``why`` is the explanation shown to the user if the column is not chosen.
+    """
 
     points: float
     why: str = "less likely"

@@ -173,7 +173,7 @@ def _shorten_column_list(option: str, table: Table) -> str:
 
 
 def _choose_time(table: Table, overrides: RoleOverrides) -> TimeCandidate:
-    """Find the time of the rows.
+    """Return the best candidate for the rows' timestamps.
 
     If the table has dates that cannot be parsed, raise `TraceError` instead of falling back on row numbers.
     """
@@ -215,7 +215,7 @@ def _apply_time_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandid
 
 
 def _has_unparsed_times(column: Column) -> bool:
-    """Return whether a column is named like a time and has digits, but is in no known notation."""
+    """Return whether a column's heading suggests times, and its cells have digits but could not be parsed."""
     named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
     return (
         column.kind is Kind.NAME
@@ -314,7 +314,10 @@ def _levels_confidence(
 
 
 def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sample: Sample) -> list[str]:
-    """Return the names of the amount columns (empty if rows are counted), and record any alternative."""
+    """Return the names of the amount columns, and record any alternative choice in ``roles``.
+
+    The list is empty if the demand is measured by counting rows.
+    """
     columns = overrides.amounts or [one.name for one in amounts.several()[0] if one.has_topic("held")]
     if overrides.resource is None and len(columns) > 1:
         _drop_resource(roles)  # columns such as CPUs and memory are the resources
@@ -371,7 +374,7 @@ def _implicit_amounts(
         )
     for column in () if overrides.amounts else columns:
         if switch := _as_switch(column, columns):
-            table.notes.append(f"No amount column was found: {column.name!r} counts as 1 while it is on.")
+            table.notes.append(f"No amount column was found: the demand is 1 while {column.name!r} is on.")
             return switch
     table.notes.append("No amount column was found: each row counts as 1.")
     name = ROWS if any(column.name == "units" for column in columns) else "units"
@@ -439,7 +442,7 @@ def _subtract_from_capacity(roles: Roles, table: Table, *, required: bool) -> No
 
 
 def _use_meter_difference(roles: Roles) -> None:
-    """Turn a meter's readings at the start and end of each row, as in OCPP, into consumption."""
+    """If each row has a start and an end meter reading (as in OCPP), use their difference as the amount."""
     first, last = (
         [one for one in roles.amounts if one.has_topic("counter") and one.has_topic(at)]
         for at in ("start", "end")

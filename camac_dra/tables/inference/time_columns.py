@@ -313,7 +313,10 @@ def _combine_with_times_of_day(
 
 
 def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
-    """Convert a column of clock times, hours or period numbers to seconds since midnight (J,), or None."""
+    """Convert a column of clock times, hours or period numbers to seconds since midnight (J,).
+
+    Return None if the column does not hold times of day.
+    """
     if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _MIN_FILLED:
         return None
     values = column.rows()
@@ -349,7 +352,10 @@ def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.
 
 
 def _forms_even_grid(days: np.ndarray, clock: np.ndarray) -> bool:
-    """Return whether dates plus times of day (J,) form an even grid with a similar row count per time."""
+    """Return whether adding the times of day ``clock`` (J,) to ``days`` gives evenly spaced timestamps.
+
+    Most of the timestamps must also have the same number of rows.
+    """
     instants = pd.factorize(days + clock)[0]
     rows = np.bincount(instants + 1)[1:]
     finer = len(rows) > 1.5 * pairs(pd.factorize(days)[0])
@@ -366,7 +372,7 @@ def _start_to_end(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
 
 
 def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Return whether one time column is just another one truncated to the start of the month."""
+    """Return whether the times in ``one`` are the times in ``other`` truncated to the start of the month."""
     both = np.isfinite(one.times + other.times)
     coarse = one.times[both][:_SAMPLE]
     fine = other.times[both][:_SAMPLE]
@@ -420,9 +426,9 @@ def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
 def _add_durations(
     start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]
 ) -> TimeCandidate:
-    """Return the candidate ``start`` with each row's duration filled in, if one of ``later`` is an end time.
+    """Return the candidate ``start``, with the rows' durations added if ``later`` contains an end time.
 
-    A row's demand begins at ``start``. Its duration is the time that it ran, excluding any time in a queue.
+    A row's demand begins at ``start``. A row's duration is its running time, excluding any time in a queue.
     """
     ends = [one for one in later if one.names[-1] in selection] or [
         one

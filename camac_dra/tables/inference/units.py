@@ -146,7 +146,7 @@ def _unit_from_heading(name: str, heading: str) -> Unit:
 
 
 def _unit_from_quantity(name: str, heading: str) -> Unit:
-    """Return the unit named by a heading that has no "per day" or similar rate in it."""
+    """Return the unit that a heading names. The heading must not contain a rate such as "per day"."""
     if has_topic(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
         return Unit(name, Measure.MONEY)
     if energy := _kilowatt_hours(heading):

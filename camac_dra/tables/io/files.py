@@ -86,7 +86,7 @@ def sheets_of(path: Path) -> list[str]:
     """Return the sheet names of a workbook, or an empty list for other files.
 
     Raises:
-        TraceError: see `read_cells`.
+        TraceError: the file is unreadable or too large.
     """
     raw = b"".join(unpacked(path, MAX_BYTES)) if path.suffix.lower().startswith(".xls") else b""
     return sheet_names(str(path), raw, MAX_BYTES) if is_workbook(raw) else []

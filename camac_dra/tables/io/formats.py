@@ -101,7 +101,10 @@ def _iso_texts(stamps: pa.Array) -> pa.Array:
 
 
 def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
-    """Return the UTC offsets (T,), in minutes, of the time zone of ``kind`` at the times ``utc`` (T,)."""
+    """Return a time zone's UTC offset in minutes (T,) at each time in ``utc`` (T,).
+
+    The time zone is taken from the Arrow timestamp type ``kind``.
+    """
     times = pd.DatetimeIndex(utc.clip(*_ZONED_YEARS))
     try:
         zone = kind.to_pandas_dtype().tz
@@ -206,7 +209,10 @@ def _one_row_per_job(lines: pd.DataFrame) -> pd.DataFrame:
 
 
 def _utc_dates(seconds: pd.Series) -> pd.Series:
-    """Format Unix times in ISO 8601, because plain numbers from before 2000 are not recognized as dates."""
+    """Format Unix times in ISO 8601.
+
+    Left as plain numbers, Unix times before the year 2000 would not be recognized as dates.
+    """
     known = seconds.between(0, _YEAR_2100)
     stamps = (seconds.where(known, 0) * 1000).round().to_numpy(np.int64).astype("datetime64[ms]")
     return pd.Series(np.datetime_as_string(stamps, timezone="UTC"), seconds.index).where(known)
