@@ -212,7 +212,7 @@ class Experiment:
         return cls.start(config, options)
 
     def train(self) -> Status:
-        """Train to the end; see `TrainingLoop.run`."""
+        """Train until the run ends, and return its final status; see `TrainingLoop.run`."""
         return self.loop.run()
 
     def evaluate_against_baselines(
@@ -257,7 +257,7 @@ class Experiment:
         return comparison
 
     def best_checkpoint(self) -> Path:
-        """Return the folder of the best checkpoint, or of the latest if none was evaluated."""
+        """Return the best checkpoint's folder, or the latest checkpoint's if no checkpoint has a score."""
         return find_checkpoint(self.run.path, prefer_best=True)
 
     def close(self) -> None:
@@ -275,7 +275,10 @@ class Experiment:
 
 
 def _check_setup(config: Config, options: SessionOptions, team: PolicyMapping | None = None) -> PolicyMapping:
-    """Validate the configuration; on a cluster, the GPU may be on another machine."""
+    """Validate the configuration, and return the policy mapping.
+
+    A run on a cluster does not need a GPU on this machine.
+    """
     return check_training_setup(config, team, gpu_elsewhere=options.address is not None)
 
 

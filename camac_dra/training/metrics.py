@@ -51,7 +51,7 @@ class MetricsTracker:
     def _check(self, name: str, others: Mapping[str, Any]) -> None:
         if not name or name in others or name.startswith("/") or name.endswith("/") or name.count("/") > 1:
             raise ConfigurationError(
-                "metric_name must be NAME or SECTION/NAME, and either a series or a single value, "
+                "metric_name must be NAME or SECTION/NAME, and must stay either a series or a single value, "
                 f"got {name!r}"
             )
 
@@ -97,10 +97,10 @@ class MetricsTracker:
         return nested
 
     def load_dict(self, content: Mapping[str, Any]) -> None:
-        """Replace all metrics with the result of `to_dict`, or the content of a JSON file from `export`.
+        """Replace all metrics with saved ones, as returned by `to_dict` or written to JSON by `export`.
 
         Raises:
-            CheckpointError: the content has another structure. The tracker is left unchanged.
+            CheckpointError: the saved metrics are malformed. The tracker is left unchanged.
         """
         loaded = MetricsTracker()
         try:
@@ -177,7 +177,7 @@ class TrainingHistory:
     seconds: float = 0.0  # total training time, across resumes
 
     def add_iteration(self, row: Row, episodes: Sequence[Mapping[str, float]]) -> None:
-        """Add a row from `iteration_row`, and the episodes that ended in that iteration."""
+        """Record one iteration: its row from `iteration_row`, and the episodes that ended during it."""
         if _curve_stride(self.iterations + 1) > _curve_stride(self.iterations):
             self.curves = {name: column[::2] for name, column in self.curves.items()}
         if self.iterations % _curve_stride(self.iterations + 1) == 0:
@@ -267,8 +267,8 @@ def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     The run is divided into at most ``MAX_ROWS / 2`` intervals, and the first evaluation in each interval is
     kept. The most recent evaluation and the best evaluation are also kept.
 
-    If several evaluations share the best score, the earliest and the latest of them are kept. Early stopping
-    measures the time without improvement from the earliest, and the best checkpoint belongs to the latest.
+    If several evaluations tie for the best score, two of them are kept. The earliest is kept because early
+    stopping counts from that evaluation. The latest is kept because it produced the best checkpoint.
     """
     last = evaluations[-1]
     top = max(evaluation["score"] for evaluation in evaluations)
@@ -323,7 +323,10 @@ def learner_metrics_by_policy(result: Mapping[str, Any]) -> Breakdown:
 
 
 def policy_breakdown(result: Mapping[str, Any]) -> Breakdown:
-    """Return the finite per-policy metrics, except scheduled hyperparameters, which all policies share."""
+    """Return the per-policy metrics that have finite values.
+
+    Scheduled hyperparameters are omitted, because they are the same for all policies.
+    """
     learned = learner_metrics_by_policy(result).items()
     finite = {
         name: {policy: value for policy, value in values.items() if math.isfinite(value)}
@@ -333,15 +336,19 @@ def policy_breakdown(result: Mapping[str, Any]) -> Breakdown:
 
 
 def agent_breakdown(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
-    """Return each agent's mean of ``returns`` (episodes, N), ignoring episodes with unknown returns."""
+    """Return each agent's mean return, given ``returns`` of shape (episodes, N).
+
+    An episode is ignored if any of its returns is not finite.
+    """
     known = returns[np.isfinite(returns).all(axis=1)]
     return {"reward": dict(zip(agent_ids, known.mean(axis=0).tolist(), strict=True))} if len(known) else {}
 
 
 def extremes(values: Row) -> Row:
-    """Return at most `MAX_BREAKDOWN_SIZE` entries of ``values``.
+    """Return the lowest and highest entries of ``values``, at most `MAX_BREAKDOWN_SIZE` in total.
 
-    If there are more entries than that, only the lowest and the highest are returned, in ascending order.
+    If ``values`` is within that limit, it is returned unchanged. If it exceeds the limit, the selected
+    entries are returned in ascending order.
     """
     if len(values) <= MAX_BREAKDOWN_SIZE:
         return values

@@ -59,7 +59,7 @@ class OnlineSettings:
 
     @property
     def interval(self) -> int:
-        """Steps between two updates."""
+        """The number of steps between consecutive learning updates."""
         return max(1, self.day // _UPDATES_PER_DAY)
 
 
@@ -86,7 +86,10 @@ class OnlineLearner:
     def __init__(
         self, networks: Sequence[SlackNetwork], agents: Sequence[int], settings: OnlineSettings
     ) -> None:
-        """Start from copies of the trained ``networks``. The indices in ``agents`` seed the minibatches."""
+        """Initialise the agents with copies of the trained ``networks``.
+
+        Each agent's index in ``agents`` is used to seed the sampling of its minibatches.
+        """
         self._agents = list(agents)
         self._settings = settings
         self._trained = SlackNetwork.stack(networks)
@@ -118,13 +121,13 @@ class OnlineLearner:
         self.steps += 1
 
     def mark_gap(self) -> None:
-        """Record a gap between the last observation and the next."""
+        """Mark in the history that observations are missing between the last observation and the next."""
         if self._history:
             self._history.append(np.full_like(self._history[-1], np.nan))
 
     @property
     def update_is_due(self) -> bool:
-        """Whether it is time for an update; the first one needs a day of history."""
+        """Whether a learning update is due. No update is due until there is one day of history."""
         return self.steps >= self._settings.day and self.steps % self._settings.interval == 0
 
     def update(self, pause: Callable[[], object] = lambda: None) -> Update:
@@ -173,7 +176,7 @@ class OnlineLearner:
     def _fit(
         self, history: ObservationHistory, pause: Callable[[], object]
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Take gradient steps; return the final loss (n,) of the candidates and of the acting networks."""
+        """Train the candidate networks; return the final losses (n,) of the candidate and acting networks."""
         hindsight = compute_hindsight(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]
@@ -221,7 +224,7 @@ class OnlineLearner:
         return torch.from_numpy(np.stack(rows))
 
     def _reset_diverged(self) -> None:
-        """Reset candidates with non-finite weights to the acting weights."""
+        """Reset each candidate network that has non-finite weights to a copy of the acting network."""
         parameters = list(self._candidate.parameters())
         diverged = ~torch.cat([part.detach().flatten(1) for part in parameters], 1).isfinite().all(1)
         if diverged.any():
@@ -248,7 +251,7 @@ class OnlineLearner:
         }
 
     def set_state(self, state: LearnerState) -> None:
-        """Restore a state, which may combine agents from different learners.
+        """Restore a saved state. The agents in the state may have been saved by different learners.
 
         Raises:
             KeyError, ValueError: the state belongs to different networks.
@@ -290,7 +293,7 @@ def learns_online(policy: object) -> bool:
 
 
 def agent_networks(policy: JointPolicy, agents: Sequence[int]) -> list[SlackNetwork]:
-    """Return the network that bids for each of these agents."""
+    """Return the bidding network of each of the given agents."""
     assert policy.team is not None
     return [policy.actors[policy.team.assignment[agent]].torso for agent in agents]
 

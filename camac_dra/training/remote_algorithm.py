@@ -65,7 +65,7 @@ class RemoteAlgorithm:
             raise
 
     def train(self) -> dict[str, Any]:
-        """Run an iteration."""
+        """Run one training iteration on the GPU node."""
         return self._call("train")
 
     def joint_policy(self) -> JointPolicy:
@@ -81,7 +81,7 @@ class RemoteAlgorithm:
         self._call("set_training_state", state)
 
     def lost_on_resume(self) -> str | None:
-        """Return a warning about state that was not restored."""
+        """Return a warning about any state that could not be restored on resume, or None."""
         return self._call("lost_on_resume")
 
     def stop(self) -> None:

@@ -125,7 +125,7 @@ class Trainer:
         self._sync_environment()
 
     def _sync_environment(self) -> None:
-        """Pick up changes to ``env``, which the user may make between any two calls."""
+        """Update the trainer to match ``env``, which the user may have modified since the previous call."""
         warn_of_unused_changes(self.env)
         config = sync_config(self.config, self.env)
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
@@ -301,7 +301,7 @@ class Trainer:
         return algorithm
 
     def _close(self) -> None:
-        """Stop the current algorithm, so that the next call starts new episodes."""
+        """Stop the current algorithm, so that the next training call starts new episodes."""
         self._stop()
         self._algorithm = None
 

@@ -186,7 +186,10 @@ class TrainingLoop:
         return status
 
     def train(self, ended: Callable[[], Status | None]) -> Status:
-        """Iterate until ``ended`` returns a status, the time is up or the score stops improving."""
+        """Run training iterations until a stop condition is met, and return the final status.
+
+        Training stops when ``ended`` returns a status, the time limit expires, or the score stops improving.
+        """
         while True:
             self._evaluate_and_save()  # first, in case the previous session stopped mid-evaluation
             if (status := ended() or self._stop_reason()) is not None:
@@ -194,7 +197,7 @@ class TrainingLoop:
             self.iterate()
 
     def _evaluate_and_save(self) -> None:
-        """Evaluate, save a checkpoint and write the metrics, each if it is due in this iteration."""
+        """Run whichever of these tasks are due: evaluating, saving a checkpoint and writing the metrics."""
         training = self.config.training
         iteration = self.algorithm.counters.iterations
         if iteration == 0:

@@ -61,7 +61,7 @@ COMMANDS = {
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code: 0, or 2 for bad input."""
+    """Run one command and return its exit code: 0 on success, or 2 for invalid input."""
     parser = make_parser("python -m camac_dra.utils", "Validate configuration files and list their settings.")
     return run_subcommand(COMMANDS, parser, sys.argv[1:] if arguments is None else arguments)
 

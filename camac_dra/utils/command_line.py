@@ -169,7 +169,10 @@ def _early_exit_code(error: SystemExit) -> int:
 
 
 def _stdout_exit_code(stdout: TolerantStream) -> int:
-    """Print an error and return a non-zero exit code if writing to standard output failed; else return 0."""
+    """Return 0 if all writes to standard output succeeded.
+
+    If a write failed, print an error and return a non-zero exit code.
+    """
     stdout.flush()
     error = stdout.loss()
     if error is None:
@@ -241,7 +244,7 @@ def parse_arguments(
     names = [name for name, _ in pairs]
     for name in names:
         if names.count(name) > 1:
-            raise ConfigurationError(f"--{name}: is given twice, possibly once through its shorthand option")
+            raise ConfigurationError(f"--{name}: is given twice. A shorthand option may also be setting it")
     overrides, retired = filter_retired_overrides(dict(pairs))
     for name, reason in retired.ignored.items():
         warn_once(f"--{name}: {reason}")

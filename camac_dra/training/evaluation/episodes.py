@@ -80,7 +80,7 @@ class EvaluationResult(Method):
 
 @dataclass(frozen=True)
 class Reference:
-    """The optimum that results are measured against, on the same E episodes."""
+    """The clairvoyant optimum of each of the E episodes, against which the policies are measured."""
 
     optimum: np.ndarray | None  # (E,) clairvoyant efficiency; None if unknown
     gap: float = 0.0  # relative amount by which the attainable optimum may be below ``optimum``
@@ -246,7 +246,7 @@ def _select_agreement(
 
 
 def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[str, Any]:
-    """Return the decision mode and the rounds, messages and bytes per decision."""
+    """Return a policy's decision mode, and the number of rounds, messages and bytes per decision."""
     agreement = env.agreement
     listener = MessagingPolicy.of(policy)
     # Learned communication takes one extra round before the agreement.

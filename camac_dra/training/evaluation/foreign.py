@@ -52,7 +52,10 @@ class EpisodeReturns:
         return np.nansum(self.returns, axis=1)
 
     def by_kind(self) -> dict[str, float]:
-        """Return the mean return of each agent group, such as ``adversary`` for agent ``adversary_0``."""
+        """Return the mean return of each agent group.
+
+        Groups come from agent names: for example, ``adversary_0`` belongs to the group ``adversary``.
+        """
         import pandas as pd  # slow to load, and training does not need it
 
         returns = pd.DataFrame(self.returns, columns=[group_of(agent_id) for agent_id in self.agent_ids])
@@ -60,7 +63,11 @@ class EpisodeReturns:
         return {str(kind): float(mean) for kind, mean in means.items()}
 
     def means(self) -> dict[str, float]:
-        """Return the team's ``avg_reward`` and ``std_reward``, ``return_per_agent`` and ``steps``."""
+        """Return summary statistics over the episodes.
+
+        ``avg_reward`` and ``std_reward`` describe the team's return. ``return_per_agent`` is the mean return
+        of an agent, and ``steps`` is the mean episode length.
+        """
         return {
             "avg_reward": float(self.reward.mean()),
             "std_reward": float(self.reward.std()),
@@ -190,7 +197,7 @@ class RandomActions:
 
 
 def _sample(space: Any) -> Any:
-    """Return a random action, even from a Box whose range overflows Gymnasium's sampling."""
+    """Sample a random action, even from a Box so wide that Gymnasium's own sampler overflows."""
     try:
         with np.errstate(over="raise", invalid="raise"):
             return space.sample()
@@ -200,7 +207,7 @@ def _sample(space: Any) -> Any:
 
 
 RANDOM = "random"
-NOTES = "Returns are undiscounted and cover the agents that took part; team is their sum."
+NOTES = "Returns are undiscounted and cover the agents that took part. The team return is their sum."
 _BOOTSTRAP_SEED = 0
 
 
@@ -262,7 +269,7 @@ class ForeignComparison(ComparisonResult):
 def compare_foreign(
     policy: JointPolicy, problem: EnvironmentConfig, episodes: int, seed: int
 ) -> ForeignComparison:
-    """Evaluate the policy, random actions and the baselines of ``problem`` on the same episodes.
+    """Compare the policy with random actions and the baselines of ``problem``, on the same episodes.
 
     Raises:
         ConfigurationError: a baseline cannot be imported.

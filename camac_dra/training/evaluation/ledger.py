@@ -46,7 +46,7 @@ class Bookkeeper:
     """Builds a `Ledger` step by step during an evaluation."""
 
     def __init__(self, dynamics: Dynamics, weights: np.ndarray) -> None:
-        """Start empty accounts for agents with these ``weights`` (E, N)."""
+        """Start with no recorded steps. ``weights`` (E, N) are the agents' weights in the objective."""
         assert isinstance(dynamics, Queues)  # only queues have a price trace
         self._dynamics = dynamics
         self._unit_value = Objective.of(weights, dynamics.constraints, dynamics.problem).served  # (E, N, R)

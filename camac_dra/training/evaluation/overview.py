@@ -62,7 +62,7 @@ def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
 
 
 def write_reference(config: Config, rule: str, run: Path, steps: Sequence[int]) -> None:
-    """Log a rule's validation results as horizontal lines, in a subdirectory of ``run``.
+    """Log a heuristic's validation results as horizontal TensorBoard lines, in a subfolder of ``run``.
 
     Raises:
         OutputError: the disk is full or the folder cannot be written.

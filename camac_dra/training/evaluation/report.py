@@ -177,9 +177,9 @@ def _savings_finding(
 def _episode_sections(
     config: Config, policy: RequestPolicy, comparison: Comparison
 ) -> tuple[list[PageSection], dict[str, str]]:
-    """Run one episode with the policy and with the best rule, and return report sections and CSV data.
+    """Return report sections and CSV data for one episode, run under both the policy and the best rule.
 
-    Both results are empty for a scenario without queues.
+    If the scenario has no queues, the sections and the CSV data are both empty.
     """
     problem = config.environment.held_out()
     baseline = best_rule(comparison)
@@ -205,7 +205,10 @@ def _describe_problem(problem: EnvironmentConfig) -> str:
 
 
 def _headline(row: Row, baseline: Row) -> list[str]:
-    """Return the headline that ranks the policy and the baseline, with shares of the optimum if known."""
+    """Return the headline sentences that compare the policy with the baseline.
+
+    If the optimum is known, the sentences give each result as a percentage of the optimum.
+    """
     subject = "Trained agents" if is_trained(row) else row.name
     does = "do" if is_trained(row) else "does"
     reaches = "reach" if is_trained(row) else "reaches"
@@ -234,7 +237,11 @@ def _headline(row: Row, baseline: Row) -> list[str]:
 
 
 def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
-    """Yield the scenario's own metrics, or else the served, lost and waiting shares of the demand."""
+    """Yield the report's key metrics as (value, caption) pairs.
+
+    If the scenario defines no metrics of its own, the key metrics are the shares of the demand that were
+    served, lost and left waiting.
+    """
     measures = row.measures
     if row.figures:
         yield from ((f"{measures[name]:.4g}", name.replace("_", " ")) for name in row.figures[:3])
@@ -292,7 +299,7 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSect
         text = "Longer training (training.num_episodes) may improve them further."
     else:
         heading = f"{episodes[enough]:,.0f} training episodes were enough"
-        text = f"Training ran for {episodes[-1]:,.0f} episodes, but improved little after that point."
+        text = f"Training ran for {episodes[-1]:,.0f} episodes, but the extra episodes barely helped."
     caption = "Validation score by number of training episodes."
     yield PageSection(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))
 
@@ -336,7 +343,7 @@ def _scarcest_resources(trace: EpisodeTrace) -> list[int]:
 def _resource_section(
     before: EpisodeTrace, after: EpisodeTrace, problem: EnvironmentConfig, resource: int
 ) -> PageSection:
-    """Return a section on one resource's grants and backlog, in one episode under two policies."""
+    """Return a section that compares one resource's grants and backlog under two policies, in one episode."""
     name = problem.resource_ids[resource]
     traces = {"○": before, "●": after}
     grants = {f"gets {sign}": trace.granted[..., resource] for sign, trace in traces.items()}  # (T, N) each

@@ -1,4 +1,4 @@
-"""The interface shared by comparisons on the allocation problem and on third-party environments."""
+"""The common interface of comparison results, for the allocation problem and third-party environments."""
 
 from __future__ import annotations
 

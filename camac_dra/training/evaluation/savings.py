@@ -81,7 +81,7 @@ class Savings:
     def of(
         cls, results: Sequence[EvaluationResult], at_once: EvaluationResult, reference: Reference
     ) -> Savings:
-        """Return the savings of ``results``, the first of which is the evaluated policy."""
+        """Compute each policy's savings from ``results``. The first result is the evaluated policy's."""
         baseline = at_once.ledger
         optimum = reference.ledger
         assert baseline is not None  # on a price trace
@@ -155,7 +155,7 @@ class Savings:
 
 
 def _choose_period(ledger: Ledger) -> tuple[str, int]:
-    """Return the name and length in steps of the periods into which an episode is divided."""
+    """Choose the reporting period, such as a week or a day, and return its name and its length in steps."""
     steps = len(ledger.cost)
     day = ledger.steps_per_day
     if day is not None and steps >= _MIN_WEEKS * 7 * day and 7 * day >= 1.0:

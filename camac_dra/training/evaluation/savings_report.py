@@ -40,7 +40,10 @@ _SAME_PRICE = 0.005  # mean prices within this relative difference count as equa
 
 
 def headline(savings: Savings) -> list[str]:
-    """Return headline sentences for the evaluated policy and the best baseline, the better one first."""
+    """Return the headline sentences that compare the evaluated policy with the best baseline.
+
+    The sentence about the better of the two comes first.
+    """
     row = savings.subject
     best_rule = savings.best_baseline
     if savings.nothing_to_save:
@@ -162,7 +165,7 @@ def _period_sections(savings: Savings) -> Iterator[PageSection]:
         )
         values = [policy.less_by_period for policy in shown]
     heading = f"The saving, {period} by {period}"
-    text = [f"Work carried into the next {period} is booked at the mean price, so a value can exceed 100 %."]
+    text = [f"Work carried into the next {period} is charged at the mean price, so values can exceed 100 %."]
     if best_rule is not None:
         ahead = int((values[0] > values[1] + 1e-6).sum())
         subject = "The agents are" if is_agents(row) else f"{row.name} is"

@@ -1,4 +1,4 @@
-"""Text about savings: the 80-column terminal table, and the conclusion that the HTML report also uses."""
+"""Text output for savings: an 80-column terminal table and a conclusion, which the HTML report reuses."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from camac_dra.utils.reporting.progress import make_result_table
 _TIE_TOLERANCE = 0.005  # share of the optimum's saving within which two policies tie
 _BOOKING_NOTE = (
     "Of optimum: share of the optimum's saving over running everything at once, including late penalties. "
-    "Work that is late, or still waiting at the end, is booked at the mean price."
+    "Work that is late, or still waiting at the end, is charged at the mean price."
 )
 _DEPLOY = "python -m camac_dra.run deploy"
 _MIN_EXTRA_LATENESS = 0.001  # share of all work; less extra lateness is not reported
 
 
 def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str]) -> Table:
-    """Return the table with the conclusion and the ``remarks`` below it."""
+    """Return the terminal table of savings, with the conclusion and the ``remarks`` below the table."""
     headings, rows = cells(savings)
     advice = cautions(savings, run)
     commands = []
@@ -43,7 +43,7 @@ def footnotes(savings: Savings) -> list[str]:
         notes.append("Cost: the sum of price times unit-hours (unit-steps if the data have no dates).")
     if ledger.price.shape[-1] > 1:
         notes.append(
-            "Agents and the optimum weigh each resource by its capacity, so they do not minimise this cost."
+            "The agents and the optimum minimise a different cost, which weights each resource by capacity."
         )
     return notes
 
@@ -72,7 +72,7 @@ def full_name(row: Saving) -> str:
 
 
 def percent(share: float, decimals: int = 1) -> str:
-    """Format a share as a percentage, avoiding negative zero; NaN becomes a dash."""
+    """Format a fraction as a percentage. Negative zero is shown as zero, and NaN is shown as a dash."""
     return "–" if math.isnan(share) else f"{round(100 * share, decimals) + 0.0:.{decimals}f} %"
 
 

@@ -50,7 +50,7 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def mirrored(open_store: Callable[[], Store], folder: Path, label: str) -> Iterator[None]:
-    """Download a run into ``folder``, and upload changes while the block runs and when it exits.
+    """Download a run into ``folder``, then upload local changes during the ``with`` block and on exit.
 
     A store failure during the block is logged as a warning and retried. ``label`` names the store in
     messages.
@@ -89,7 +89,8 @@ def fetch(url: str, folder: Path) -> None:
 def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
     """Upload the remaining changes.
 
-    This waits even if the store is slow, because the local folder may be deleted when the job ends.
+    The function waits for the upload even if the store is slow, because the local folder may be deleted
+    when the job ends.
     """
     local_note = f"the run is in {folder.absolute()}"
     pushed = _in_thread(lambda: mirror.push(last=True))
@@ -304,12 +305,15 @@ def _checkpoints(folder: Path) -> set[str]:
 
 
 def _is_run_file(name: str) -> bool:
-    """Return whether a file is part of the run. Locks and partial files, which start with a dot, are not."""
+    """Return whether a file is part of the run.
+
+    Lock files and partially written files, whose names start with a dot, are not part of the run.
+    """
     return not any(part.startswith(".") for part in PurePosixPath(name).parts)
 
 
 def _checkpoint_of(name: str) -> str:
-    """Return the checkpoint folder that contains a file, or an empty string."""
+    """Return the checkpoint folder that contains a file, or an empty string if the file is in none."""
     parts = PurePosixPath(name).parts
     return "/".join(parts[:2]) if len(parts) > 2 and parts[0] == FOLDER else ""
 

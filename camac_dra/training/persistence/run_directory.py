@@ -39,7 +39,7 @@ from camac_dra.utils.schema import Config
 
 
 class CheckpointStore:
-    """A folder of checkpoints that retains the best one and the ``keep`` most recent."""
+    """A folder of checkpoints. Only the best checkpoint and the ``keep`` most recent ones are retained."""
 
     def __init__(self, folder: StrPath, keep: int) -> None:
         self.folder = Path(folder)
@@ -75,7 +75,7 @@ class CheckpointStore:
             recover_directory(self.folder / aside.name.removeprefix(".").removesuffix(REPLACED))
 
     def prune(self) -> None:
-        """Remove partial checkpoints, and all complete ones except the best and the ``keep`` most recent."""
+        """Delete partial and old checkpoints, retaining the best one and the ``keep`` most recent."""
         paths = checkpoints_in(self.folder)
         best = self.best()
         kept = {*paths[-self.keep :], *([] if best is None else [best.path])}
@@ -112,7 +112,7 @@ MAX_NAME_ATTEMPTS = 1000
 
 
 class RunDirectory:
-    """A run's folder, locked until ``close``."""
+    """A run's folder, which stays locked against other processes until `close` is called."""
 
     def __init__(self, path: Path, keep_checkpoints: int = 1, created: Sequence[Path] = ()) -> None:
         """Lock the run's folder.
@@ -200,7 +200,7 @@ def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
 
 
 def has_only_startup_files(names: Iterable[str]) -> bool:
-    """Return whether all the relative paths are files that a run writes before its first checkpoint."""
+    """Return whether ``names`` (relative paths) lists only files written before a run's first checkpoint."""
     return all(name in (CONFIG, PROVENANCE, METRICS) or name.startswith("events.out.") for name in names)
 
 
@@ -235,7 +235,7 @@ def find_run_directory(path: StrPath) -> Path | None:
 
 
 def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
-    """Create a folder called ``name``; if it exists and ``exact`` is false, append a number."""
+    """Create a folder called ``name``. If the name is taken and ``exact`` is false, add a numeric suffix."""
     for number in range(1, MAX_NAME_ATTEMPTS):
         path = parent / (name if number == 1 else f"{name}_{number}")
         try:
@@ -283,7 +283,10 @@ def lock_directory(path: Path) -> IO[str]:
 
 
 def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str, Any]]:
-    """Return the JSON form of the configuration by section, without the ``left_out`` training settings."""
+    """Return the configuration as JSON values keyed by section, for comparison with another configuration.
+
+    The training settings named in ``left_out`` are omitted.
+    """
     data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config)))
     for name in left_out:
         del data["training"][name]
@@ -291,9 +294,9 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
 
 
 def check_same_settings(folder: Path, before: Mapping[str, Any], now: Mapping[str, Any]) -> None:
-    """Raise `ConfigurationError` if the settings differ from those that the folder was started with.
+    """Raise `ConfigurationError` if the current settings differ from the folder's original settings.
 
-    Both mappings are keyed by section, then by setting name.
+    ``before`` and ``now`` are both keyed by section, then by setting name.
     """
     differing = [
         f"{section}.{name}"

@@ -1,4 +1,4 @@
-"""The ``--storage`` option, which keeps a run at a fixed location so that repeating a command resumes it."""
+"""The ``--storage`` option: a fixed location for a run, so that repeating the command resumes the run."""
 
 from __future__ import annotations
 
@@ -93,7 +93,10 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
 
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
-    """Return a mapping from old to new paths for data files that have moved. Reject modified files."""
+    """Return a mapping from old to new paths for data files that have moved.
+
+    Raise `ConfigurationError` if a data file has been modified since the run started.
+    """
     sessions = parse_sessions((run_dir / PROVENANCE).read_bytes() if (run_dir / PROVENANCE).exists() else b"")
     before = {path: digest for session in sessions for path, digest in session.get("data", {}).items()}
     if edited := [path for path, digest in data.items() if before.get(path, digest) != digest]:
@@ -116,7 +119,10 @@ def _relocate(run_dir: Path, moved: Mapping[str, str]) -> None:
 
 
 def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -> dict[str, Any]:
-    """Return the settings that differ from the existing run; reject any that cannot be changed."""
+    """Return the settings that differ from those of the existing run.
+
+    Raise `ConfigurationError` if one of these settings cannot be changed when a run is resumed.
+    """
     path = run_dir / CONFIG
     saved = build_config(
         replaced(parse_saved_settings(path.read_text("utf-8"), str(path)), moved) if moved else path

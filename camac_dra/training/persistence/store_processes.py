@@ -39,7 +39,10 @@ class StoreProcesses:
             raise
 
     def call(self, method: str, *arguments: object) -> Any:
-        """Return the method's result, or raise its error; raise `OSError` if the worker process dies."""
+        """Call an `ArrowFolder` method in a worker process, and return the result.
+
+        The method's exceptions are re-raised here. If the worker process dies, `OSError` is raised.
+        """
         worker = self._acquire()
         try:
             reply = worker.send((self._url, method, arguments))

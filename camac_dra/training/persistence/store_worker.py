@@ -17,7 +17,7 @@ from typing import Any, BinaryIO
 
 
 class ArrowFolder:
-    """The files below a URL or an absolute path, accessed in this process; see `Store`."""
+    """In-process PyArrow access to a folder at a URL or an absolute path. The methods match `Store`'s."""
 
     def __init__(self, location: str, *, is_url: bool) -> None:
         from pyarrow import fs  # imported late, to keep command start-up fast

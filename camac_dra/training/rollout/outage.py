@@ -1,4 +1,4 @@
-"""The timeout for a run whose sampling processes are all down."""
+"""A timeout that ends a run if all its sampling processes stay unresponsive for too long."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ class SamplingProcesses:
             self._pings[self.actors[index].__ray_ready__.remote()] = index
 
     def _wait_for_start(self, free: int) -> None:
-        """Wait until as many processes have started as there are ``free`` cores, but at least one."""
+        """Wait until one process per ``free`` core has started. If no core is free, wait for one process."""
         count = len(self.actors)
         if free < count:
             logger.warning(
@@ -95,7 +95,7 @@ class SamplingProcesses:
             )
 
     def _check_pings(self) -> dict[int, str]:
-        """Handle the completed pings: use responsive processes again, and replace dead processes.
+        """Process the completed pings: put responsive processes back into service, and replace dead ones.
 
         Return the reason for each failed ping, keyed by process index.
         """
@@ -212,7 +212,7 @@ class SamplingProcesses:
         return lag <= self._max_lag
 
     def reset_episodes(self, env_steps: int) -> None:
-        """Drop the fragments in flight, and start new episodes everywhere; see `EnvRunner.reset_episodes`."""
+        """Drop the fragments in flight, and call `EnvRunner.reset_episodes` in every process."""
         self._pending.clear()
         for actor in self.actors:
             actor.reset_episodes.remote(env_steps)

@@ -322,7 +322,7 @@ def _train(config: Config) -> dict[str, Any]:
 
 
 def earned(measures: Mapping[str, float]) -> float:
-    """Return the main metric: efficiency, or the return per agent in a third-party environment."""
+    """Return the main metric, which is efficiency or, in a third-party environment, the return per agent."""
     return measures["efficiency"] if "efficiency" in measures else measures["return_per_agent"]
 
 
@@ -330,7 +330,7 @@ class ProgressCallback(Callback):
     """Logs each finished or failed run."""
 
     def __init__(self, total: int, log: Log) -> None:
-        """Report the progress of ``total`` runs through ``log``."""
+        """Store the ``total`` number of runs, and the ``log`` function that receives progress messages."""
         self._total = total
         self._log = log
         self._finished = 0

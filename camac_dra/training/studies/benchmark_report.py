@@ -66,7 +66,7 @@ NOTES = (
     "Scores on held-out episodes, from 0 % (random actions) to 100 % (the optimum): interquartile means "
     "over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). If no optimum is known, "
     "100 % is the best rule, or the best run if no rule beats random actions.\n"
-    "all: the scenarios that every algorithm ran on."
+    "The label 'all' covers the scenarios that every algorithm ran on."
 )
 
 
@@ -141,7 +141,7 @@ class BenchmarkResults:
         )
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
-        """Return headings, and a row for each scenario."""
+        """Return the score table's column headings and one row of cells per scenario."""
         rows = []
         for scenario, group in _group_by("scenario", self.scores).items():
             shown = {row["algorithm"]: _format_score(row) for row in group}
@@ -151,7 +151,7 @@ class BenchmarkResults:
         return ["scenario", *self.algorithms, "best rule"], rows
 
     def table(self) -> ScreenTable:
-        """Return the scores as a table for the screen."""
+        """Return the scores as a terminal table."""
         return make_result_table(*self.cells(), ALL)
 
     # The page
@@ -194,7 +194,7 @@ class BenchmarkResults:
                 make_dot_entry(row["probability"], (row["low"], row["high"]), is_main_series=True)
                 for row in self.improvement
             ]
-            caption = "Probability that a run of the first beats a run of the second; 50 % is a tie"
+            caption = "Probability that a run of the first algorithm beats a run of the second; 50 % is a tie"
             table = PageTable(caption, ("pair", "probability"), pairs, dots=dots)
             sections.append(PageSection("How certain the ranking is", table=table))
         subject = f"{title}: training runs, evaluated on held-out episodes"
@@ -368,7 +368,10 @@ def _performance_profiles(shared_scores: Mapping[str, np.ndarray], rng: np.rando
 
 
 def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """Return the probability of improvement for each pair of algorithms, the better one first."""
+    """For each pair of algorithms, return the probability that a run of one beats a run of the other.
+
+    The better algorithm comes first in each pair.
+    """
     ranked = sorted(
         shared_scores, key=lambda name: -float(interquartile_mean(shared_scores[name].ravel(), axis=0))
     )

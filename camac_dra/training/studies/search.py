@@ -70,7 +70,10 @@ class Search:
     """A hyperparameter search that keeps its state in a folder and can resume from it."""
 
     def __init__(self, config: Config, space: Space, folder: Path, samples: int) -> None:
-        """Vary ``config`` over ``space`` (see `read_space`), with ``samples`` trials per grid point."""
+        """Set up a search that varies ``config`` over ``space``, with ``samples`` trials per grid point.
+
+        `read_space` describes the format of ``space``.
+        """
         self._config = config
         self._space = space
         self._folder = folder
@@ -114,7 +117,10 @@ class Search:
         raise KeyboardInterrupt  # Tune returns as usual after Ctrl-C
 
     def _is_finished(self) -> bool:
-        """Return whether Tune's saved state shows every trial as finished. Without a state, return True."""
+        """Return whether all trials have finished according to Tune's saved state.
+
+        If Tune has no saved state, return True.
+        """
         record = (self._folder / TUNE).resolve()
         if not record.is_dir():
             return True
@@ -305,7 +311,10 @@ def _check_domain(name: str, domain: Any, config: Config, file: str) -> None:
 
 
 def _check_range(head: str, kind: str, values: list[Any]) -> None:
-    """Require two increasing numbers: integers for ``randint``, and positive for ``loguniform``."""
+    """Raise `ConfigurationError` unless ``values`` is a pair of increasing numbers.
+
+    The numbers must be integers for ``randint``, and positive for ``loguniform``.
+    """
     kinds = (int,) if kind == "randint" else (int, float)
     numbers = all(isinstance(v, kinds) and not isinstance(v, bool) for v in values)
     if len(values) != 2 or not numbers or not values[0] < values[1]:

@@ -13,6 +13,9 @@ TUNE_SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGUSR1") if hasat
 
 
 def run_tuner(tuner: Tuner) -> ResultGrid:
-    """Return the results of ``tuner.fit()``. After Ctrl-C, Tune returns normally instead of raising."""
+    """Call ``tuner.fit()`` and return its results.
+
+    If the user presses Ctrl-C, Tune returns normally instead of raising `KeyboardInterrupt`.
+    """
     with preserve_handlers(TUNE_SIGNALS):
         return tuner.fit()

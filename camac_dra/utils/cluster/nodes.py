@@ -61,7 +61,10 @@ def check_nodes() -> None:
 
 
 def _make_version_probe() -> Callable[[], dict[str, str]]:
-    """Return a version probe that is pickled by value, so nodes can run it without importing this package."""
+    """Return a function that reports a node's Python and package versions.
+
+    The function is pickled by value, so nodes can run it without importing this package.
+    """
     names = (*PACKAGES, "camac-dra")
 
     def versions() -> dict[str, str]:

@@ -116,7 +116,10 @@ def _connect(address: str, files: Iterable[str]) -> None:
 
 
 def _check_address(address: str) -> None:
-    """Fail fast if this machine cannot join the cluster at HOST:PORT; Ray would retry for minutes."""
+    """Fail fast if this machine cannot join the cluster at HOST:PORT.
+
+    Without this check, Ray would keep retrying for minutes.
+    """
     if address.startswith(("http://", "https://")):
         raise ValueError(
             "this is a dashboard URL, for use with `ray job submit`; the head's port is usually 6379"
