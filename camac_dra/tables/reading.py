@@ -143,7 +143,7 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     table.notes += _row_count_notes(grid, number) + _truncation_notes(grid, rows, len(times))
     if ignored := [repr(name) for name in overrides.time if name in roles.unused]:
         table.notes.append(
-            f"--time: {abridge(ignored)} is not used: it is neither a time of day nor a usable end."
+            f"--time: {abridge(ignored)} is not used: it is neither a time of day nor a usable end time."
         )
     if not amounts.any():
         names = abridge(repr(one.name) for one in roles.amounts)
@@ -195,7 +195,10 @@ def _remap_indices(
 
 
 def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
-    """Record that the user could count rows, instead of treating each row as a job that occupies one unit."""
+    """Record that counting rows is another way to interpret the table, so it can be suggested to the user.
+
+    The current interpretation treats each row as a job that occupies one unit of a resource.
+    """
     unnamed = (
         end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
     )
@@ -234,7 +237,10 @@ def _check_agents(name: str, columns: Sequence[Column]) -> None:
 
 
 def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, stepped: bool) -> None:
-    """Raise `TraceError` for too few steps or too many cells. ``stepped`` means that --step was used."""
+    """Raise `TraceError` if the demand has too few steps or is too large.
+
+    ``stepped`` is true if the user passed ``--step``.
+    """
     if shape[0] < MIN_STEPS:
         columns = abridge(map(repr, roles.when.names), " and ")
         advice = (
@@ -258,10 +264,10 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
 
 
 def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
-    """Return the agent names, the resource names, and the agent and resource that each amount belongs to.
+    """Return the agent names, the resource names, and the agent and resource indices of every amount.
 
-    The third result has one pair per amount column: the rows' agent indices and resource indices. Each is an
-    array (J,), or a single index that applies to all rows.
+    The third result has one pair (agent indices, resource indices) per amount column. Each element of a pair
+    is either an array (J,) with one index per row, or a single index that applies to all rows.
     """
     names = [column.name for column in roles.amounts]
     if roles.agent is None and roles.resource is None:
@@ -277,7 +283,10 @@ def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[t
 
 
 def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[str]]:
-    """Sort the names that occur in the rows; return each row's index (J,) in that list, and the list."""
+    """Sort the names that occur in the rows, and return ``(indices, names)``.
+
+    ``indices`` (J,) gives the position of each row's name in the sorted list ``names``.
+    """
     alike, names = pd.factorize(np.array(column.names(), object))  # 12 and 12.0 are one name
     left = np.unique(alike[pd.unique(codes)])
     order = sorted(range(len(left)), key=lambda place: names[left[place]].casefold())
@@ -390,7 +399,7 @@ def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
 
 
 def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
-    """Return a note about rows that end after the final step. ``count`` is the number of steps."""
+    """Return a note if some rows end after the last of the ``count`` steps, so that demand is cut off."""
     if grid.form not in LASTING or rows.durations is None:
         return []
     ends = rows.times + rows.durations

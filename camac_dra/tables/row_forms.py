@@ -29,7 +29,7 @@ _ONE_STEP = 0.1  # relative tolerance for a period of one step, such as 00:00 to
 
 
 def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> Grid:
-    """Return the grid of time steps for a table, including the form of its rows.
+    """Return a table's grid of time steps. The grid also records the kind of rows, such as jobs.
 
     Raises:
         TraceError: the chosen step does not suit the rows.

@@ -24,11 +24,12 @@ _OWNER = r"Account|User|Group|Partition|QOS"
 
 
 def drop_truncated_amounts(cells: Cells) -> tuple[Cells, list[str]]:
-    """Empty the resource columns, such as AllocTRES, in which ``sacct`` truncated cells.
+    """Clear every resource column, such as AllocTRES, that contains cells truncated by ``sacct``.
 
-    Return the updated cells and the headings of the emptied columns. Unless it is run with ``--parsable2``,
-    ``sacct`` truncates long cells and ends them with a plus sign. Columns of truncated names, such as user
-    names, are kept, and a warning is added for them.
+    Return the updated cells and the headings of the cleared columns.
+
+    ``sacct`` truncates long cells and ends them with a plus sign, unless it is run with ``--parsable2``.
+    Columns of names, such as user names, are kept even if they are truncated, but cause a warning.
     """
     cut = [
         name

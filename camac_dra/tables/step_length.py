@@ -53,9 +53,10 @@ class StepChoice:
 
     @property
     def made(self) -> bool:
-        """Whether the user requested a step length, either explicitly or as ``auto``.
+        """Whether the user set ``--step``, either to a duration or to ``auto``.
 
-        If so, the durations of very short rows are used instead of being ignored.
+        If so, even very short rows are treated as jobs that have a duration. Without ``--step``, the
+        durations of very short rows are ignored.
         """
         return self.automatic or self.seconds is not None
 

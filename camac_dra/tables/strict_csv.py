@@ -1,4 +1,4 @@
-"""Read traces with fixed columns strictly: every error names the file, line, rule and faulty value.
+"""A strict reader for traces with fixed columns. Errors give the file, line, rule and faulty value.
 
 Shapes: J rows.
 """
@@ -43,10 +43,12 @@ class Trace:
     """
 
     def __init__(self, path: str, required: Sequence[str], optional: Sequence[str] = ()) -> None:
-        """Scan ``path``: any file that `TextFile` opens, or ``builtin:NAME`` for the package's data.
+        """Open a trace file, check its header and count its rows.
+
+        ``path`` is any file that `TextFile` can open, or ``builtin:NAME`` for data bundled with the package.
 
         Raises:
-            TraceError: the file cannot be read, is empty, or lacks a required column or has one twice.
+            TraceError: the file is unreadable or empty, or a required column is missing or duplicated.
         """
         self._path = path
         self._file = TextFile(Path(_resolve_path(path)), MAX_BYTES)
@@ -137,7 +139,10 @@ class Trace:
         return self._convert_column(column, convert, np.float64)
 
     def moments(self, column: str) -> pd.Series:
-        """Return a column (J,) of numbers, or of timestamps converted to the first row's UTC offset."""
+        """Return a time column (J,), which may hold either plain numbers or timestamps.
+
+        Timestamps are converted to the UTC offset of the first row.
+        """
         first = pd.Series([self._first[self.columns.index(column)]])
         if re.fullmatch(decimals.NUMBER, first[0]):
             return pd.Series(self.numbers(column, -np.inf))
@@ -199,7 +204,7 @@ class Trace:
             )
 
     def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
-        """Warn about ignored columns that duplicate a used column or look like a misspelled optional one."""
+        """Warn about an ignored column if its name matches a used column or resembles an optional column."""
         requested = [*required, *optional]
         used = {self.columns.index(name): folded(name) for name in requested if name in self.columns}
         missing = [name for name in optional if name not in self.columns]
@@ -207,7 +212,7 @@ class Trace:
             if index in used:
                 continue
             if folded(heading) in used.values():
-                self.warn(f"column {index + 1}, {heading!r}, is ignored: another one has the same name.")
+                self.warn(f"column {index + 1}, {heading!r}, is ignored: another column has the same name.")
             elif near := difflib.get_close_matches(folded(heading), missing, 1, _SIMILAR):
                 self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
 
@@ -227,7 +232,7 @@ class Trace:
         return decimals.decimal_signs(signs, separator)
 
     def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:
-        """Parse cells of a column as numbers; those that are non-numeric or have a unit become NaN."""
+        """Parse a column's cells as numbers. A cell that is non-numeric or includes a unit becomes NaN."""
         sign = self._decimal_signs[self.columns.index(column)]
         if not sign:
             self._reject_cells(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, decimals.AMBIGUITY)
@@ -262,7 +267,7 @@ class Trace:
         return (cells[index] for cells in self._read_chunks([index]))
 
     def _read_chunks(self, columns: Sequence[int]) -> Iterator[pd.DataFrame]:
-        """Yield chunks of text that include at least these columns, indexed by line number."""
+        """Yield the rows as chunks of text cells, indexed by line number, with at least the given columns."""
         if self._part is not None:
             return iter([self._part])
         return read_rows(self._path, with_line_feeds(self._file.chunks()), self._header, columns)

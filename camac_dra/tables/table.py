@@ -72,7 +72,7 @@ class Table:
         return replace(self, columns=[one.only(these) for one in self.columns], lines=self.lines[these])
 
     def named(self, column: str, option: str) -> str:
-        """Return the name of the non-empty column that an option selects by heading or by number."""
+        """Resolve an option's value, a column heading or number, to the name of a non-empty column."""
         names = [one.name for one in self.columns]
         numbered = self.in_file or names
         if column not in names and column.isdecimal() and 1 <= int(column) <= len(numbered):

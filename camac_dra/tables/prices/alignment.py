@@ -36,7 +36,7 @@ class Prices:
     notes: list[str]  # lines for the user about how the table was read
 
     def trace(self) -> pd.DataFrame:
-        """Return the rows of a price trace."""
+        """Return the prices as a table with the columns ``timestamp``, ``resource_type`` and ``price``."""
         return pd.DataFrame(
             {
                 "timestamp": np.repeat(np.array(self.times, object), len(self.resources)),
@@ -139,7 +139,7 @@ def _to_common_zone(
         for local, other, known in (("demand", "prices", own), ("prices", "demand", offset)):
             if known is not None:
                 notes.append(
-                    f"The times of the {local} have no zone: {offset_name(known)} is assumed, as in the "
+                    f"The times of the {local} have no zone: {offset_name(known)} is assumed, to match the "
                     f"{other}. If they are local times, add --timezone ZONE, such as Europe/Berlin."
                 )
         return table, steps
@@ -168,7 +168,7 @@ def _in_zone(series: PriceSeries, offset: float, zone: str) -> PriceSeries:
 def _align(
     table: PriceTable, series: PriceSeries, steps: _Steps, demand: Demand, notes: list[str]
 ) -> tuple[np.ndarray, str]:
-    """Return the price of each step (T,), and a summary of the series."""
+    """Return the price in each step (T,), and a one-line description of the price series for the user."""
     period = _format_period(table, series)
     cycle = table.cycle
     origin = _MONDAY
@@ -211,7 +211,9 @@ def _align(
 
 
 def _dated_cycle(series: PriceSeries) -> float | None:
-    """Return a day or a week, in seconds, if the dated prices cover exactly that period, or else None.
+    """Return the length of a day or a week, in seconds, if the dated prices cover exactly that period.
+
+    Return None if the prices cover any other period.
 
     An extra last row at the very end of the period, such as the next midnight, is ignored.
     """
@@ -288,7 +290,10 @@ def _coverage(series: PriceSeries, steps: _Steps, cycle: float | None = None) ->
 
 
 def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
-    """Return the first step and the length of the longest run of steps (T,) without any price."""
+    """Find the longest run of steps without a price, and return its first index and its length.
+
+    ``covered`` (T,) is the fraction of each step that has a price.
+    """
     edges = np.flatnonzero(np.diff(np.concatenate([[False], covered <= _TINY, [False]])))
     if not len(edges):
         return 0, 0
@@ -297,7 +302,10 @@ def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
 
 
 def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str, notes: list[str]) -> None:
-    """Add notes about the steps (T,) without a price, or raise `TraceError` if there are too many to fill."""
+    """Add notes about the steps without a price, or raise `TraceError` if there are too many such steps.
+
+    ``covered`` (T,) is the fraction of each step that has a price.
+    """
     missing = 1.0 - covered.mean()
     first, length = _longest_gap(covered)
     start = _format_time(demand.times[first if length else int(covered.argmin())])
@@ -321,7 +329,7 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
 
 
 def _format_period(table: PriceTable, series: PriceSeries) -> str:
-    """Return the times of the first and the last price."""
+    """Format the times of the first and the last price as "FIRST to LAST"."""
     ends = series.starts[[0, -1]]
     if table.dated:
         return " to ".join(dates_of(ends).strftime("%Y-%m-%d %H:%M"))
@@ -332,5 +340,5 @@ def _format_period(table: PriceTable, series: PriceSeries) -> str:
 
 
 def _format_time(time: str) -> str:
-    """Format a timestamp of the demand in the style of the summary."""
+    """Shorten an ISO timestamp for display, as in "2024-03-01 11:00"."""
     return time.removesuffix(":00").replace("T", " ")

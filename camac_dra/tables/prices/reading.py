@@ -1,4 +1,4 @@
-"""Read a table of time and price: a tariff, a spot price or a carbon intensity.
+"""Read a table of prices over time, such as a tariff, spot prices or carbon intensities.
 
 Shapes: J rows, P prices in a series.
 """
@@ -75,7 +75,10 @@ class PriceTable:
 
 @dataclass(frozen=True)
 class _Times:
-    """The times of a price table's rows, excluding rows without a time; see `PriceTable`."""
+    """The times of a price table's rows. Rows without a time are excluded.
+
+    As in `PriceTable`, times are seconds since 1970, seconds into a cycle, or plain numbers.
+    """
 
     names: list[str]
     rows: np.ndarray  # (P,)
@@ -87,7 +90,7 @@ class _Times:
 
 
 def read_prices(options: PriceOptions, resources: Sequence[str]) -> PriceTable:
-    """Return the prices of ``resources`` in a table of any common form.
+    """Read the prices of ``resources`` from a table, inferring the table's layout.
 
     Raises:
         TraceError: the file is not a table, has no time or price column, or the price column is ambiguous.
@@ -167,9 +170,9 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
     if when is None:
         raise TraceError(
             f"{table.name}: no time column was found among "
-            f"{abridge(repr(one.name) for one in table.columns)}. It needs at least two different dates, "
-            "hours, times of day or weekdays. Pass --price_time COLUMN, or write times of day on the "
-            "24-hour clock, as in 07:00-22:00"
+            f"{abridge(repr(one.name) for one in table.columns)}. A time column needs at least "
+            "two different dates, hours, times of day or weekdays. Pass --price_time COLUMN, or write times "
+            "of day on the 24-hour clock, as in 07:00-22:00"
         )
     rows = np.flatnonzero(np.isfinite(when.times))
     return _Times(when.names, rows, when.times[rows], None)
@@ -186,7 +189,11 @@ def _price_rank(column: Column) -> int:
 
 
 def _choose_price_column(table: Table, numbers: Sequence[Column]) -> Column:
-    """Return the column that most clearly holds the price; raise `TraceError` if there is none, or a tie."""
+    """Return the column that most clearly holds the price.
+
+    Raises:
+        TraceError: there is no candidate column, or the best candidates are tied.
+    """
     candidates = [
         one for one in numbers if _price_rank(one) or not (is_code(one.name) or is_calendar(one.name))
     ]
@@ -207,7 +214,11 @@ def _choose_price_column(table: Table, numbers: Sequence[Column]) -> Column:
 def _assign_price_columns(
     table: Table, numbers: Sequence[Column], resources: Sequence[str]
 ) -> list[tuple[Column, list[str], np.ndarray]]:
-    """Return each price column with the resources that it applies to, and a mask (J,) of its rows."""
+    """Match the price columns to the resources.
+
+    Return a list of tuples, each with a price column, the resources that the column prices, and a mask (J,)
+    of the rows to use.
+    """
     for column in (one for one in table.columns if one.kind is Kind.NAME):
         codes = {name.casefold(): code for code, name in enumerate(column.names())}
         if named := [name for name in resources if name.casefold() in codes]:
@@ -226,7 +237,7 @@ def _assign_price_columns(
 
 
 def _mentions(heading: str, resource: str) -> bool:
-    """Return whether a heading has the name of a resource, in the singular or plural."""
+    """Return whether a heading contains the resource's name, in the singular or plural."""
     name = re.escape(resource.casefold().removesuffix("s"))
     return re.search(rf"(?<![^\W_]){name}s?(?![^\W_])", heading.casefold()) is not None
 

@@ -49,7 +49,7 @@ class Cycle:
 
 
 def weekdays_of(text: str) -> list[int]:
-    """Return the days that a text such as Mon, Mon-Fri or weekend names; Monday is 0."""
+    """Parse text such as "Mon", "Mon-Fri" or "weekend" into weekday numbers, where Monday is 0."""
     found = list[int]()
     for part in re.split(r"[,/&+]| and ", re.sub(r"\d.*", "", text)):
         ends = [_parse_day_name(" ".join(words(end))) for end in re.split(_UNTIL, part)]
@@ -124,9 +124,10 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
-    """Raise `TraceError` if any row in the mask ``unread`` (J,) contains a number.
+    """Raise `TraceError` if a row without a valid time contains a number, which may be a price.
 
-    These rows have no valid time. Skipping them would silently leave the previous price in effect.
+    ``unread`` (J,) marks the rows without a valid time. Skipping such a row would silently leave the previous
+    price in effect.
     """
     numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
     rows = np.flatnonzero(unread & np.any(numbers, axis=0))
@@ -138,7 +139,7 @@ def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> 
 
 
 def _parse_day_name(name: str) -> list[int]:
-    """Return the weekdays that one word names, such as "Mon" or "weekend"."""
+    """Convert a single day name, such as "Mon" or "weekend", to a list of weekday numbers."""
     if group := _GROUPS.get(name.replace(" ", "").removesuffix("s")):
         return list(group)
     for language in zip(*map(str.split, _DAY_NAMES), strict=True):
@@ -149,9 +150,9 @@ def _parse_day_name(name: str) -> list[int]:
 
 
 def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column | None, list[list[int]]]:
-    """Return the weekday column, and a list (D + 1,) of the days that each of its distinct values names.
+    """Return the weekday column, and the weekday numbers for each distinct value in that column.
 
-    The last entry of the list stands for empty cells, and names no days.
+    The second result is a list (D + 1,). Its last entry stands for empty cells, and contains no days.
     """
     for column in columns:
         if column.kind is Kind.NAME and column.distinct <= WEEK / 60.0:
@@ -162,14 +163,18 @@ def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column 
             first = np.nanmin(column.values)
             if first <= 1 and np.ptp(column.values) == 6:
                 notes.append(
-                    f"Day {first:g} in {column.name!r} is assumed to be Monday. If not, use day names."
+                    f"Day {first:g} in {column.name!r} is assumed to be Monday. If that is wrong, replace "
+                    "the numbers with day names."
                 )
                 return column, [*([int(value - first)] for value in column.values), []]
     return None, []
 
 
 def _times_of_day(column: Column) -> np.ndarray | None:
-    """Convert a column of times of day or hours to seconds since midnight (J,); None for other columns."""
+    """Convert a column of times of day, or of hour numbers, to seconds since midnight (J,).
+
+    Return None if the column holds anything else.
+    """
     if column.kind is Kind.CLOCK:
         return column.rows() if np.nanmax(column.values) <= DAY else None
     named = any(map(column.has_topic, ("hour", "start", "end")))
@@ -188,7 +193,7 @@ def _times_of_day(column: Column) -> np.ndarray | None:
 
 
 def _parse_times_of_day(texts: Sequence[str]) -> np.ndarray:
-    """Return the seconds since midnight (D,) of texts such as 07:00, 7 pm or 7; NaN for others."""
+    """Parse texts such as "07:00", "7 pm" or "7" into seconds since midnight (D,), or NaN if invalid."""
     clocks = [f"{text}:00" if text.isdecimal() else text for text in texts]
     return parse_durations(normalize_notation(pa.array(clocks, pa.string())))
 
@@ -200,7 +205,7 @@ def _range_ends(column: Column) -> np.ndarray:
 
 
 def _numbered_week(columns: Sequence[Column]) -> Cycle | None:
-    """Return a weekly cycle if some column numbers the 168 hours of a week, or else None."""
+    """Return a weekly cycle if a column lists the 168 hours of a week by number, and None otherwise."""
     for column in columns:
         counts = column.whole and column.distinct == 168 and np.ptp(column.values) == 167
         if counts and column.values.min() <= 1 and (column.has_topic("hour") or column.has_topic("week")):

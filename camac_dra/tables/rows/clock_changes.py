@@ -17,8 +17,8 @@ import pandas as pd
 
 _MAX_IRREGULAR_SHARE = 0.01  # of the steps, with a missing or duplicate row; above it, nothing is corrected
 _CHANGES = (-3600.0, -1800.0, 1800.0, 3600.0)  # seconds; half an hour on Lord Howe Island
-_BACK = "Clocks went back on {}: the hour from {} occurs twice, and gets the mean of both."
-_FORWARD = "Clocks went forward on {}: the hour from {} is missing, and gets the mean of its neighbours."
+_BACK = "Clocks went back on {}: the hour from {} occurs twice, so its two values are averaged."
+_FORWARD = "Clocks went forward on {}: the hour from {} is missing, so it is interpolated."
 
 
 def remove_clock_shifts(times: np.ndarray) -> np.ndarray | None:

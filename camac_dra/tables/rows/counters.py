@@ -22,10 +22,11 @@ _SAWTOOTH_SHARE = 0.9  # share of equal increases that makes a sawtooth rather t
 
 
 def is_counter(values: np.ndarray, times: np.ndarray, series: np.ndarray, *, likely: bool = False) -> bool:
-    """Return whether values (J,) are a cumulative counter within each series (J,).
+    """Return whether ``values`` (J,) behave like a cumulative counter within each series.
 
-    A counter keeps rising, and falls only when it is reset to near 0 or slightly corrected. ``likely`` means
-    that the heading suggests a counter, which relaxes the thresholds.
+    ``series`` (J,) identifies the series of each value. A counter keeps rising, and falls only when it is
+    reset to near 0 or slightly corrected. Set ``likely`` if the column's heading suggests a counter; the test
+    is then less strict.
     """
     values = values[:SAMPLE_ROWS]
     times = times[:SAMPLE_ROWS]

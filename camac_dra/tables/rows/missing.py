@@ -63,7 +63,10 @@ def _active_steps(known: np.ndarray) -> np.ndarray:
 
 
 def _interpolate(values: np.ndarray, known: np.ndarray, missing: np.ndarray, per_day: int) -> None:
-    """Set missing values (T,) from known ones at the same time of day, or else from the nearest steps."""
+    """Fill in the missing ``values`` (T,) in place, by interpolating from the same time of day on other days.
+
+    If no day has a value at that time, interpolate from the nearest steps instead.
+    """
     steps = np.arange(len(values))
     period = max(1, per_day)
     values[missing] = np.interp(steps[missing], steps[known], values[known])

@@ -50,7 +50,7 @@ class Rows:
     limit_column: str | None = None
 
     def series(self) -> np.ndarray:
-        """Return an index (J,) for each row's pair of agent and resource."""
+        """Return a series ID (J,) for each row. Rows with the same agent and resource share an ID."""
         resources = int(self.resource.max(initial=0)) + 1
         return self.agent if resources == 1 else self.agent.astype(np.int64) * resources + self.resource
 
@@ -151,7 +151,10 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
 
 
 def _difference_counters(roles: Roles, rows: Rows, notes: list[str]) -> None:
-    """Replace cumulative readings by their increases; drop a counter that duplicates another column."""
+    """Replace cumulative readings with the increase between consecutive readings.
+
+    A cumulative column that is the running total of another column is dropped instead.
+    """
     counters = dict[int, list[str]]()  # by column of amounts: the resources that count up
     kinds = [np.flatnonzero(rows.resource == code) for code in np.unique(rows.resource)]
     for place, column in enumerate(roles.amounts):
@@ -219,7 +222,7 @@ def _duplicate_rows(rows: Rows) -> np.ndarray:
 
 
 def _time_outliers(times: np.ndarray) -> np.ndarray:
-    """Flag the times (J,) that are so far from the rest that they must be typos, such as 2042."""
+    """Flag the times (J,) that are so far from the rest that they must be typos, such as the year 2042."""
     if len(times) < MIN_STEPS:
         return np.zeros(len(times), bool)
     ordered = np.sort(times)

@@ -75,9 +75,9 @@ class Auction(PPO):
 
     @staticmethod
     def watch(env: Any) -> tuple[np.ndarray, np.ndarray]:
-        """Return two arrays (B, N): each agent's biddable resource, and whether it won in the last step.
+        """Return two arrays (B, N): the resource each agent can bid on, and whether the agent just won.
 
-        The resource index is -1 for an agent that cannot bid.
+        The second array refers to the previous step. The resource index is -1 for an agent that cannot bid.
         """
         max_request = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
         return np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1), env.state.last_grant.any(

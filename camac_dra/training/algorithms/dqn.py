@@ -185,7 +185,7 @@ class DQN(ReplayLearner[QNetworks]):
 
 
 class EpsilonGreedyHead(CategoricalHead):
-    """An action head that acts epsilon-greedily on Q-values, or on any scores with the same ranking."""
+    """An epsilon-greedy action head. Its inputs are Q-values, or scores that rank actions the same way."""
 
     epsilon = 1.0
 

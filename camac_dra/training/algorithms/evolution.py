@@ -80,7 +80,7 @@ class Population(Actor):
 
 
 class Evolution(Learner[Population]):
-    """Evolution strategies: ranks the members by episode return, and moves the weights towards the best."""
+    """An evolution strategies learner, which moves the weights towards the members with the best returns."""
 
     max_lag = 0  # returns are only meaningful for the members that produced them
     whole_episodes = True
@@ -138,7 +138,7 @@ class Evolution(Learner[Population]):
         return metrics
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return a surrogate loss whose negative gradient points towards the better members."""
+        """Return a surrogate loss. Minimising it moves the weights towards the higher-scoring members."""
         return -(self.policies[name].weights() @ batch["direction"]), {}
 
     def _resample_noise(self) -> None:

@@ -47,9 +47,10 @@ class ObservationHistory:
         )
 
     def settled(self, patience: int) -> torch.Tensor:
-        """Return a mask (n, Q, T) of the steps that begin a run of ``patience`` steps with known prices.
+        """Return a mask (n, Q, T) of the steps that begin ``patience`` consecutive steps with known prices.
 
-        ``patience`` is the number of steps in which newly arrived work can run before its deadline.
+        ``patience`` is the number of steps from the arrival of work to its deadline. For work that arrives in
+        a marked step, every price up to the deadline is therefore known.
         """
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)

@@ -166,7 +166,10 @@ class Learner(ABC, Generic[PolicyT]):
         """
 
     def remember(self, fragment: Fragment) -> None:
-        """Store a fragment for later iterations. Required if ``reused_iterations`` is positive."""
+        """Store a fragment for later iterations.
+
+        Subclasses must implement this method if their ``reused_iterations`` is positive.
+        """
         raise NotImplementedError
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
@@ -175,7 +178,10 @@ class Learner(ABC, Generic[PolicyT]):
 
     @staticmethod
     def watch(env: Any) -> Any:
-        """Return extra environment data to store in `Fragment.seen`. Called before every step."""
+        """Return extra environment data to store in `Fragment.seen`.
+
+        The env runner calls this method before every step.
+        """
         return None
 
     @classmethod
@@ -374,7 +380,7 @@ def name_policy_in_errors(name: str) -> Iterator[None]:
 
 
 def total_env_steps(config: Config) -> int:
-    """Return the total number of environment steps in the run, which hyperparameter schedules span."""
+    """Return the run's total number of environment steps, which is the length of hyperparameter schedules."""
     return config.training.num_episodes * config.environment.max_episode_length
 
 

@@ -51,7 +51,10 @@ _DELTA = 1e-3  # finite-difference step, in queue units
 
 
 class Bidder(Actor):
-    """An acting network whose weights are a moving average of the trained network, ``learned``."""
+    """The network that chooses the bids. Its weights are a moving average of the weights of ``learned``.
+
+    ``learned`` is the copy of the network that is trained.
+    """
 
     def __init__(self, actor: Actor) -> None:
         super().__init__(actor.head, actor.input_shape, actor.torso.requires_grad_(False), None)
@@ -65,7 +68,7 @@ class Bidder(Actor):
 
 
 class Market(Learner[Bidder]):
-    """Runs complete episodes, and fits the value of waiting to targets computed in hindsight."""
+    """A learner that trains on complete episodes, fitting the value of waiting to hindsight targets."""
 
     whole_episodes = True
     on_gpu = False

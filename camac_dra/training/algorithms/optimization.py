@@ -93,7 +93,10 @@ class Optimizer:
 
 
 def _total_norm(gradients: list[torch.Tensor]) -> float:
-    """Return the total norm of gradients that are all on one device; a simpler ``get_total_norm``."""
+    """Return the total norm of the gradients, which must all be on one device.
+
+    This is a simplified version of torch's ``get_total_norm``.
+    """
     if not gradients:
         return 0.0
     return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients))).item()

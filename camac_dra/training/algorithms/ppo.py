@@ -231,7 +231,10 @@ class PPO(Learner[ActorCritic]):
 
 
 class PolicyGradient(PPO):
-    """The vanilla policy gradient, for one epoch. With ``gae_lambda`` 1, it is REINFORCE with a baseline."""
+    """The vanilla policy gradient, which trains for one epoch per batch by default.
+
+    With ``gae_lambda=1``, this is REINFORCE with a baseline.
+    """
 
     default_num_epochs = 1
     clips = False
@@ -346,7 +349,10 @@ def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor |
 
 
 def _episode_starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:
-    """Return a mask (T + 1, B, n) of hidden-state resets. Step 0 uses the fragment's stored state."""
+    """Return a mask (T + 1, B, n) of the steps at which the recurrent hidden state is reset.
+
+    Step 0 is never marked, because it starts from the hidden state stored in the fragment.
+    """
     assert fragment.hidden_resets is not None
     hidden_resets = fragment.hidden_resets[:, :, agents]
     return np.concatenate([np.zeros_like(hidden_resets[:1]), hidden_resets])

@@ -148,7 +148,7 @@ class ReplayLearner(Learner[NetworksT]):
         return updates
 
     def _draw(self, name: str) -> Batch:
-        """Return a minibatch, with the columns of `Transitions`."""
+        """Sample a minibatch from a replay buffer. The minibatch has the same columns as `Transitions`."""
         buffer = self.buffers[name]
         drawn = buffer.draw(min(self.config.training.batch_size, len(buffer)))
         columns = {column: getattr(drawn, column) for column in COLUMNS}

@@ -43,7 +43,7 @@ class TwinCritics(nn.Module):
 
 
 class SACNetworks(ReplayNetworks[TwinCritics]):
-    """A squashed Gaussian policy, twin critics, their targets, and the temperature."""
+    """A squashed Gaussian policy, twin critics with their target networks, and the entropy temperature."""
 
     head: SquashedGaussianHead
 

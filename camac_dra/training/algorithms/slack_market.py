@@ -43,7 +43,10 @@ class SlackMarket(Learner[Actor]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments (fewer with many agents) and the episode length."""
+        """Return the number of environments and the episode length.
+
+        By default, problems with more agents or resources use fewer environments.
+        """
         problem = config.environment
         default = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
         return config.training.num_envs or default, problem.max_episode_length

@@ -1,4 +1,4 @@
-"""Training and evaluation directly on the user's environment object, for when it cannot be vectorised."""
+"""Trains and evaluates directly on the user's environment object when it cannot be vectorised."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ class SequentialAlgorithm(ArrayAlgorithm):
     """Trains directly on the user's environment, running a batch of complete episodes per iteration."""
 
     def __init__(self, config: Config, env: Environment, learner: Learner) -> None:
-        """``config`` must specify one environment, no workers, and fragments of complete episodes."""
+        """Set up training on ``env``.
+
+        ``config`` must specify one environment, no workers, and fragments of complete episodes.
+        """
         length = config.environment.max_episode_length
         num_episodes = learner.sampled(config)[1] // length
         self._credit = _TrainingCredit(env.core, config.training.deferral_price)
@@ -38,7 +41,7 @@ class SequentialAlgorithm(ArrayAlgorithm):
         super().__init__(config, lambda num_envs, seed: self._env, learner)
 
     def train(self) -> dict[str, Any]:
-        """Run a new round of episodes and train on it; see `ArrayAlgorithm.train`."""
+        """Run a new batch of episodes, train on them, and return metrics as `ArrayAlgorithm.train` does."""
         assert self.env_runner is not None
         self.env_runner.reset_episodes(self.counters.iterations)
         with self._credit.recording():

@@ -87,8 +87,8 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     _check_same_environment(problem, configured, type(problem).model_fields.keys() - ignored)
     if env.core.agreement is not None and configured.agreement is None:
         raise ConfigurationError(
-            f"coordination.protocol is 'none', but env uses a {type(env.core.agreement).__name__}. Set it "
-            "to the agreement protocol that env uses"
+            f"coordination.protocol is 'none', but env uses a {type(env.core.agreement).__name__}. Set "
+            "coordination.protocol to the agreement protocol that env uses"
         )
     return sync_config(checked, env)
 
@@ -217,5 +217,5 @@ class _ThroughForward(ActorCritic):
         return observations.reshape(-1, *self.input_shape)
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
-        """Return the values (rows,) of raw observations."""
+        """Return the critic's value estimates (rows,) for unscaled observations."""
         return super().values(super().scaled(x), joint)

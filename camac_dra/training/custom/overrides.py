@@ -1,4 +1,4 @@
-"""Detects overridden methods on the objects passed to a `Trainer`, so that none is silently ignored."""
+"""Detects overridden methods on the objects passed to a `Trainer`, so no override is silently ignored."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ def run_baselines(config: Config, names: Sequence[str]) -> BaselineResults:
 
 
 def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:
-    """Return the rule that runs all work as soon as capacity allows."""
+    """Return the baseline heuristic that runs all work as soon as capacity allows."""
     return GreedyAgreed if problem.patience is None else LeastSlack
 
 

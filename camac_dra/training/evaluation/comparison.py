@@ -43,7 +43,8 @@ _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality g
 _DECISION_LABELS = {"together": "agreed", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
 _INTERVAL_NOTE = (
-    "The share is over all episodes; the interval is for the interquartile mean of the per-episode shares."
+    "The share is computed over all episodes; the interval is for the interquartile mean of the "
+    "per-episode shares."
 )
 COLUMN_NOTES = (
     "Served, lost (or late), and left waiting at the end: shares of the demand. Waits: mean wait of a unit, "
@@ -93,14 +94,17 @@ class Comparison(ComparisonResult):
         }
 
     def table(self) -> Table:
-        """Return the comparison as a terminal table. For a problem with a price trace, it shows savings."""
+        """Return the comparison as a table for the terminal.
+
+        If the problem has a price trace, the table shows the cost savings.
+        """
         if self.savings is not None:
             unknown = [] if self.reference.optimum is not None else [_describe_optimum(self.reference)]
             return savings_table(self.savings, self.run, self.seed, [*unknown, *remarks(self)])
         return super().table()
 
     def caption(self) -> str:
-        """Return the text below the table: the conclusion about trained agents, then the notes."""
+        """Return the text below the table: a verdict on the trained agents, followed by the footnotes."""
         return "\n".join([*_conclusion(self), notes(self)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
@@ -363,7 +367,11 @@ def notes(comparison: Comparison) -> str:
 
 
 def remarks(comparison: Comparison) -> list[str]:
-    """Return notes for the table: the action mode, baselines with extra information, and omitted rows."""
+    """Return the table's footnotes about how the policies were evaluated.
+
+    The footnotes say whether actions were sampled, which baselines had information that the agents lacked,
+    and which baselines were left out for lack of time.
+    """
     extra_information = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
         *action_mode_notes(comparison.action_mode),
@@ -481,7 +489,7 @@ def is_trained(row: Row) -> bool:
 
 
 def is_tie(row: Row, baseline: Row) -> bool:
-    """Return whether the two rows' shares of the optimum are close enough to count as a tie."""
+    """Return whether two policies are tied, meaning that they reach nearly the same share of the optimum."""
     share = row.share_of_oracle
     baseline_share = baseline.share_of_oracle
     return share is not None and baseline_share is not None and abs(share - baseline_share) < _TIE_TOLERANCE
