@@ -199,7 +199,7 @@ def test_state_with_arbitrary_objects_is_rejected(tmp_path: Path) -> None:
         ({"action_size": 5}, {"actions": "actions: Discrete(10), here Discrete(5)"}),
     ],
 )
-def test_differences_from_another_environment_are_listed(
+def test_differences_between_the_saved_and_the_current_environment_are_listed(
     saved: Path, changes: dict[str, Any], differing: dict[str, str]
 ) -> None:
     other = PolicyMapping.of(VectorEnvironment({**ENVIRONMENT, **changes}))
@@ -220,7 +220,7 @@ def file_size_limit(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_full_disk_leaves_the_last_good_checkpoint(tmp_path: Path) -> None:
+def test_last_good_checkpoint_survives_a_full_disk(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path / "checkpoints", keep=1)
     good = store.save(make_checkpoint(1))
     big = make_checkpoint(2, rows=50_000)
@@ -238,7 +238,7 @@ def test_a_full_disk_leaves_the_last_good_checkpoint(tmp_path: Path) -> None:
         (errno.EIO, "Input/output"),
     ],
 )
-def test_a_failing_disk_leaves_the_last_good_checkpoint(
+def test_last_good_checkpoint_survives_a_disk_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, message: str
 ) -> None:
     store = CheckpointStore(tmp_path, keep=1)
@@ -305,7 +305,9 @@ def test_existing_checkpoint_is_rewritten_only_to_add_a_score(tmp_path: Path) ->
     assert names(store) == ["iteration_000001"]
 
 
-def test_crash_leftovers_are_removed_or_restored(tmp_path: Path) -> None:
+def test_crash_recovery_removes_partial_checkpoints_and_restores_the_replaced_checkpoint(
+    tmp_path: Path,
+) -> None:
     store = CheckpointStore(tmp_path, keep=2)
     path = store.save(make_checkpoint(1))
     (tmp_path / ".iteration_000002.xyz.partial").mkdir()
@@ -325,7 +327,7 @@ def test_damaged_checkpoints_are_never_the_best(tmp_path: Path) -> None:
     assert best.iteration == 1
 
 
-def test_later_checkpoints_are_moved_aside_rather_than_deleted(tmp_path: Path) -> None:
+def test_checkpoints_after_a_given_iteration_are_moved_aside_rather_than_deleted(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path, keep=5)
     for iteration in (1, 2, 3):
         store.save(make_checkpoint(iteration))

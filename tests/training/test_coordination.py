@@ -45,7 +45,7 @@ def test_training_environments_apply_the_coordination_protocol(agreed: Config) -
     assert (result.info["load"] <= 1.0 + 1e-9).all()
 
 
-def test_highest_action_requests_all_pending_demand_under_a_protocol() -> None:
+def test_highest_action_requests_all_pending_demand_when_a_protocol_is_configured() -> None:
     """Trained agents could not match greedy if their requests were capped at a few fair shares."""
     config = build_config({"coordination": {"protocol": "distributed_consensus"}})
     env = vector_environment(config, 2, SEED)
@@ -120,7 +120,9 @@ def test_evaluation_uses_the_protocol_when_given_a_full_config(agreed: Config) -
     assert (alone.rounds, alone.messages, alone.bytes) == (0, 0, 0)
 
 
-def test_non_bidding_policy_uses_the_coordination_protocol_in_a_market_config(agreed: Config) -> None:
+def test_non_bidding_policy_uses_the_coordination_protocol_when_the_action_type_is_bids(
+    agreed: Config,
+) -> None:
     greedy = HEURISTICS["greedy"]()
     market = agreed.with_value("environment.action_type", "bids")
     beside = evaluate(greedy, market, 2, SEED)
@@ -128,7 +130,7 @@ def test_non_bidding_policy_uses_the_coordination_protocol_in_a_market_config(ag
     assert beside.episodes["conflict_rate"].tolist() == [0.0, 0.0]
 
 
-def test_policy_with_its_own_agreement_ignores_the_configured_protocol(agreed: Config) -> None:
+def test_policy_with_a_built_in_agreement_protocol_ignores_the_configured_protocol(agreed: Config) -> None:
     result = evaluate(HEURISTICS["greedy_agreed"](), agreed, 2, SEED)
     assert (result.rounds, result.messages) == (PerfectAgreement.rounds, PerfectAgreement.messages)
 
@@ -144,7 +146,7 @@ def test_reference_optimum_is_independent_of_the_protocol(agreed: Config) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["centralized", "distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", ["proportional", "weighted", "max_weight"])
-def test_greedy_under_every_protocol_is_nearly_as_efficient_as_with_perfect_agreement(
+def test_greedy_policy_is_nearly_as_efficient_with_any_protocol_as_with_perfect_agreement(
     protocol: str, objective: str
 ) -> None:
     config = build_config(

@@ -61,7 +61,7 @@ class ByObservation:
 # Running -----------------------------------------------------------------------------------------
 
 
-def test_evaluation_runs_the_episodes_of_the_given_seed() -> None:
+def test_evaluation_matches_manual_stepping_with_the_same_seed() -> None:
     config = problem()
     env = VectorEnvironment(config, EPISODES, autoreset=False)
     env.reset(SEED)
@@ -241,7 +241,7 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
         ),
     ],
 )
-def test_table_reports_whether_training_beat_the_best_rule(
+def test_table_reports_whether_the_trained_policy_beats_the_best_rule(
     trained: float, rule: float, sentences: list[str]
 ) -> None:
     reference = Reference(optimum=np.ones(1))

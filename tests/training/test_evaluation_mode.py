@@ -37,7 +37,7 @@ def divergence(algorithm: ArrayAlgorithm) -> float:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", IN_TRAINING_MODE)
-def test_mode_dependent_layer_does_not_change_ppo_probabilities(
+def test_layers_with_a_training_mode_do_not_change_ppo_action_probabilities(
     make: Make, layer: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     algorithm = with_layer(make, layer)

@@ -47,7 +47,7 @@ def test_evolution_learns_the_toy_task(environment: dict[str, Any], policies: st
     assert np.mean(distances[-3:]) < 0.5 * distances[0]
 
 
-def test_each_member_acts_with_its_own_perturbed_weights() -> None:
+def test_each_population_member_acts_with_its_own_perturbed_weights() -> None:
     policy = learner_of("evolution", population=4, hidden_sizes=[8]).policies["shared"]
     observations = torch.randn(12, *policy.input_shape)  # 3 rows per member
     together = policy(observations)

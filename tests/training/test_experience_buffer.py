@@ -23,7 +23,7 @@ def filled(steps: int, **options: Any) -> ExperienceBuffer:
     return buffer
 
 
-def test_samples_are_the_most_recently_added_transitions() -> None:
+def test_buffer_samples_only_from_the_most_recently_added_transitions() -> None:
     buffer = filled(50, max_size=20)
     drawn = [row for _ in range(20) for row in buffer.sample(20)]
     for state, action, reward, next_state, done in drawn:
@@ -40,7 +40,7 @@ def test_observation_shape_and_done_flag_are_preserved() -> None:
     assert (state.shape, next_state.shape, done) == ((3, 4), (3, 4), True)
 
 
-def test_buffer_is_ready_if_it_has_enough_transitions_and_not_after_clearing() -> None:
+def test_buffer_is_ready_only_while_it_contains_enough_transitions() -> None:
     buffer = filled(5)
     assert (len(buffer), buffer.is_ready(5), buffer.is_ready(6)) == (5, True, False)
     buffer.clear()

@@ -253,7 +253,7 @@ def share_of_own(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -
     [(per_unit, "per_unit.* raised ZeroDivisionError"), (share_of_own, "must return a finite number")],
 )
 @pytest.mark.filterwarnings("ignore:invalid value encountered:RuntimeWarning")
-def test_reward_that_fails_on_a_zero_grant_causes_only_a_warning(
+def test_reward_function_that_fails_on_a_zero_allocation_causes_a_warning_at_setup(
     small: Any, caplog: pytest.LogCaptureFixture, reward_fn: Any, pattern: str
 ) -> None:
     config = rewarded_by(small(environment__credit="team"), reward_fn)
@@ -268,7 +268,7 @@ def test_reward_that_fails_on_a_zero_grant_causes_only_a_warning(
         env.step(np.zeros((1, config.environment.num_agents), np.int64))
 
 
-def test_reward_that_handles_a_zero_grant_causes_no_warning(
+def test_reward_function_that_handles_a_zero_allocation_causes_no_warning(
     small: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     check_training_setup(rewarded_by(small(environment__credit="team"), Failing(10**9)))

@@ -327,7 +327,7 @@ def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_checkpoint_without_the_rows_manifest_key_gives_the_same_actions(
+def test_checkpoint_gives_the_same_actions_if_its_manifest_lacks_the_rows_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checkpoints of commit 74f5e3e have no ``rows`` in their manifests."""

@@ -78,7 +78,7 @@ def config_of(name: str, folder: Path) -> Config:
     return build_config(shipped, {**SMALL, **settings, "training.output_dir": str(folder)})
 
 
-def test_the_runs_cover_every_model_type(tmp_path: Path) -> None:
+def test_gpu_test_configurations_cover_every_model_type(tmp_path: Path) -> None:
     assert {config_of(name, tmp_path).model.type for name in RUNS} >= set(KNOWN_MODELS)
 
 

@@ -66,7 +66,7 @@ def test_json_round_trip_is_exact(episodes: list[tuple[float, float]]) -> None:
     assert TrainingHistory.from_metrics(json.loads(json_bytes(history.to_metrics()))) == history
 
 
-def test_training_section_summarises_the_finished_episodes() -> None:
+def test_training_metrics_list_the_reward_and_loss_of_each_finished_episode() -> None:
     history = TrainingHistory()
     for loss in (2.0, 1.0):
         ended = [{"reward": 10.0 * loss, "success_rate": loss - 1.0}] * RECENT_EPISODES
@@ -101,7 +101,7 @@ def result_with(losses: list[float]) -> dict[str, Any]:
     return {"learners": metrics}
 
 
-def test_each_policy_and_each_agent_has_a_curve() -> None:
+def test_metrics_are_broken_down_by_policy_and_by_agent() -> None:
     breakdown = policy_breakdown(result_with([1.0, 3.0, float("nan")]))
     assert breakdown == {"loss": {"agent_0": 1.0, "agent_1": 3.0}}
     assert breakdown_scalars("policy", ["agent_0", "agent_1", "agent_2"], breakdown) == {

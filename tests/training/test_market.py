@@ -78,7 +78,9 @@ def learner_and_episode(config: Config) -> tuple[Market, Fragment]:
 @pytest.mark.parametrize(
     "events", [{}, {"yield_low": 0.6, "leave_probability": 0.1, "outage_probability": 0.2}]
 )
-def test_hindsight_targets_match_a_resimulation_with_a_longer_queue(events: dict[str, float]) -> None:
+def test_hindsight_targets_match_the_gain_from_resimulating_with_a_longer_queue(
+    events: dict[str, float],
+) -> None:
     """Both methods are exact if the gain from service is the same at every queue length."""
     config = problem(dynamics={"synthetic": {"load": 0.8, **events}})
     learner, fragment = learner_and_episode(config)
@@ -223,7 +225,7 @@ def test_trained_agents_beat_greedy_agents_that_coordinate_their_requests() -> N
     assert trained > 1.05 * greedy
 
 
-def test_new_episodes_start_after_a_timed_out_fragment() -> None:
+def test_new_episodes_start_after_the_time_limit_cuts_a_fragment_short() -> None:
     config = problem().with_value("training.num_envs", 2)
     algorithm, resumed = (
         build_algorithm(config, partial(VectorEnvironment, config.environment)) for _ in range(2)

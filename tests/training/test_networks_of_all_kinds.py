@@ -209,7 +209,7 @@ def test_agents_in_a_group_share_one_policy(tmp_path: Path) -> None:
         assert team.assignment == (0, 1, 1, 1)
 
 
-def test_per_group_policies_are_rejected_without_groups(tmp_path: Path) -> None:
+def test_grouped_policies_are_rejected_if_the_environment_has_no_groups(tmp_path: Path) -> None:
     config = config_of("centralized", tmp_path, policies="by_group", critic="local")
     message = r"'by_group' needs at least two groups, but the 4 agents .*environment\.constraints\.num_groups"
     with pytest.raises(ConfigurationError, match=message):

@@ -75,7 +75,9 @@ def test_agent_learns_independently_of_the_other_agents(
 
 
 @pytest.mark.slow
-def test_restored_learner_continues_exactly(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_restored_learner_matches_an_uninterrupted_learner(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
     resumed = learner_of(policy)
     resumed.set_state(train_on(learner_of(policy), observations[:65]))
     np.testing.assert_equal(train_on(resumed, observations[65:]), train_on(learner_of(policy), observations))

@@ -66,7 +66,7 @@ def test_non_finite_loss_or_gradient_leaves_the_weights_unchanged() -> None:
     assert all(torch.equal(*pair) for pair in zip(module.parameters(), before, strict=True))
 
 
-def test_restored_optimizer_continues_exactly() -> None:
+def test_restored_optimizer_matches_an_uninterrupted_optimizer() -> None:
     one = network()
     two = network()
     first = Optimizer(one, "adam", 0.1)

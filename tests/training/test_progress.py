@@ -83,7 +83,7 @@ def test_progress_bar_is_hidden_without_a_terminal(capsys: pytest.CaptureFixture
 # Signals
 
 
-def test_first_signal_requests_a_stop_and_second_interrupts() -> None:
+def test_first_signal_requests_a_stop_and_second_signal_raises_keyboard_interrupt() -> None:
     asked: list[int] = []
     before = signal.getsignal(signal.SIGINT)  # background jobs start with SIGINT ignored
     with pytest.raises(KeyboardInterrupt, match=r"^$"), StopRequest(lambda: asked.append(1)) as stop:
@@ -166,7 +166,7 @@ def test_event_writer_discards_old_events_from_the_purge_step_onward(tmp_path: P
     }
 
 
-def test_tensorboard_shows_settings_and_texts(tmp_path: Path) -> None:
+def test_event_writer_records_settings_and_text_for_tensorboard(tmp_path: Path) -> None:
     writer = EventWriter(tmp_path)
     writer.add_settings({"model.gamma": 0.9, "model.type": "dqn", "x": [1]}, "model:\n  type: dqn", ["score"])
     writer.add_text("report", "who  how much\nwe   97 %")

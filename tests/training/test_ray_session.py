@@ -74,7 +74,9 @@ def test_sigterm_interrupts_a_ray_session(started: list[dict[str, Any]], ctrl_c:
 
 @pytest.mark.usefixtures("hangup_not_ignored")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_a_command_on_ray_exits_with_the_code_of_its_signal(started: list[Any], number: int) -> None:
+def test_command_interrupted_in_a_ray_session_exits_with_128_plus_the_signal_number(
+    started: list[Any], number: int
+) -> None:
     def command() -> int:
         with ray_session(1):
             signal.raise_signal(number)

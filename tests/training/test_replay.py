@@ -90,7 +90,7 @@ def test_every_policy_learns_from_its_own_rows_only(make: Make) -> None:
         assert (states[:, 5] == 1).all()  # present
 
 
-def test_update_count_follows_num_epochs(make: Make) -> None:
+def test_number_of_updates_is_proportional_to_num_epochs(make: Make) -> None:
     algorithm = make(kind="dqn", batch_size=50, num_epochs=3)
     for _ in range(5):
         algorithm.train()

@@ -88,7 +88,7 @@ def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_resume_without_a_saved_replay_buffer_warns(root: Path, tmp_path: Path) -> None:
+def test_resuming_without_a_saved_replay_buffer_causes_a_warning(root: Path, tmp_path: Path) -> None:
     options = {**KINDS["dqn"], "training.output_dir": str(tmp_path), "training.name": "run"}
     display = SignalAfter(2)
     started = Experiment.start(

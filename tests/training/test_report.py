@@ -174,7 +174,7 @@ def test_shadow_report_compares_allocations_when_capacity_is_saturated(tmp_path:
 
 
 @pytest.mark.parametrize("text", ["<b>", "a & b", "'\"><img src=x onerror=alert(1)>"])
-def test_text_is_escaped(text: str, tmp_path: Path) -> None:
+def test_report_escapes_markup_in_text(text: str, tmp_path: Path) -> None:
     table = PageTable(text, [text], [[text]], text, {text: text})
     curves = Curves("picture", text, [Line(text, [1.0, 2.0])], marks=[(1.0, text, MAIN_SERIES)])
     finding = Finding(text, [text], text, [text], [(text, text)], [PageSection(text, [text], curves, table)])

@@ -41,7 +41,7 @@ def assert_equal(one: Fragment, two: Fragment) -> None:
 @pytest.mark.parametrize(
     "space", [spaces.Discrete(3), spaces.MultiDiscrete([3, 5]), spaces.Box(-1, 1, (2,), np.float32)]
 )
-def test_fragment_matches_manual_stepping(space: spaces.Space) -> None:
+def test_sampled_fragment_matches_stepping_the_environment_manually(space: spaces.Space) -> None:
     options = {"absent": True, "terminate": True, "action_space": space}
     runner = make_runner(**options)
     fragment = runner.sample()
@@ -66,7 +66,7 @@ def test_fragment_matches_manual_stepping(space: spaces.Space) -> None:
     assert fragment.agent_steps == fragment.active.sum() < 48 * 3
 
 
-def test_step_before_begin_is_rejected() -> None:
+def test_calling_step_before_begin_is_rejected() -> None:
     with pytest.raises(ActionError, match=r"no episode is running; call begin\(\) first"):
         EpisodeManager(ToyVectorEnvironment(1, 0)).step(np.zeros((1, 3), int))
 
@@ -94,7 +94,7 @@ def test_sampling_is_determined_by_seed_and_worker_index() -> None:
     assert not np.array_equal(first.observations, worker.sample().observations)
 
 
-def test_restored_runner_continues_exactly() -> None:
+def test_restored_runner_matches_an_uninterrupted_runner() -> None:
     runner = make_runner(absent=True)
     other = make_runner(absent=True)
     runner.sample()
@@ -113,7 +113,7 @@ def test_sampling_does_not_use_the_global_generators() -> None:
     assert before[1] == np.random.get_state()[1].tolist()  # noqa: NPY002
 
 
-def test_plain_state_round_trips_and_reports_unsupported_values() -> None:
+def test_to_plain_round_trips_state_and_rejects_unsupported_values() -> None:
     state = {"a": np.arange(3), "b": [1, None, ("x", np.float64(2.5))], "big": 2**100, "rng": b"xy"}
     there = to_plain(state)
     assert isinstance(there["a"], torch.Tensor)

@@ -218,7 +218,7 @@ class Broken(ToyVectorEnvironment):
 
 
 @pytest.mark.ray
-def test_startup_failure_of_all_processes_reports_the_cause(ray_cluster: Any) -> None:
+def test_error_names_the_cause_when_no_sampling_process_starts(ray_cluster: Any) -> None:
     message = r"training\.num_workers: none of 2 sampling processes started: OSError: no licence here"
     with pytest.raises(ConfigurationError, match=message):
         build_algorithm(config_of(num_workers=2, num_envs=3), Broken)

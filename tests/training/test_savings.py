@@ -88,7 +88,7 @@ def test_price_above_the_late_penalty_causes_a_warning(tmp_path: Path, highest: 
     assert (f"Prices reach {highest:g}, but late work costs only 20," in text) == warned
 
 
-def test_dropping_all_work_saves_nothing(config: Config) -> None:
+def test_dropping_all_work_yields_no_cost_savings(config: Config) -> None:
     row = savings_row(compared(config, 0.0), "trained")
     assert (row["cost"], row["less"], row["on_time"]) == pytest.approx((384.0, 0.0, 0.0))
     # Each of 188 late units loses its value (2) plus a penalty (18), and saves the price (2).
@@ -123,7 +123,7 @@ def test_planner_counts_as_a_baseline(config: Config) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("price", [0.0, 1.0, 3.0])
-def test_a_flat_price_leaves_nothing_to_save(tmp_path: Path, price: float) -> None:
+def test_flat_price_yields_no_savings(tmp_path: Path, price: float) -> None:
     comparison = compared(priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24), 4.0, names=None)
     assert savings_row(comparison, "trained")["share"] is None
     assert "There is nothing to save" in table_text(comparison)
@@ -143,7 +143,7 @@ def test_online_learning_evaluation_respects_the_time_limit(config: Config) -> N
     assert "learning is left out" in table_text(comparison)
 
 
-def test_learning_agents_are_never_chosen_as_the_best_rule() -> None:
+def test_online_learning_agents_are_not_counted_as_the_best_rule() -> None:
     config = build_config({"environment": {"num_agents": 2, "max_episode_length": 5}})
     config = config.with_value("training.evaluation_episodes", 1)
     comparison = compared(config, 0.0, names="greedy", learning=Scripted("learning", 0.5))
@@ -152,7 +152,7 @@ def test_learning_agents_are_never_chosen_as_the_best_rule() -> None:
     assert "savings" not in comparison.to_dict()
 
 
-def test_general_heuristics_stay_available_by_name(config: Config) -> None:
+def test_heuristics_outside_the_default_selection_can_be_selected_by_name(config: Config) -> None:
     assert select_heuristics(config) == ["least_slack", "cheap_hours", "price_rank", "receding_horizon"]
     assert select_heuristics(config, "myopic") == ["myopic"]
     assert "greedy" in select_heuristics(config, "all")

@@ -50,7 +50,9 @@ def scalers(algorithm: ArrayAlgorithm) -> list[Any]:
 
 
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn", "sac"])
-def test_each_policy_scales_by_the_observations_of_its_active_agents(make: Make, kind: str) -> None:
+def test_each_policy_normalises_observations_with_statistics_from_its_active_agents(
+    make: Make, kind: str
+) -> None:
     algorithm = make({"units": (1e-9, 1.0, 1e20), "absent": True}, kind, InOtherUnits, **PER_AGENT)
     fragment = algorithm.env_runner.sample()
     algorithm.learner.learn([fragment], fragment.env_steps)
@@ -101,7 +103,7 @@ def test_non_finite_observations_leave_the_scaler_unchanged(make: Make) -> None:
 
 
 @pytest.mark.slow
-def test_per_policy_scaler_statistics_resume_exactly(make: Make) -> None:
+def test_per_policy_scaler_statistics_are_restored_exactly_on_resume(make: Make) -> None:
     whole, resumed = (make(**PER_AGENT) for _ in range(2))
     curve(whole, 2)
     resumed.set_training_state(whole.get_training_state())

@@ -54,7 +54,7 @@ def test_search_ranks_trials_and_writes_the_best_configuration(
     assert Search(config, space, folder, samples=1).run(resume=True) == result
 
 
-def test_unfinished_search_raises_keyboard_interrupt(
+def test_search_raises_keyboard_interrupt_if_the_tuner_returns_with_unfinished_trials(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After Ctrl-C, ``Tuner.fit`` returns as if all trials had run."""
@@ -71,7 +71,9 @@ def test_unfinished_search_raises_keyboard_interrupt(
     assert (tmp_path / "results.csv").exists()
 
 
-def test_resume_without_a_search_is_rejected(small: Any, space: dict[str, Any], tmp_path: Path) -> None:
+def test_resuming_is_rejected_if_the_folder_contains_no_search(
+    small: Any, space: dict[str, Any], tmp_path: Path
+) -> None:
     with pytest.raises(ConfigurationError, match="--resume: there is no search in"):
         Search(small(), space, tmp_path / "search", samples=1).run(resume=True)
 

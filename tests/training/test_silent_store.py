@@ -66,7 +66,7 @@ def not_found(connection):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("killed", [False, True], ids=["exit", "killed"])
-def test_program_exits_during_blocked_calls_and_leaves_no_workers(silent, root, killed):
+def test_program_can_exit_while_store_calls_are_blocked_and_leaves_no_workers(silent, root, killed):
     server, url = silent
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", PROGRAM, url], cwd=root, text=True, **pipes) as program:
@@ -82,7 +82,7 @@ def test_program_exits_during_blocked_calls_and_leaves_no_workers(silent, root, 
 
 
 @pytest.mark.slow
-def test_open_timeout_closes_the_store_and_its_worker(silent, workers, tmp_path, monkeypatch):
+def test_store_and_its_worker_are_closed_if_opening_times_out(silent, workers, tmp_path, monkeypatch):
     _, url = silent
     store = Store(url)
     monkeypatch.setattr(mirror, "ANSWER_SECONDS", 0.2)

@@ -182,7 +182,7 @@ def test_slack_bidding_is_rejected_without_deadlines() -> None:
         build_config("market", {"model.bidding": "slack"})
 
 
-def test_stored_run_keeps_its_bidding_mode_under_another_config(
+def test_saved_policy_keeps_its_bidding_mode_when_evaluated_with_another_config(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert load_policy(STORED).config.model.bidding == "queue"
@@ -192,7 +192,7 @@ def test_stored_run_keeps_its_bidding_mode_under_another_config(
 
 
 @pytest.mark.slow
-def test_queue_bidding_policy_can_be_evaluated_with_added_deadlines(tmp_path: Path) -> None:
+def test_policy_trained_with_queue_bidding_can_be_evaluated_after_adding_deadlines(tmp_path: Path) -> None:
     small = {"training.num_episodes": 4, "training.output_dir": str(tmp_path), "training.name": "run"}
     with Experiment.start(build_config("test", {"model.type": "market", **small})) as experiment:
         experiment.train()

@@ -225,7 +225,7 @@ def test_a_damaged_checkpoint_is_ignored_and_repaired_from_a_good_copy(store, tm
     assert store.read(weights) == b"model_weights.pt 2"
 
 
-def test_checkpoint_pruning_is_mirrored_to_the_store_but_deleting_the_local_copy_is_not(store, tmp_path):
+def test_store_deletes_pruned_checkpoints_but_keeps_the_run_if_the_local_copy_is_removed(store, tmp_path):
     with mirror.mirrored(lambda: store, tmp_path / "here", "url"):
         for iteration in (1, 2):
             save(tmp_path / "here", iteration)

@@ -23,7 +23,7 @@ from camac_dra.utils.time_limit import time_limit
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn"])
-def test_time_limit_ends_an_iteration_with_partial_samples(small: Any, kind: str) -> None:
+def test_time_limit_cuts_sampling_short_but_the_iteration_completes(small: Any, kind: str) -> None:
     with Experiment.start(small(model__type=kind)) as experiment:
         algorithm = experiment.algorithm
         num_envs, steps = algorithm.learner.sampled(experiment.config)

@@ -438,7 +438,7 @@ def test_empty_environment_section_is_ignored(settings: dict[str, Any]) -> None:
     assert trainer.config.environment.num_agents == env.core.num_agents == 3
 
 
-def test_edges_added_to_env_are_used_in_training(settings: dict[str, Any]) -> None:
+def test_edges_added_to_the_environment_topology_are_used_in_training(settings: dict[str, Any]) -> None:
     settings["environment"].update(num_agents=5, topology="ring", observation_type="graph")
     env = Environment(settings["environment"])
     env.topology.add_edge("agent_0", "agent_2", 0.5)
@@ -491,7 +491,7 @@ def test_debug_log_covers_training_evaluation_and_saving(
         assert message in caplog.text
 
 
-def test_centralized_critic_is_rejected(settings: dict[str, Any]) -> None:
+def test_trainer_rejects_a_centralized_critic(settings: dict[str, Any]) -> None:
     settings["training"]["critic"] = "centralized"
     with pytest.raises(ConfigurationError, match=r"training\.critic: must be 'local' with a Trainer"):
         trainer_of(settings, custom())

@@ -118,7 +118,9 @@ PENALIZING_ENVS: dict[str, Callable[[], Any]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("model", [policy, dqn])
 @pytest.mark.parametrize("name", PENALIZING_ENVS)
-def test_rewards_from_a_custom_step_are_learned_and_reported(name: str, model: Any) -> None:
+def test_rewards_from_an_overridden_step_method_are_used_in_training_and_reported(
+    name: str, model: Any
+) -> None:
     trainer = Trainer(PENALIZING_ENVS[name](), model(), {"training": {"num_epochs": 1, "num_envs": 2}})
     fragments = record_fragments(trainer)
     total = PENALTY * AGENTS * STEPS
@@ -129,21 +131,21 @@ def test_rewards_from_a_custom_step_are_learned_and_reported(name: str, model: A
     assert trainer.score() == total
 
 
-def test_saving_warns_that_the_checkpoint_lacks_the_custom_step(tmp_path, caplog):
+def test_saving_warns_that_the_checkpoint_lacks_the_overridden_step_method(tmp_path, caplog):
     Trainer(Environment(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "plain")
     assert not caplog.text
     Trainer(Penalizing(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "own")
     assert "settings of Penalizing, but not its code" in caplog.text
 
 
-def test_a_step_patched_on_the_class_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_monkeypatched_environment_step_method_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     step = Environment.step
     monkeypatch.setattr(Environment, "step", lambda self, actions: penalized(step(self, actions)))
     assert Trainer(Environment(PROBLEM), policy(), {}).evaluate(1)["avg_reward"] == PENALTY * AGENTS * STEPS
 
 
 @pytest.mark.slow
-def test_agents_learn_the_action_that_a_custom_step_rewards() -> None:
+def test_agents_learn_the_action_rewarded_by_an_overridden_step_method() -> None:
     class Paying(Environment):
         def step(self, actions: Any) -> Any:
             observations, _, dones, info = super().step(actions)
@@ -159,7 +161,7 @@ def test_agents_learn_the_action_that_a_custom_step_rewards() -> None:
 
 
 @pytest.mark.parametrize("protocol", ["none", "centralized"])
-def test_credit_assignment_still_applies_when_a_custom_step_only_logs(protocol: str) -> None:
+def test_credit_assignment_still_applies_when_an_overridden_step_method_only_logs(protocol: str) -> None:
     config = {"environment": PROBLEM, "coordination": {"protocol": protocol}}
     env = Logging(config)
     trainer = Trainer(env, policy(), config)
@@ -235,7 +237,7 @@ def test_custom_termination_is_distinguished_from_truncation() -> None:
         (lambda a: ({"agent_2": np.full(FEATURES, 1e39)}, *a[1:]), "finite observations.*'agent_2'"),
     ],
 )
-def test_invalid_results_from_a_custom_step_are_rejected(change: Any, message: str) -> None:
+def test_invalid_results_from_an_overridden_step_method_are_rejected(change: Any, message: str) -> None:
     env = with_step(change)
     rewarder = env.core.rewarder
     with pytest.raises(ConfigurationError, match=message):
@@ -294,7 +296,7 @@ def test_added_methods_and_plain_wrappers_do_not_affect_training(caplog: pytest.
     assert not caplog.text
 
 
-def test_environment_customizations_that_training_ignores_cause_warnings(
+def test_trainer_warns_about_environment_customizations_that_it_ignores(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     class Requesting(Environment):
@@ -309,7 +311,7 @@ def test_environment_customizations_that_training_ignores_cause_warnings(
         assert name in caplog.text
 
 
-def test_non_environment_is_rejected() -> None:
+def test_trainer_rejects_an_env_argument_that_is_not_an_environment() -> None:
     with pytest.raises(ConfigurationError, match="env must be an Environment"):
         Trainer(PROBLEM, policy(), {})  # type: ignore[arg-type]
 
@@ -347,7 +349,7 @@ def negated_on_the_instance(model):
 
 
 @pytest.mark.parametrize("negate", [negated_by_hook, negated_on_the_instance])
-def test_training_and_acting_use_the_same_outputs(negate):
+def test_training_and_inference_both_use_the_customized_model_outputs(negate):
     model = PolicyNetwork(FEATURES, LEVELS, hidden_sizes=(8,), seed=0)
     negate(model)
     trainer = Trainer(Environment(PROBLEM), model, {})
@@ -385,7 +387,9 @@ def test_dqn_agent_with_modified_q_values_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("method", ["update", "select_action", "forward"])
-def test_unused_model_override_causes_a_warning(method: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_overriding_a_model_method_that_training_never_calls_causes_a_warning(
+    method: str, caplog: pytest.LogCaptureFixture
+) -> None:
     subclass = type(
         "Own",
         (DQNAgent,),
@@ -397,7 +401,9 @@ def test_unused_model_override_causes_a_warning(method: str, caplog: pytest.LogC
     assert f"Own overrides {method}" in caplog.text
 
 
-def test_unused_trainer_overrides_cause_warnings(caplog: pytest.LogCaptureFixture) -> None:
+def test_overriding_trainer_methods_that_train_never_calls_causes_warnings(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     class Own(Trainer):
         def train_episode(self) -> dict[str, float]:
             return super().train_episode()

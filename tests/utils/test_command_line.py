@@ -25,7 +25,7 @@ def parse_overrides(tokens: list[str]) -> dict[str, Any]:
     return parse_arguments(PARSER, tokens)[1]
 
 
-def test_overrides_parse_in_both_syntaxes_and_for_all_types() -> None:
+def test_overrides_of_any_type_are_parsed_with_a_space_or_an_equals_sign() -> None:
     tokens = (
         "--environment.num_agents 20 --training.batch_size=16 --model.learning_rate 1e-3 "
         "--training.time_limit null --training.early_stopping true --environment.seed=0 "
@@ -121,7 +121,7 @@ def test_negative_numbers_are_not_mistaken_for_options() -> None:
         (["--model.hidden_sizes", "[1, 2"], r"--model\.hidden_sizes, line 1, column 6: not valid YAML"),
     ],
 )
-def test_bad_tokens_are_rejected(tokens: list[str], message: str) -> None:
+def test_malformed_override_arguments_are_rejected(tokens: list[str], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         parse_overrides(tokens)
 
@@ -166,7 +166,7 @@ def test_overriding_the_mechanism_also_overrides_its_alias(base: dict[str, Any] 
     assert config.coordination.conflict_resolver is None
 
 
-def test_errors_name_the_command_line_or_the_file_line(tmp_path: Any) -> None:
+def test_errors_say_whether_a_value_came_from_the_command_line_or_a_line_of_the_file(tmp_path: Any) -> None:
     path = tmp_path / "config.yaml"
     path.write_text("training:\n  seed: -1\n")
     with pytest.raises(ConfigurationError, match=r"\(2 problems\)") as caught:

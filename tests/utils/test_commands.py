@@ -17,7 +17,9 @@ from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.schema import Config
 
 
-def test_valid_file_exits_with_0(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_validate_config_exits_with_0_for_a_valid_file(
+    root: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = str(root / "rllib_configs" / "test.yaml")
     settings = ["--environment.num_agents", "20", "--training.batch_size=16"]
     assert main(["validate-config", path, *settings]) == 0
@@ -144,7 +146,7 @@ def test_exceptions_map_to_exit_codes(
 
 
 @pytest.mark.slow
-def test_error_comes_last_in_a_combined_log(root: Path, monkeypatch) -> None:
+def test_error_is_printed_last_when_stdout_and_stderr_are_combined(root: Path, monkeypatch) -> None:
     """Earlier output may still be buffered: Ray, for example, reports lost nodes without flushing."""
     program = """
 from camac_dra.utils.command_line import ConfigurationError, run_command

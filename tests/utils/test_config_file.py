@@ -72,7 +72,7 @@ def test_yaml_round_trips(data: Any) -> None:
 
 
 @given(PLAIN)
-def test_inline_values_are_on_one_line_and_are_read_back(data: Any) -> None:
+def test_inline_yaml_is_one_line_and_round_trips(data: Any) -> None:
     assert "\n" not in inline_yaml(data)
     assert parse_yaml(inline_yaml(data), "here") == data
 
@@ -89,7 +89,7 @@ def test_ambiguous_strings_are_quoted() -> None:
     )
 
 
-def test_origin_records_line_numbers(tmp_path: Path) -> None:
+def test_line_number_of_each_setting_is_recorded(tmp_path: Path) -> None:
     path = write(tmp_path, "# top\nmodel:\n  hidden_sizes:\n  - 3\n  - 4\n  gamma: 1\n")
     data, origin = read_config_file(path)
     assert data == {"model": {"hidden_sizes": [3, 4], "gamma": 1}}
@@ -99,7 +99,7 @@ def test_origin_records_line_numbers(tmp_path: Path) -> None:
     assert origin.place_of("training") == ""
 
 
-def test_json_is_read_by_its_extension(tmp_path: Path) -> None:
+def test_json_file_is_recognised_by_its_extension(tmp_path: Path) -> None:
     path = write(tmp_path, '{"model": {"gamma": 0.5}}', "config.json")
     assert read_config_file(path)[0] == {"model": {"gamma": 0.5}}
 
@@ -109,6 +109,6 @@ def test_byte_order_mark_is_stripped(tmp_path: Path) -> None:
         assert read_config_file(write(tmp_path, b"\xef\xbb\xbf" + text, name))[0] == {"model": {"gamma": 1}}
 
 
-def test_merge_keys_work(tmp_path: Path) -> None:
+def test_yaml_merge_keys_are_resolved(tmp_path: Path) -> None:
     text = "base: &base {a: 1, b: 2}\nother:\n  <<: *base\n  b: 3\n"
     assert read_config_file(write(tmp_path, text))[0]["other"] == {"a": 1, "b": 3}

@@ -40,7 +40,7 @@ def module_level_reward(agent_id: str, allocation: Any, resources: Any) -> float
 
 
 @pytest.mark.parametrize("name", ["default.yaml", "test.yaml"])
-def test_every_configuration_loads_to_a_dict_that_is_valid(root: Path, name: str) -> None:
+def test_default_and_test_configurations_load_as_valid_dicts(root: Path, name: str) -> None:
     config = ConfigLoader.load_config(root / "rllib_configs" / name)
     assert isinstance(config, dict)
     assert set(config) == {"environment", "model", "training", "coordination"}
@@ -93,7 +93,7 @@ def test_merge_combines_mappings_and_replaces_other_values() -> None:
 
 
 @given(TWO_LEVELS, TWO_LEVELS, TWO_LEVELS)
-def test_merging_is_associative_and_idempotent_with_an_identity(
+def test_merging_is_associative_and_idempotent_and_the_empty_dict_is_its_identity(
     one: dict[str, Any], two: dict[str, Any], three: dict[str, Any]
 ) -> None:
     merge = ConfigLoader.merge_configs
@@ -110,7 +110,7 @@ def test_merged_configuration_shares_no_mutable_values_with_its_inputs() -> None
     assert base == {"a": {"limits": [1]}}
 
 
-def test_saved_configuration_loads_to_an_equal_one() -> None:
+def test_configuration_is_unchanged_by_saving_and_loading() -> None:
     config = build_config(
         {"environment": {"num_agents": 3, "agent_prefix": "1e3"}, "training": {"name": "no"}}
     )
@@ -123,7 +123,7 @@ def test_saved_configuration_loads_to_an_equal_one() -> None:
     assert build_config(as_dict(config)) == config
 
 
-def test_agreement_setting_without_a_protocol_setting_survives_saving_and_overrides() -> None:
+def test_agreement_setting_survives_saving_and_overrides_when_no_protocol_is_set() -> None:
     """This occurs when a file holds only the environment section of a loaded configuration."""
     config = build_config({"environment": {"agreement": "weighted"}})
     for kept in (parse_yaml(as_yaml(config), "saved"), as_dict(config)):
@@ -177,7 +177,7 @@ def test_size_preset_applies_its_overrides(tmp_path: Path) -> None:
         build_config(file, size="wrong")
 
 
-def test_built_in_configurations_load_by_name_with_a_validated_about_section(
+def test_built_in_configurations_load_by_name_and_the_about_section_is_validated(
     root: Path, tmp_path: Path
 ) -> None:
     assert build_config("edge") == build_config(root / "rllib_configs" / "edge.yaml")
@@ -270,7 +270,7 @@ def test_nested_class_is_importable_by_path() -> None:
     assert import_callable(import_path(Outer.Inner), "model.type") is Outer.Inner
 
 
-def test_path_to_an_undefined_script_object_is_rejected_with_advice() -> None:
+def test_dotted_path_to_an_object_missing_from_the_main_script_is_rejected_with_advice() -> None:
     with pytest.raises(ConfigurationError, match=r"environment\.factory: .* script .* move it into a module"):
         import_callable("__main__.Elsewhere", "environment.factory")
 

@@ -79,7 +79,7 @@ def test_bad_files_are_rejected_with_a_reason(
         load[name.partition(".")[2]](name)
 
 
-def test_missing_dataset_error_suggests_a_name(tmp_path: Path) -> None:
+def test_error_for_a_missing_dataset_suggests_the_closest_name(tmp_path: Path) -> None:
     FileHandler.save({"/actions/agent_0": np.zeros(2)}, tmp_path / "a.hdf5")
     for name in ("/actions/agent_1", "/actions"):
         with pytest.raises(TraceError, match=rf"has no dataset '{name}'.* Did you mean '/actions/agent_0'"):
@@ -146,7 +146,7 @@ def test_network_plot_shows_edge_weights(tmp_path: Path) -> None:
     assert svg_texts(tmp_path / "many.svg") == ["10,000 of 499,500 edges"]
 
 
-def test_longer_edges_are_drawn_longer() -> None:
+def test_edges_with_larger_weights_are_drawn_longer() -> None:
     topology = Topology.generate("ring", [f"agent_{number}" for number in range(8)])
     for number, weight in enumerate((4.0, 2.0, 3.0)):
         topology.add_edge(f"agent_{2 * number}", f"agent_{2 * number + 1}", weight)
@@ -213,7 +213,7 @@ def test_reports_have_a_row_for_each_metric_with_its_curve(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("kind", ["json", "csv", "html"])
-def test_metrics_are_exported(tmp_path: Path, kind: str) -> None:
+def test_metrics_are_exported_in_each_format(tmp_path: Path, kind: str) -> None:
     path = tmp_path / f"metrics.{kind}"
     MetricsExporter(kind).export(METRICS, path)
     text = path.read_text()

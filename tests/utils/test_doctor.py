@@ -27,7 +27,7 @@ def test_doctor_checks_the_machine_against_the_configuration(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_ray_that_does_not_start_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_failure_if_ray_does_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "_START_RAY", "raise SystemExit('no socket')")
     check = doctor.check_ray()
     assert (check.status, check.found) == (Severity.FAILURE, "does not start: no socket")
@@ -37,7 +37,9 @@ def test_ray_that_does_not_start_is_a_failure(monkeypatch: pytest.MonkeyPatch) -
     assert doctor.check_ray().found == "did not start within 0.2 s"
 
 
-def test_missing_or_incompatible_packages_are_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_failure_for_missing_or_incompatible_packages(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     needed = ["ray[rllib]==2.0.0", "torch>=2", "no-such-package>=1", "pytest; extra == 'test'"]
     monkeypatch.setattr(importlib.metadata, "requires", lambda name: needed)
     check = doctor.check_packages()
@@ -60,7 +62,7 @@ def test_missing_or_incompatible_packages_are_a_failure(monkeypatch: pytest.Monk
         (16, 8, 1, Severity.OK),
     ],
 )
-def test_more_threads_than_cores_are_a_warning(
+def test_doctor_warns_if_there_are_more_threads_than_cores(
     monkeypatch: pytest.MonkeyPatch, cores: int, workers: int, threads: int, status: Severity
 ) -> None:
     monkeypatch.setattr(doctor, "available_cores", lambda: cores)
@@ -69,7 +71,7 @@ def test_more_threads_than_cores_are_a_warning(
     assert bool(check.remedy) == (status is not Severity.OK)
 
 
-def test_low_memory_is_a_warning(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_doctor_warns_about_low_memory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(doctor, "memory_bytes", lambda: 2**30)
     assert doctor.check_memory().found == "1.0 GiB, 4.0 GiB recommended"
     monkeypatch.setattr(doctor, "SHARED_MEMORY_DIR", tmp_path)
@@ -80,7 +82,9 @@ def test_low_memory_is_a_warning(monkeypatch: pytest.MonkeyPatch, tmp_path: Path
     assert "--shm-size=2g" in check.remedy
 
 
-def test_missing_gpu_is_a_failure_only_if_one_is_requested(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_missing_gpu_as_a_failure_only_if_a_gpu_is_requested(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(doctor, "gpu_names", lambda: ["Card"])
     assert doctor.check_gpu(0.5) == Check("gpu", Severity.OK, "Card")
     monkeypatch.setattr(doctor, "gpu_names", list)

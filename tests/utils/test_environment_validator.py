@@ -25,7 +25,7 @@ def test_unknown_model_is_rejected(kind: str) -> None:
         EnvironmentValidator({"model": {"type": kind}}).validate()
 
 
-def test_misspelled_model_gets_a_suggestion() -> None:
+def test_error_for_a_misspelled_model_suggests_the_closest_name() -> None:
     with pytest.raises(ConfigurationError, match=r"got 'dqnn'\. Did you mean 'dqn'\?"):
         EnvironmentValidator({"model": {"type": "dqnn"}}).validate()
 

@@ -54,7 +54,7 @@ def test_invalid_value_error_names_the_rule_and_value(check: Any, message: str) 
         check(ProtocolError)
 
 
-def test_valid_values_are_returned() -> None:
+def test_check_functions_return_valid_values() -> None:
     assert check_text("name", "x", ProtocolError) == "x"
     assert check_integer("n", 1, 1, ProtocolError) == 1
     assert check_integer("n", None, 1, ProtocolError, optional="for all") is None

@@ -33,7 +33,7 @@ def failing(code: int) -> Callable[..., None]:
     return fail
 
 
-def test_text_is_written_and_replaced(tmp_path: Path) -> None:
+def test_atomic_write_creates_a_file_and_replaces_its_contents(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "er" / "file.txt"
     atomic_write_text(path, "Zürich\n")
     assert path.read_bytes() == "Zürich\n".encode()
@@ -86,7 +86,7 @@ def test_links_are_followed(tmp_path: Path) -> None:
         (errno.EIO, r"file: cannot be written: Input/output error"),
     ],
 )
-def test_failure_leaves_the_old_file_and_nothing_else(
+def test_failed_write_keeps_the_old_file_and_leaves_no_temporary_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, message: str
 ) -> None:
     path = tmp_path / "file"
@@ -116,7 +116,7 @@ def test_invalid_destination_is_named_in_the_error(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX limits")
-def test_disk_filling_up_mid_write_leaves_the_old_file(tmp_path: Path, root: Path) -> None:
+def test_old_file_survives_if_the_disk_fills_up_during_a_write(tmp_path: Path, root: Path) -> None:
     path = tmp_path / "file"
     path.write_text("old")
     program = (
@@ -147,7 +147,9 @@ def test_folder_appears_only_once_it_is_complete(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [RuntimeError("no"), KeyboardInterrupt()])
-def test_error_in_the_block_propagates_and_leaves_no_files(tmp_path: Path, error: BaseException) -> None:
+def test_error_inside_atomic_directory_propagates_and_leaves_no_files(
+    tmp_path: Path, error: BaseException
+) -> None:
     with pytest.raises(type(error), match=r"no|^$"):
         with atomic_directory(tmp_path / "one") as folder:
             (folder / "half").write_text("half")
@@ -155,7 +157,7 @@ def test_error_in_the_block_propagates_and_leaves_no_files(tmp_path: Path, error
     assert list(tmp_path.iterdir()) == []
 
 
-def test_full_disk_in_the_block_is_an_output_error(tmp_path: Path) -> None:
+def test_full_disk_inside_atomic_directory_raises_output_error(tmp_path: Path) -> None:
     with pytest.raises(OutputError, match="one: cannot be written, the disk is full"):
         with atomic_directory(tmp_path / "one"):
             failing(errno.ENOSPC)()
@@ -186,7 +188,9 @@ def test_existing_folder_is_replaced_only_on_request(tmp_path: Path) -> None:
     assert contents(tmp_path) == {"best/two": "two", "file": ""}
 
 
-def test_failed_rename_restores_the_old_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_folder_is_restored_if_renaming_the_new_folder_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = tmp_path / "best"
     with atomic_directory(path) as folder:
         (folder / "one").write_text("one")
@@ -205,7 +209,7 @@ def test_failed_rename_restores_the_old_folder(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("finished", [False, True])
-def test_crash_between_the_renames_is_recovered(tmp_path: Path, finished: bool) -> None:
+def test_folder_is_recovered_after_a_crash_during_its_replacement(tmp_path: Path, finished: bool) -> None:
     old = tmp_path / ".best.replaced"
     old.mkdir()
     (old / "one").write_text("one")
@@ -216,7 +220,7 @@ def test_crash_between_the_renames_is_recovered(tmp_path: Path, finished: bool) 
     assert contents(tmp_path) == ({"best/two": "two"} if finished else {"best/one": "one"})
 
 
-def test_writable_directory_is_made_and_left_empty(tmp_path: Path) -> None:
+def test_writable_directory_creates_an_empty_folder(tmp_path: Path) -> None:
     folder = writable_directory(tmp_path / "a" / "b")
     assert folder.is_dir()
     assert list(folder.iterdir()) == []

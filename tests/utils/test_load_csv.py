@@ -59,12 +59,12 @@ def test_a_single_column_may_have_decimal_commas(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", PLAIN)
-def test_plain_files_match_pandas(tmp_path: Path, text: str) -> None:
+def test_plain_csv_files_load_as_they_do_in_pandas(tmp_path: Path, text: str) -> None:
     pd.testing.assert_frame_equal(load(tmp_path, text.encode()), pd.read_csv(tmp_path / "table.csv"))
 
 
 @pytest.mark.slow
-def test_random_saved_frames_match_pandas(tmp_path: Path) -> None:
+def test_random_csv_files_written_by_pandas_load_as_they_do_in_pandas(tmp_path: Path) -> None:
     rng = random.Random(0)
     cells = ["", "x", "1", "2.5", "1,5", "a;1", "2;3;4", "a|b", "a\t1", "x\ny", '"', "True", "2024-03-01"]
     for _ in range(100):

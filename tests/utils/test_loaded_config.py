@@ -45,7 +45,7 @@ def test_derived_settings_update_after_a_change(config: dict[str, Any]) -> None:
     assert environment["max_multiple"] == 2.0  # it was set explicitly
 
 
-def test_changes_to_a_replaced_section_are_tracked(config: dict[str, Any]) -> None:
+def test_derived_settings_still_update_after_a_section_is_replaced(config: dict[str, Any]) -> None:
     config["coordination"] = dict(config["coordination"])
     config["coordination"]["protocol"] = "none"
     assert config["environment"]["agreement"] is None
@@ -83,7 +83,7 @@ def test_state_size_matches_the_observation(config: dict[str, Any], changes: dic
     assert Environment(environment).reset()["agent_0"].size == seen
 
 
-def test_contradictory_settings_freeze_derived_values_and_raise_an_error_when_used(
+def test_contradictory_settings_keep_old_derived_values_and_fail_when_the_environment_is_built(
     config: dict[str, Any],
 ) -> None:
     config["environment"]["num_resources"] = 2

@@ -48,7 +48,7 @@ def test_version_stamp_includes_the_commit(root: Path) -> None:
 
 
 @pytest.mark.slow
-def test_installed_packages_know_the_commit_they_were_built_from(root: Path, tmp_path: Path) -> None:
+def test_installed_package_reports_the_commit_it_was_built_from(root: Path, tmp_path: Path) -> None:
     """The build records the commit in ``commit.txt``; see setup.py."""
     for name in ("__init__.py", "utils/machine.py"):
         (tmp_path / "camac_dra" / name).parent.mkdir(exist_ok=True)

@@ -99,7 +99,9 @@ def test_oversized_standalone_environment_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(("agents", "copies", "steps"), [(10, 32, 50), (1000, 4, 50), (20_000, 1, 10)])
-def test_num_envs_and_fragment_length_shrink_with_many_agents(agents: int, copies: int, steps: int) -> None:
+def test_default_num_envs_and_fragment_length_shrink_as_the_agent_count_grows(
+    agents: int, copies: int, steps: int
+) -> None:
     assert sampled(build_config(None, {"environment.num_agents": agents})) == (copies, steps)
     chosen = {"environment.num_agents": agents, "training.num_envs": 7, "training.fragment_length": 9}
     assert sampled(build_config(None, chosen)) == (7, 9)
@@ -185,7 +187,9 @@ def test_estimate_includes_sampling_processes_unless_they_run_on_a_cluster() -> 
     )
 
 
-def test_short_run_counts_only_the_filled_part_of_the_replay_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_estimate_for_a_short_run_counts_only_the_filled_part_of_the_replay_buffer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     config = pictures({**ONE_ROW, "model.type": "dqn", "training.num_episodes": 1})
     monkeypatch.setattr(needs, "physical_memory_bytes", lambda: 64 * GIB)
     assert estimate_training(config).memory < GIB

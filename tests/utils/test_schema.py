@@ -43,7 +43,7 @@ def values_of(section: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, 
             yield f"{prefix}{name}", value
 
 
-def test_default_file_has_the_defaults(root: Path) -> None:
+def test_default_yaml_matches_the_schema_defaults(root: Path) -> None:
     path = root / "rllib_configs" / "default.yaml"
     assert build_config(path) == Config()
     data, _ = read_config_file(path)
@@ -67,7 +67,7 @@ def test_json_schema_file_is_up_to_date(root: Path) -> None:
     assert written == file_schema(), "run: make configs"
 
 
-def test_page_has_every_setting_below_its_section() -> None:
+def test_settings_page_lists_every_setting_under_its_section() -> None:
     page = {part.split("\n")[0]: part for part in re.split("^##+ ", settings_page(), flags=re.MULTILINE)}
     for path, setting in settings().items():
         section, _, name = path.rpartition(".")
@@ -133,7 +133,7 @@ def test_accepted_values_are_described_in_words() -> None:
         ("environment.xyz", ""),
     ],
 )
-def test_unknown_names_get_the_nearest_known_path(path: str, answer: str) -> None:
+def test_nearest_known_path_is_suggested_for_an_unknown_setting(path: str, answer: str) -> None:
     found = nearest(path)
     assert found.startswith(answer)
     assert bool(found) == bool(answer)
@@ -153,12 +153,12 @@ def test_sections_left_empty_have_their_defaults() -> None:
     assert Config.model_validate({"environment": {"dynamics": {"replay": None}}}) == Config()
 
 
-def test_sections_cannot_be_changed() -> None:
+def test_configuration_sections_are_immutable() -> None:
     with pytest.raises(ValidationError, match="frozen"):
         Config().environment.num_agents = 3  # type: ignore[misc]
 
 
-def test_defaults_are_not_shared() -> None:
+def test_mutable_defaults_are_not_shared_between_configurations() -> None:
     Config().environment.resource_limits["gpu"] = 1.0
     assert "gpu" not in Config().environment.resource_limits
 

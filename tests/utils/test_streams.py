@@ -41,7 +41,7 @@ def broken(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, Callable[[]
 @pytest.mark.parametrize("writer", WRITERS)
 @pytest.mark.parametrize("name", ["stdout", "stderr"])
 @pytest.mark.parametrize("broken", ["pipe", "terminal", "full disk"], indirect=True)
-def test_broken_stream_fails_a_command_only_if_results_are_lost(
+def test_broken_output_stream_makes_a_command_fail_only_if_results_are_lost(
     broken: tuple[TextIO, Callable[[], None]], name: str, writer: str, request: pytest.FixtureRequest
 ) -> None:
     stream, close_reader = broken
@@ -76,7 +76,7 @@ def test_interrupted_command_keeps_its_exit_code(broken: tuple[TextIO, Callable[
 
 
 @pytest.mark.parametrize("broken", ["full disk"], indirect=True)
-def test_help_on_a_full_disk_is_an_error(broken: tuple[TextIO, Callable[[], None]]) -> None:
+def test_help_exits_with_2_if_stdout_is_on_a_full_disk(broken: tuple[TextIO, Callable[[], None]]) -> None:
     stream, close_reader = broken
     close_reader()
     with redirect_stdout(stream):

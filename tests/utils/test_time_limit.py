@@ -43,7 +43,9 @@ def test_work_that_cannot_finish_in_time_is_rejected_up_front() -> None:
 
 
 @pytest.mark.parametrize(("seconds", "max_steps"), [(0.9, 100), (1.3, 11), (30.0, 1)])
-def test_slow_steps_are_aborted_early(clock: list[float], seconds: float, max_steps: int) -> None:
+def test_loop_is_aborted_early_if_its_steps_are_too_slow_for_the_time_limit(
+    clock: list[float], seconds: float, max_steps: int
+) -> None:
     pace = StepBudget(100)
     done = 0
     with time_limit(100.0):

@@ -38,7 +38,7 @@ def value_of(kind: Any, given: Any) -> Any:
         (frozenset[tuple[int, int]], [[1, 2]], frozenset({(1, 2)})),
     ],
 )
-def test_lists_become_tuples_and_sets(kind: Any, given: Any, expected: Any) -> None:
+def test_lists_are_converted_to_the_declared_tuple_or_set_type(kind: Any, given: Any, expected: Any) -> None:
     value = value_of(kind, given)
     assert value == expected
     assert type(value) is type(expected)

@@ -57,7 +57,9 @@ GRAPH = {"environment": {"observation_type": "graph"}}
         ("modle", {}, "modle: is not a setting. Did you mean 'model'?"),
     ],
 )
-def test_message_names_path_rule_and_value(path: str, value: Any, message: str) -> None:
+def test_error_message_names_the_setting_path_the_rule_and_the_value(
+    path: str, value: Any, message: str
+) -> None:
     pattern = message.replace("(", r"\(").replace(")", r"\)").replace("[", r"\[").replace("?", r"\?")
     with pytest.raises(ConfigurationError, match=pattern) as caught:
         validated(nested(path, value))
@@ -188,7 +190,7 @@ def test_aliases_for_action_size_and_observation_size_stay_in_sync() -> None:
     assert validated({"model": {"state_size": 80}}).environment.observation_size == 80
 
 
-def test_hidden_sizes_need_not_be_divisible_by_num_heads_in_layers_without_attention() -> None:
+def test_only_attention_layers_require_hidden_sizes_divisible_by_num_heads() -> None:
     validated({**GRAPH, "model": {"type": "gnn", "hidden_sizes": [10], "aggregation": "mean"}})
     validated({**GRAPH, "model": {"type": "attention", "hidden_sizes": [10]}})
     validated({"model": {"hidden_sizes": [10]}})
@@ -213,7 +215,7 @@ def test_every_problem_is_listed_with_its_location() -> None:
     )
 
 
-def test_contradictions_of_one_section_are_listed_together() -> None:
+def test_all_contradictions_within_a_section_are_reported_in_one_error() -> None:
     with pytest.raises(ConfigurationError, match=r"\(3 problems\)"):
         validated({"environment": {"num_resources": 1, "weights": [1.0], "topology": "graphml"}})
 
@@ -289,7 +291,9 @@ JUNK = st.recursive(
 @example("coordination", {-1: None})
 @example("model.state_size", 10**12)
 @example("model.action_size", 10**12)
-def test_arbitrary_values_are_accepted_or_give_an_error_naming_the_setting(path: str, value: Any) -> None:
+def test_any_value_is_either_accepted_or_rejected_with_an_error_naming_the_setting(
+    path: str, value: Any
+) -> None:
     try:
         config = validated(nested(path, value))
     except ConfigurationError as error:
