@@ -44,7 +44,7 @@ def random_box(rng: np.random.Generator) -> spaces.Box:
 def as_rllib_scales(space: spaces.Space, unit: np.ndarray) -> np.ndarray:
     env = SimpleNamespace(core=SimpleNamespace(single_action_space=space))
     runner: Any = SimpleNamespace(env=env, config=SimpleNamespace(normalize_actions=True))
-    return ArrayEnvRunner._for_env(runner, unit)
+    return ArrayEnvRunner._to_env_actions(runner, unit)
 
 
 @pytest.mark.slow

@@ -335,7 +335,7 @@ def test_invalid_preferences_are_rejected(weights: Any, message: str) -> None:
 
 def test_set_preference_raises_unless_objective_weights_are_sampled() -> None:
     env = VectorEnvironment(problem(**WEIGHTED), 1)
-    with pytest.raises(ConfigurationError, match=r"requires environment.objective_weights 'sampled'"):
+    with pytest.raises(ConfigurationError, match=r"requires environment.objective_weights='sampled'"):
         env.set_preference({"service": 1.0})
 
 

@@ -264,5 +264,5 @@ def test_invalid_files_are_rejected_with_the_line_number(
 
 
 def test_recorded_lifetimes_require_creation_and_deletion_times() -> None:
-    with pytest.raises(TraceError, match=r"pods\.csv: stay 'trace' needs the columns creation_time and del"):
+    with pytest.raises(TraceError, match=r"pods\.csv: stay='trace' needs the columns creation_time and del"):
         VectorEnvironment(problem({"stay": "trace"}))
