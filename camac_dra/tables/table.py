@@ -61,7 +61,7 @@ class Table:
         )
         if not timeless.any():
             return table
-        table.refuse_mixed(times[0])
+        table.check_single_kind(times[0])
         table.leave_out(timeless, "no time in", times[0])
         return table.only(~timeless)
 
@@ -84,7 +84,7 @@ class Table:
         """Return the column with the given name."""
         return next(column for column in self.columns if column.name == name)
 
-    def refuse_unclear(self, column: Column) -> None:
+    def check_unambiguous(self, column: Column) -> None:
         """Raise `TraceError` if a column has an ambiguous date or number."""
         if column.unclear:
             dmy, mdy = (shell.quote(f"{order}:{column.name}") for order in ("dmy", "mdy"))
@@ -97,7 +97,7 @@ class Table:
                 f"{self.name}, {place}: {column.unclear!r} in {column.name} is ambiguous: {doubt}"
             )
 
-    def refuse_mixed(self, column: Column) -> None:
+    def check_single_kind(self, column: Column) -> None:
         """Raise `TraceError` if some dates of a column begin with the day and others with the month."""
         unread = column.kind is Kind.TIME and np.isnan(column.values).any()
         if unread and (texts := in_both_orders(column.texts)):

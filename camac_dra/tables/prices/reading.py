@@ -122,7 +122,7 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str]) -> Pric
     numbers = [chosen] if chosen else numbers
     series = []
     for column, owners, own in _assign_price_columns(table, numbers, resources):
-        table.refuse_unclear(column)
+        table.check_unambiguous(column)
         table.leave_out(own & np.isnan(column.rows()), "no price in", column, most=1.0)
         series.append(_build_series(table, times, column, owners, own))
     if unused := [one.name for one in numbers if all(one.name != used.name for used in series)]:
@@ -154,7 +154,7 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
     when = find_time(columns, selection)
     if when is not None and when.dates:
         for name in when.names:
-            table.refuse_unclear(table.column(name))
+            table.check_unambiguous(table.column(name))
         if when.rival:
             table.notes.append(f"The time column could also be {when.rival!r}. Select one with --price_time.")
         table.leave_out(np.isnan(when.times), "no time in", table.column(when.names[-1]))

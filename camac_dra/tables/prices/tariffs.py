@@ -66,7 +66,7 @@ def with_weekdays_in_rows(table: Table) -> Table:
     if len(daily) < 2 or sorted(day for one in daily for day in weekdays_of(one.name)) != list(range(7)):
         return table
     for column in daily:
-        table.refuse_unclear(column)
+        table.check_unambiguous(column)
     beside = [replace(one, codes=np.tile(one.codes, len(daily))) for one in table.columns if one not in daily]
     codes = np.repeat(np.arange(len(daily)), len(table.lines))
     days = Column("headings", codes, pa.array([one.name for one in daily]))

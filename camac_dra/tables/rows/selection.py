@@ -83,9 +83,9 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     when = roles.when
     usable = np.isfinite(roles.when.times)
     times = table.column(when.names[0])
-    table.refuse_unclear(times)
+    table.check_unambiguous(times)
     for name in (times.name, *when.end):
-        table.refuse_mixed(table.column(name))
+        table.check_single_kind(table.column(name))
     table.leave_out(~usable, "no time in", times, option="--time COLUMN")
     for role, column in (("agent", roles.agent), ("resource", roles.resource)):
         if column is not None:
@@ -137,7 +137,7 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
     amounts = np.empty((len(table.lines), len(roles.amounts)))
     of_agents = roles.agent is None and not are_different_metrics(roles.amounts)
     for place, column in enumerate(roles.amounts):
-        table.refuse_unclear(column)
+        table.check_unambiguous(column)
         values = column.rows()
         table.leave_out(
             np.isnan(values) & (column.codes >= 0), "no number in", column, option="--amount COLUMN"
@@ -263,7 +263,7 @@ def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, d
     if roles.agent is None or column.kind is not Kind.NUMBER or not (roles.resource or len(kinds) == 1):
         rule = "must be a file, or a column of numbers in a table with an agent and a resource column"
         raise TraceError(f"{table.name}: --quotas {rule}, got {column.name!r}")
-    table.refuse_unclear(column)
+    table.check_unambiguous(column)
     resource = roles.resource.codes if roles.resource else 0
     rows = pd.DataFrame({"who": roles.agent.codes, "what": resource, "has": column.rows()})
     cells = zip(column.texts.to_pylist(), column.values, strict=True)
