@@ -61,7 +61,7 @@ class Table:
         )
         if not timeless.any():
             return table
-        table.check_single_kind(times[0])
+        table.check_date_order(times[0])
         table.leave_out(timeless, "no time in", times[0])
         return table.only(~timeless)
 
@@ -97,7 +97,7 @@ class Table:
                 f"{self.name}, {place}: {column.unclear!r} in {column.name} is ambiguous: {doubt}"
             )
 
-    def check_single_kind(self, column: Column) -> None:
+    def check_date_order(self, column: Column) -> None:
         """Raise `TraceError` if some dates of a column begin with the day and others with the month."""
         unread = column.kind is Kind.TIME and np.isnan(column.values).any()
         if unread and (texts := in_both_orders(column.texts)):

@@ -85,7 +85,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     times = table.column(when.names[0])
     table.check_unambiguous(times)
     for name in (times.name, *when.end):
-        table.check_single_kind(table.column(name))
+        table.check_date_order(table.column(name))
     table.leave_out(~usable, "no time in", times, option="--time COLUMN")
     for role, column in (("agent", roles.agent), ("resource", roles.resource)):
         if column is not None:
