@@ -1,4 +1,4 @@
-"""The old and new import paths of public names that have moved."""
+"""The old names of modules, classes and attributes that have moved or been renamed."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import warnings
 from collections.abc import Callable
 from importlib import import_module
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
+
+_Class = TypeVar("_Class", bound=type)
 
 _ERRORS = (
     "ActionError AllocationError CapabilityError CheckpointError ExperienceError OracleError OutputError "
@@ -92,3 +94,22 @@ def keep_importable(module: str) -> None:
     sys.modules[module] = old
     package, _, name = module.rpartition(".")
     setattr(sys.modules[package], name, old)
+
+
+def keep_old_names(**new_names: str) -> Callable[[_Class], _Class]:
+    """Return a class decorator that adds a deprecated, read-only alias for each ``old="new"`` argument."""
+
+    def add_aliases(cls: _Class) -> _Class:
+        for old, new in new_names.items():
+            setattr(cls, old, _deprecated_alias(cls.__name__, old, new))
+        return cls
+
+    return add_aliases
+
+
+def _deprecated_alias(class_name: str, old: str, new: str) -> property:
+    def get(instance: object) -> Any:
+        warnings.warn(f"{class_name}.{old} is deprecated. Use {new}", DeprecationWarning, stacklevel=2)
+        return getattr(instance, new)
+
+    return property(get, doc=f"A deprecated alias of `{new}`.")

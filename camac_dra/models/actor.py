@@ -8,12 +8,14 @@ from typing import Any
 import torch
 from torch import nn
 
+from camac_dra.migrations.names import keep_old_names
 from camac_dra.models.devices import device_of
 from camac_dra.models.distributions import ActionHead
 from camac_dra.models.scaling import ObservationScaler
 from camac_dra.utils.errors import CheckpointError
 
 
+@keep_old_names(acting_weights="inference_weights", load_acting_weights="load_inference_weights")
 class Actor(nn.Module):
     """Scales observations, encodes them as features, and outputs the action distribution's parameters.
 

@@ -10,6 +10,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignVectorEnvironment
+from camac_dra.migrations.names import keep_old_names
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError
@@ -17,6 +18,7 @@ from camac_dra.utils.errors import ConfigurationError
 SHARED = "shared"  # name of the policy if all agents share one
 
 
+@keep_old_names(described="to_description")
 @dataclass(frozen=True)
 class PolicyMapping:
     """A mapping of N agents to the M policies that control them."""

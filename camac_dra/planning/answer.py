@@ -9,6 +9,7 @@ from functools import cached_property
 
 import numpy as np
 
+from camac_dra.migrations.names import keep_old_names
 from camac_dra.planning.capacity import Need
 from camac_dra.planning.inputs import YEAR, Case
 from camac_dra.planning.learning import TRAINING_FRACTION
@@ -68,6 +69,18 @@ class CheapestCapacity:
     saved: float  # annual savings compared with today
 
 
+@keep_old_names(
+    more="growth_percent",
+    with_more="enough_after_growth",
+    if_patient="enough_by_deadline",
+    short="scarce_capacity",
+    if_short="value_share_if_scarce",
+    now="current_outcome",
+    then="pooled_outcome",
+    fewer="reduced_outcome",
+    hardly_enough="reduced_capacity",
+    grew="trend",
+)
 @dataclass(frozen=True)
 class ResourcePlan:
     """The planning result for one resource."""

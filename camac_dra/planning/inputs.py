@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.migrations.names import keep_old_names
 from camac_dra.planning.queues import Work
 from camac_dra.planning.quotas import Quotas, read_quotas
 from camac_dra.planning.whole_jobs import Jobs
@@ -30,6 +31,7 @@ _DIGITS = 6  # decimals of a kW
 _UNIT_MISMATCH_RATIO = 30.0  # ratio between quota and peak demand beyond which a unit mismatch is assumed
 
 
+@keep_old_names(said="to_arguments")
 @dataclass(frozen=True)
 class Source:
     """A demand table and the user's options for it."""
@@ -57,6 +59,7 @@ EXAMPLES = {
 EXAMPLE_ZONES = {"gpu_teams": "America/Los_Angeles"}  # assumed to match the bundled carbon data
 
 
+@keep_old_names(guessed="quotas_guessed")
 @dataclass(frozen=True)
 class Case:
     """The teams' demand for each resource, ready for simulation."""

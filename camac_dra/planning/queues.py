@@ -22,6 +22,7 @@ from typing import TypeVar
 import numpy as np
 
 from camac_dra.environment.allocation.deadlines import Order
+from camac_dra.migrations.names import keep_old_names
 from camac_dra.planning.queue_loop import QUEUE, Arrivals, CompiledRule, Cursor, simulate_steps
 
 TINY = 1e-12
@@ -40,6 +41,7 @@ class WorkClasses:
     of_agent: np.ndarray  # (N,)
 
 
+@keep_old_names(wanted="mean_demand")
 @dataclass(frozen=True)
 class Work:
     """The workload for one resource: each agent's demand, deadline and value, and each team's quota."""

@@ -107,6 +107,10 @@ class Table:
                 f"month in {month}. Rewrite the dates in the form 2024-12-31"
             )
 
+    # Aliases kept for backward compatibility.
+    refuse_unclear = check_unambiguous
+    refuse_mixed = check_date_order
+
     def _locate_text(self, column: Column, text: str) -> str:
         """Return the file location of the first row in which a column has the given text."""
         row = int((column.codes == column.texts.index(text).as_py()).argmax())

@@ -1,4 +1,4 @@
-"""Objects that were pickled before their modules moved still load."""
+"""Old module paths and attribute names keep working."""
 
 from __future__ import annotations
 
@@ -9,7 +9,46 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.environment import VectorEnvironment
+from camac_dra.planning import make_plan
 from camac_dra.utils import ConfigLoader
+
+
+@pytest.fixture
+def demand(tmp_path: Path) -> Path:
+    rows = [f"2026-01-01T{hour:02}:00,{team},{1 + hour % 3}" for hour in range(24) for team in "ab"]
+    path = tmp_path / "demand.csv"
+    path.write_text("\n".join(["time,team,gpus", *rows]))
+    return path
+
+
+def read_deprecated(instance: object, name: str) -> object:
+    with pytest.warns(DeprecationWarning, match=rf"\.{name} is deprecated\. Use "):
+        return getattr(instance, name)
+
+
+@pytest.mark.slow
+def test_old_attributes_of_a_plan_return_the_renamed_values(demand: Path) -> None:
+    (plan,) = make_plan(demand).answers
+    old = ("more", "with_more", "if_patient", "short", "if_short", "hardly_enough", "grew")
+    assert [read_deprecated(plan, name) for name in old] == [
+        plan.growth_percent,
+        plan.enough_after_growth,
+        plan.enough_by_deadline,
+        plan.scarce_capacity,
+        plan.value_share_if_scarce,
+        plan.reduced_capacity,
+        plan.trend,
+    ]
+    assert read_deprecated(plan, "now") is plan.current_outcome
+    assert read_deprecated(plan, "then") is plan.pooled_outcome
+    assert read_deprecated(plan, "fewer") is plan.reduced_outcome
+    assert read_deprecated(plan.work, "wanted") == pytest.approx(4.0)
+
+
+def test_old_method_names_resolve_to_the_renamed_methods() -> None:
+    groups = VectorEnvironment({"num_agents": 2}).constraints.groups
+    assert read_deprecated(groups, "least_over_groups") == groups.min_over_groups
 
 
 @pytest.mark.slow
