@@ -28,9 +28,11 @@ class EpisodeLog:
     def __init__(
         self, rngs: dict[str, Generator], episode: int, preference: np.ndarray | None, topology: Topology
     ) -> None:
-        """Record the initial random generator states, episode number, objective weights and topology.
+        """Record the state in which the episodes start.
 
-        ``preference`` holds the objective weights if they were fixed, and is None otherwise.
+        That state consists of the random generators' states, the episode number, the objective weights and
+        the topology. ``preference`` holds the objective weights if the user has fixed them, and is None if
+        the user has not.
         """
         self._rngs = {name: rng.bit_generator.state for name, rng in rngs.items()}
         self._episode = episode

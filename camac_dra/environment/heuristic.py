@@ -51,7 +51,10 @@ class Heuristic(RequestPolicy):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Describe a requirement that ``problem`` does not meet, or return None if the heuristic applies."""
+        """Check whether this heuristic can be used on ``problem``.
+
+        Return None if it can. If it cannot, return a message that names the unmet requirement.
+        """
         return None
 
     def tune(self, training: EnvironmentConfig) -> None:

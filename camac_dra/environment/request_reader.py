@@ -76,7 +76,7 @@ class RequestReader:
             actions: (n, *action_shape) the agents' actions.
             agents: (n,) the agents' indices.
             max_request: (n, R) each agent's maximum request.
-            fair_share: (n, R).
+            fair_share: (n, R) each agent's fair share of each resource.
             menu: (n, L, R) the agents' rows of `Offer.menu`, if there is one.
             pending: (n, R) pending demand; defaults to ``max_request``.
 
@@ -173,7 +173,11 @@ def _broadcast_mask(present: np.ndarray, values: np.ndarray) -> np.ndarray:
 
 
 def _look_up_menu(menu: np.ndarray, levels: np.ndarray, max_request: np.ndarray) -> np.ndarray:
-    """Look up levels (B, n) in an `Offer.menu`; return requests (B, n, R) clipped to ``max_request``."""
+    """Return the requests (B, n, R) that the discrete actions ``levels`` (B, n) select from ``menu``.
+
+    ``menu`` is an `Offer.menu`, which defines the request that each action stands for. The requests are
+    clipped to ``max_request``.
+    """
     if menu.ndim == 4:
         return np.minimum(max_request, np.take_along_axis(menu, levels[:, :, None, None], axis=2)[:, :, 0])
     resource = np.take_along_axis(menu, levels[..., None], axis=2)  # (B, n, 1)

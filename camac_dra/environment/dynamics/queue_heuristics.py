@@ -90,7 +90,10 @@ class WorthFirst(LeastSlack):
 
 
 class FixedQuotas(LeastSlack):
-    """Confines each team (a group with ``lent: true``) to its quota; idle quota is not shared."""
+    """Limits each team to its own quota, even if other teams leave their quotas unused.
+
+    A team is a capacity group that is configured with ``lent: true``.
+    """
 
     name = "fixed_quotas"
     description = "a fixed share for each team"
@@ -114,7 +117,10 @@ class FixedQuotas(LeastSlack):
 
 
 class QuotasLent(FixedQuotas):
-    """Serves each team (a group with ``lent: true``) from its quota first, then shares idle capacity."""
+    """Serves each team from its own quota first, then lends unused capacity to the teams that need more.
+
+    A team is a capacity group that is configured with ``lent: true``.
+    """
 
     name = "quotas_lent"
     description = "fixed shares, idle ones lent"
@@ -128,7 +134,11 @@ class QuotasLent(FixedQuotas):
 
 
 def _serve_in_order(pools: Pools, demand_by_rank: np.ndarray, units: np.ndarray) -> np.ndarray:
-    """Return the amounts served (B, N), given cumulative demand (B, N, L + 1) and capacity (B or 1, K)."""
+    """Serve demand in priority order until the capacity runs out; return each agent's amount (B, N).
+
+    ``demand_by_rank`` (B, N, L + 1) is each agent's demand, accumulated over the priority ranks.
+    ``units`` (B or 1, K) is the capacity of each group.
+    """
     num_envs, agents, ranks = demand_by_rank.shape
 
     def demand_up_to(rank: np.ndarray) -> np.ndarray:

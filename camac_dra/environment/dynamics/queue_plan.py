@@ -139,7 +139,10 @@ class Planner:
 
 
 def _min_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
-    """Return the minimum of limit / part over the last axis; the ratio is infinite where part is zero."""
+    """Return the minimum of ``limit / part`` over the last axis.
+
+    Where ``part`` is zero, the ratio counts as infinite.
+    """
     shape = np.broadcast_shapes(limit.shape, part.shape)
     return np.divide(limit, part, out=np.full(shape, np.inf), where=part > 0.0).min(axis=-1)
 
@@ -149,8 +152,9 @@ def independent_parts(
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Yield independent subproblems as pairs of agent indices (N,) and resource indices (R,).
 
-    Agents stay in the same subproblem if they share a capacity limit; ``binds`` (K, R) marks the groups that
-    have a limit. With ``leontief`` coupling, all resources stay in the same subproblem.
+    Agents stay in the same subproblem if they share a capacity limit. ``binds`` (K, R) is true where a
+    capacity group has a limit on a resource. With ``leontief`` coupling, all resources stay in the same
+    subproblem.
     """
     all_resources = np.arange(config.num_resources)
     for resources in [all_resources] if config.coupling == "leontief" else all_resources[:, None]:
@@ -244,7 +248,7 @@ def _check_fixed_proportions(config: EnvironmentConfig, arrivals: np.ndarray) ->
         step, env, agent, _ = (int(index) for index in mismatches[0])
         raise OracleError(
             "environment.coupling: the optimum for 'leontief' can be computed only if every agent demands "
-            f"its resources in fixed proportions, but agent {agent} demands "
-            f"{arrivals[step, env, agent].tolist()} at step {step} and {total[env, agent].tolist()} over "
-            "the whole episode"
+            f"its resources in fixed proportions. The proportions vary for agent {agent}: it demands "
+            f"{arrivals[step, env, agent].tolist()} at step {step}, but a total of "
+            f"{total[env, agent].tolist()} over the whole episode"
         )

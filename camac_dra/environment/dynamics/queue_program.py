@@ -51,7 +51,11 @@ class QueueProgram:
     def __init__(
         self, num_periods: int, num_queues: int, pair_pools: np.ndarray, pair_queues: np.ndarray
     ) -> None:
-        """Precompute the structure; ``pair_pools`` and ``pair_queues`` (P,) link pools to queues."""
+        """Precompute the parts of the programme that do not depend on `QueueData`.
+
+        ``pair_pools`` and ``pair_queues`` are both (P,): pool ``pair_pools[i]`` serves queue
+        ``pair_queues[i]``.
+        """
         self._shape = (num_periods, num_queues)
         self._pair_pools = pair_pools
         self._pair_queues = pair_queues
@@ -121,7 +125,10 @@ class QueueProgram:
         return matrix, np.zeros(len(cells))
 
     def _upper_bounds(self, data: QueueData) -> np.ndarray:
-        """Return upper bounds (2 * T * Q,) on the backlog and loss: their values if nothing is served."""
+        """Return upper bounds (2 * T * Q,) on the backlog variables and the loss variables.
+
+        The bounds are the backlog and the loss that would result if no demand were served.
+        """
         waits = np.zeros(self._shape)
         lost = np.zeros(self._shape)
         pending = np.zeros(self._shape[1])  # (Q,)

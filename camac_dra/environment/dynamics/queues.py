@@ -137,7 +137,10 @@ class Queues(Dynamics):
         return {"waiting": waiting, **after}, Outcome(draw.arrivals, served, waiting, lost, draw.leaving)
 
     def useful(self, draw: Draw, requests: np.ndarray) -> np.ndarray | None:
-        """Return the demand that the requests would serve if granted; None with ``leontief`` coupling."""
+        """Return the demand that the requests would serve if they were granted in full.
+
+        With ``leontief`` coupling, this amount is not computed, and None is returned.
+        """
         if self._leontief:
             return None
         return requests if draw.service_yield is None else requests * draw.service_yield

@@ -205,10 +205,12 @@ class ReplayDynamics(Queues):
 def _pivot(
     trace: Trace, column: str, cell_of: Callable[[Trace], np.ndarray], width: int
 ) -> tuple[pd.Index, np.ndarray]:
-    """Pivot one column of a trace; return the S sorted timestamps and a table (S, width).
+    """Rearrange the values in one column of a trace into a table with one row per timestamp.
 
-    Missing entries are NaN. ``cell_of`` maps J rows of the trace to their column indices (J,) in the table.
-    The trace is read in chunks, so memory use depends only on the size of the table.
+    Returns the S sorted timestamps and the table (S, width). Missing entries are NaN.
+
+    The trace is read in chunks, so memory use depends only on the size of the table. ``cell_of`` is called
+    with each chunk of J trace rows. It returns the table column (J,) to which each of those rows belongs.
     """
     times = _timestamps(trace)
     table = np.full((len(times), width), np.nan)
@@ -232,10 +234,11 @@ def _timestamps(trace: Trace) -> pd.Index:
 
 
 def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
-    """Return the sine and cosine of the time of day (S + 1, 2), including one step past the end.
+    """Return the sine and cosine of the time of day (S + 1, 2), including one step past the trace's end.
 
-    A day lasts ``day_length`` steps, counted from the first timestamp. If ``day_length`` is None, the result
-    is based on the local time of day for date timestamps, and is zero for numeric timestamps.
+    If ``day_length`` is given, a day lasts that many steps, counted from the first timestamp. If it is None,
+    the result depends on the type of the timestamps. For dates, their local time of day is used. For numeric
+    timestamps, the result is all zeros.
     """
     steps = np.arange(len(times) + 1.0)
     if day_length is not None:

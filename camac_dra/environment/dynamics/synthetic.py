@@ -56,7 +56,10 @@ class SyntheticDynamics(Queues):
         self._chunk_start = 0
 
     def tariff(self, time: np.ndarray) -> np.ndarray:
-        """Return the price (T,) at the given steps; it is known in advance and equal for all resources."""
+        """Return the price (T,) at each of the given steps.
+
+        Prices are known in advance and are the same for all resources.
+        """
         swing = np.sin(self._omega * time + 1.0)  # radians; the demand's phase is random
         return np.maximum(self.settings.price_base + self.settings.price_amplitude * swing, 0.0)
 
@@ -116,7 +119,7 @@ class SyntheticDynamics(Queues):
         self._chunk_start = start
 
     def _outage(self, rng: np.random.Generator, draw: Draw) -> None:
-        """Reduce a group's capacity for the duration of an outage."""
+        """Start outages at random, and reduce the capacity in ``draw`` of each group that has an outage."""
         left = self._arrays["outage"]
         starts = (rng.random(left.shape) < self.settings.outage_probability) & (left == 0)
         left[starts] = self.settings.outage_duration

@@ -19,10 +19,13 @@ _TOLERANCE = 1e-3  # allowed difference between an agent's bound and the common 
 
 
 def common_box(boxes: Sequence[spaces.Box]) -> spaces.Box | None:
-    """Return the one-dimensional float32 Box with the same bounds as all the given spaces.
+    """Return a one-dimensional float32 Box with the bounds that all the given ``boxes`` share.
 
-    Return None if the spaces differ, if their range overflows float32, or if rounding to float32 would shift
-    a bound noticeably.
+    Return None in any of these cases:
+
+    - The boxes are not all equal.
+    - The distance between their lower and upper bounds overflows float32.
+    - Rounding to float32 would shift a bound noticeably.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         if any(space != boxes[0] for space in boxes):
@@ -126,7 +129,10 @@ def fit_action(agent: Hashable, space: Any, action: Any) -> tuple[Any, bool]:
 
 
 def _is_action(space: Any, numbers: np.ndarray) -> bool:
-    """Return whether ``numbers`` (D,) is a valid action in ``space``, or would be valid after clipping."""
+    """Return whether ``numbers`` (D,) is an acceptable action for ``space``.
+
+    A continuous action outside the bounds is acceptable, because it can be clipped.
+    """
     if numbers.size != math.prod(space.shape):
         return False
     return (

@@ -277,7 +277,7 @@ class CheckedEnvironment:
     # Terminations and truncations
 
     def _read_ends(self, terminations: ByAgent, truncations: ByAgent) -> tuple[Set[Hashable], Set[Hashable]]:
-        """Return the terminated agents, and the agents that are truncated but not terminated."""
+        """Return two sets of agents: those that terminated, and those that were only truncated."""
         try:
             if not any(terminations.values()) and not any(truncations.values()):
                 return _NO_AGENTS, _NO_AGENTS
@@ -292,7 +292,7 @@ class CheckedEnvironment:
         return terminated, truncated - terminated
 
     def _flagged_agents(self, label: str, flags: ByAgent) -> set[Hashable]:
-        """Return the keys whose flag is set."""
+        """Return the keys whose value is true in ``flags``, a step's terminations or truncations dict."""
         flagged = set()
         for name, flag in flags.items():
             if flag is False or flag is None:
@@ -375,10 +375,10 @@ class CheckedEnvironment:
     # Messages
 
     def _report_unknown(self, label: str, key: Hashable, entries: ByAgent) -> None:
-        """Report a key of ``entries`` that is not an agent's name.
+        """Report that ``key``, a key of the dict ``entries``, is not the name of any agent.
 
-        If ``entries`` also lacks the key of a present agent, raise an error. If every present agent has an
-        entry, only log a warning.
+        If a present agent is also missing from ``entries``, the report is an error. If every present agent
+        has an entry, the report is only a warning.
         """
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
@@ -397,7 +397,7 @@ class CheckedEnvironment:
         return f"possible_agents {describe_value(list(self._index))}"
 
     def _warn(self, kind: str, message: str) -> None:
-        """Warn once per kind of problem, not once per agent."""
+        """Log a warning, unless a problem of the same kind was already reported for any agent."""
         if kind not in self._warned:
             self._warned.add(kind)
             warn_once(f"{SETTING}: {message}")

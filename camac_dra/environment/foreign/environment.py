@@ -125,7 +125,11 @@ class ForeignVectorEnvironment:
 
     @property
     def agent_groups(self) -> list[str]:
-        """Each agent's group name: its id without the numeric suffix (``agent`` for ``agent_0``)."""
+        """The name of each agent's group.
+
+        The group name is the agent's id without its numeric suffix. For example, ``agent_0`` belongs to the
+        group ``agent``.
+        """
         return [group_of(agent_id) for agent_id in self.agent_ids]
 
     def reset(self, seed: int | None = None) -> np.ndarray:
@@ -355,7 +359,10 @@ class ForeignVectorEnvironment:
             space = self.spaces.own_actions[self._index[name]]
             fitted[name], clipped = fit_action(name, space, action)
             if clipped:
-                warn_once(f"environment.baselines: actions outside {space} are clipped to its bounds")
+                warn_once(
+                    f"environment.baselines: a baseline chose an action outside the action space {space}. "
+                    "Such actions are clipped to the bounds of the space"
+                )
         return fitted
 
 

@@ -104,7 +104,9 @@ class CommonSpaces:
         return mask.ravel()
 
     def write(self, row: np.ndarray, index: int, value: Any) -> None:
-        """Write the observation of agent ``index`` into its float32 row (*observation.shape).
+        """Write the observation of agent ``index`` into the float32 array that stores it.
+
+        That array has the shape of the common observation space.
 
         Raises:
             ConfigurationError: the observation does not fit the agent's space, or is not finite.
@@ -134,11 +136,11 @@ class CommonSpaces:
         return self.own_batch(index, np.asarray(action)[None])[0]
 
     def own_batch(self, index: int, actions: np.ndarray) -> list[Any]:
-        """Apply `own_action` to a batch (B, ...) of one agent's actions."""
+        """Convert a batch (B, ...) of one agent's actions from the common space to the agent's own space."""
         return to_space(self.own_actions[index], self.action, actions, unit_scale=self._unit_scale)
 
     def to_own(self, actions: np.ndarray) -> list[Any]:
-        """Apply `own_action` to every agent's action (N, ...)."""
+        """Convert each agent's action (N, ...) from the common space to that agent's own space."""
         return [self.own_action(index, action) for index, action in enumerate(actions)]
 
     # Observations
@@ -212,8 +214,8 @@ class CommonSpaces:
         for name, space in zip(names, agent_spaces, strict=True):
             if not space.is_bounded():
                 raise ConfigurationError(
-                    "if the agents' action spaces differ, each must be a Box with finite bounds, got "
-                    f"{space} for {name!r}"
+                    "if the agents have different action spaces, each space must be a Box with finite "
+                    f"bounds, got {space} for {name!r}"
                 )
         longest = max(space.low.size for space in agent_spaces)
         self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)

@@ -1,4 +1,7 @@
-"""Strict parsing of Gymnasium space values, without broadcasting or wraparound that could hide errors."""
+"""Strict parsing of observations and actions that belong to Gymnasium spaces.
+
+Arrays are never broadcast and out-of-range indices never wrap around, because either could hide an error.
+"""
 
 from __future__ import annotations
 

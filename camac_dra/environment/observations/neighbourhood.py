@@ -133,16 +133,20 @@ class Mailbox:
         return np.zeros((num_envs, *self.index.shape, width)), np.zeros((num_envs, *self.index.shape), bool)
 
     def _pairs(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return a unique key for each directed edge, and each edge's row and column in `index`.
+        """Return two arrays that describe the directed edges: their unique keys and their positions.
 
-        For E undirected edges, the keys have the shape (2 * E,) and the positions have the shape (2, 2 * E).
+        A position is the edge's row and column in the neighbour table `index`. For E undirected edges, the
+        keys have the shape (2 * E,) and the positions have the shape (2, 2 * E).
         """
         agent, column = np.nonzero(self.known)
         return agent * len(self.known) + self.index[agent, column], np.stack([agent, column])
 
 
 class NeighbourDemand:
-    """Computes three sums of pending demand per agent, over its neighbours of higher, equal and lower weight.
+    """Sums the pending demand of each agent's neighbours.
+
+    Each agent gets three sums: one over the neighbours whose weight is higher than its own, one over those
+    with an equal weight, and one over those with a lower weight.
 
     If messages are neither delayed nor lost, a matrix product computes the sums, and nothing is stored per
     neighbour. In a large complete graph, the edges are not listed at all: the sums are derived from the total
@@ -184,7 +188,11 @@ class NeighbourDemand:
         self._classify()
 
     def _list_pairs(self) -> None:
-        """List the (receiver, sender) pairs, if the sums are computed edge by edge."""
+        """Store a (receiver, sender) pair for each direction of every edge.
+
+        No pairs are stored if messages go through a mailbox, or if the shortcut for large complete graphs
+        applies.
+        """
         topology = self._topology
         self._pairs = None
         many = len(topology.agents) > _LISTED_AGENTS

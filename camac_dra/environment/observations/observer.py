@@ -83,12 +83,15 @@ def with_premium(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
 
 
 class Observer(Protocol):
-    """Builds observations of one type."""
+    """The interface of observers. Each observer builds the observations for one ``observation_type``."""
 
     shape: tuple[int, ...]  # of one agent's observation
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Start new episodes with the agents' weights (B, N) and any observed objective weights (B, O)."""
+        """Start new episodes with the given agent weights (B, N).
+
+        If the agents observe the objective weights, those (B, O) are passed as well.
+        """
         ...
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
@@ -373,7 +376,8 @@ class ScenarioObserver:
         if not dynamics.num_features:
             raise ConfigurationError(
                 "environment.observation_type: 'field' needs a scenario with its own features, but "
-                f"dynamics.kind {dynamics.problem.dynamics.kind!r} has none. Use 'partial'"
+                f"dynamics.kind {dynamics.problem.dynamics.kind!r} has none. Use 'partial' as the "
+                "observation type"
             )
         choices = () if dynamics.num_choices is None else (dynamics.num_choices,)
         self.shape: tuple[int, ...] = (*choices, dynamics.num_features)
@@ -412,7 +416,7 @@ def make_observer(
     if dynamics.num_choices is not None:
         raise ConfigurationError(
             f"environment.observation_type: must be 'field' with dynamics.kind {config.dynamics.kind!r}, "
-            f"which has one observation row per action, got {config.observation_type!r}"
+            f"got {config.observation_type!r}. This scenario has one observation row per action"
         )
     own = OwnRow(
         constraints,

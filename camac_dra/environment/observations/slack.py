@@ -59,7 +59,10 @@ NUM_COLUMNS = SlackFeature.POOL_LOAD + 1
 
 
 def day_length(dynamics: Dynamics) -> int:
-    """Return the number of steps that agents treat as a day."""
+    """Return the length of a day in steps, for use in the agents' observations.
+
+    A default length is used if the scenario has no daily cycle, or if its day has too few steps.
+    """
     steps = getattr(dynamics, "steps_per_day", None)
     return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
 
@@ -176,7 +179,10 @@ class SlackObserver:
             self._table[:, :, SlackFeature.CLOCK + offset] = part
 
     def _write_pool(self, state: EnvironmentState, due: np.ndarray) -> None:
-        """Write the pool features: backlog, arrivals and load, each as a maximum over the agent's groups."""
+        """Write the features that describe the resource pool: its backlog, its arrivals and its load.
+
+        An agent that belongs to several capacity groups sees the highest value among those groups.
+        """
         groups = self._constraints.groups
         capacity = np.maximum(state.capacity, SMALLEST)
         slacks = len(self._slacks)

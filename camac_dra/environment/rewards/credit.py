@@ -158,7 +158,10 @@ def _closed_form(
 
 
 def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) -> np.ndarray:
-    """Return the rise (B, N, R) in a group's granted fraction if one member's request is removed."""
+    """Return, for each agent, how much its group's granted fraction would rise without the agent's request.
+
+    The granted fraction is the part of each request that is granted. The result is (B, N, R).
+    """
     contention_model = step.contention_model
     groups = step.contention_model.groups
     without = requests * groups.min_or_default(

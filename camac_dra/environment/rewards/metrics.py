@@ -55,7 +55,10 @@ def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return a score of service and fairness (B,), and the scores (B, N) with each agent left out in turn.
+    """Return a score that combines service and fairness, computed both with and without each agent.
+
+    The first result (B,) is the score of all agents together. The second result (B, N) holds, for each agent,
+    the score of the other agents alone.
 
     The score is the total service times Jain's index of the agents' served / demanded ratios. To get the
     total service, ``served`` (B, N, R) is divided by each resource's reference amount ``unit`` (R,), averaged

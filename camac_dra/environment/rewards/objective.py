@@ -34,7 +34,9 @@ class Objective:
         return cls(unit_value, unit_value * config.holding_cost, unit_value * config.loss_cost, scale)
 
     def deferring(self, weights: np.ndarray, price: float) -> Objective:
-        """Return a shaped objective that assumes waiting demand is served later, at ``price`` per fair share.
+        """Return a shaped objective, which assumes that waiting demand will be served later.
+
+        ``price`` is the assumed price of that later service, for an amount equal to one fair share.
 
         Under this objective, serving a unit now earns only the saving compared with serving it later. Losing
         a unit has an extra cost: the net value that serving it later would have earned. If an agent values a
@@ -98,7 +100,7 @@ class Objective:
 
     @cached_property
     def _has_costs(self) -> tuple[bool, bool]:
-        """Whether the holding cost and the loss cost are each non-zero.
+        """Two flags: whether there is a holding cost, and whether there is a loss cost.
 
         A cost that is zero is not computed, which saves time when there are many resources.
         """

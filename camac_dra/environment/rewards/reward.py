@@ -163,7 +163,10 @@ class Preferences:
         return len(OBJECTIVES) if self.shown else 0
 
     def fix(self, weights: Mapping[str, float] | Sequence[float] | None) -> None:
-        """Fix the objective weights from the next reset on; see `VectorEnvironment.set_preference`."""
+        """Use ``weights`` instead of sampled objective weights, starting at the next reset.
+
+        Passing None resumes sampling. `VectorEnvironment.set_preference` describes the accepted values.
+        """
         if not self.shown:
             raise ConfigurationError(
                 "preference: requires environment.objective_weights='sampled', so that agents observe the "
@@ -176,7 +179,10 @@ class Preferences:
         self.fixed = values / values.sum()
 
     def begin(self, rng: np.random.Generator) -> None:
-        """Choose the objective weights for new episodes; do nothing unless they are configured as sampled."""
+        """Choose the objective weights for new episodes.
+
+        This method does nothing unless ``environment.objective_weights`` is ``sampled``.
+        """
         if not self.shown:
             return
         if self.fixed is not None:
@@ -309,7 +315,10 @@ class Rewarder:
     def _fair_service_increase(
         self, outcome: Outcome, totals: Totals, defers: bool
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return this step's increase in `fair_service`: overall (B,), and with each agent left out (B, N).
+        """Return two arrays that measure how much the `fair_service` score increased in this step.
+
+        The first (B,) is the increase for all agents together. The second (B, N) holds, for each agent, the
+        increase for the other agents alone.
 
         If ``defers`` is true, waiting demand counts as already served. In that case, only the demand lost in
         this step changes `fair_service`.

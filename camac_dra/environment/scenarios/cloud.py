@@ -114,7 +114,10 @@ class DotProduct(_ScoringScheduler):
     description = "the host whose free resources are least like the pod's demand"
 
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return one minus half the dot product of demand and free resources."""
+        """Return the score ``1 - d / 2`` for each host.
+
+        Here ``d`` is the dot product of the pod's demand and the host's free resources.
+        """
         assert offer.capacity is not None
         cores = offer.capacity[..., 0] / CORES  # (B, 1) the pod's demand
         gpus = offer.capacity[..., 2] / CARDS  # (B, 1)
@@ -150,19 +153,22 @@ class Cloud(Dynamics):
 
         hosts: File = Field(
             "builtin:cloud/hosts.csv",
-            description="Read the hosts from this CSV file, with the columns cpu_milli, memory_mib, gpu and "
-            "model. An optional count column repeats a row. Each episode samples one host per agent.",
+            description="Read the hosts from this CSV file, with the columns 'cpu_milli', 'memory_mib', "
+            "'gpu' and 'model'. An optional 'count' column gives the number of hosts that a row stands for. "
+            "Each episode samples one host per agent.",
         )
         pods: File = Field(
             "builtin:cloud/pods.csv",
-            description="Read the pods from this CSV file, with the columns cpu_milli, memory_mib, num_gpu "
-            "and gpu_milli (thousandths of each card). The optional columns are gpu_spec (accepted models, "
-            "such as T4|P100), count, creation_time and deletion_time.",
+            description="Read the pods from this CSV file, with the columns 'cpu_milli', 'memory_mib', "
+            "'num_gpu' and 'gpu_milli' (the part of each GPU card that the pod needs, in thousandths). The "
+            "optional columns are 'gpu_spec' (the GPU models that the pod accepts, such as 'T4|P100'), "
+            "'count', 'creation_time' and 'deletion_time'.",
         )
         variety: NonNegative = Field(
             0.0,
-            description="Vary the mix of pods between episodes. The value is the standard deviation of each "
-            "pod type's log frequency. It has no effect if stay is 'trace'.",
+            description="Vary the mix of pods between episodes. The frequency of each pod type is "
+            "multiplied by a random factor, and this option is the standard deviation of that factor's "
+            "logarithm. The option has no effect with stay='trace'.",
         )
         demand: Positive = Field(
             1.0, description="Set the total GPU demand of an episode, as a fraction of the cluster's GPUs."
@@ -172,9 +178,9 @@ class Cloud(Dynamics):
         )
         stay: Positive | Literal["trace"] | None = Field(
             None,
-            description="Set the mean lifetime of a pod in steps (one pod arrives per step), or use 'trace' "
-            "for the recorded order and lifetimes. Either way, the demand option is ignored. If null, pods "
-            "run until the episode ends.",
+            description="Set the mean lifetime of a pod in steps (one pod arrives per step). Use 'trace' to "
+            "replay the pods in their recorded order, with their recorded lifetimes. If null, pods run until "
+            "the episode ends. The 'demand' option applies only if this option is null.",
         )
         failures: Probability = Field(
             0.0, description="Set the probability per step that a host fails, which kills its pods."
@@ -331,7 +337,10 @@ class Cloud(Dynamics):
     def _allocate(
         self, world: World, env_index: np.ndarray, host: np.ndarray, pod: np.ndarray, taken: np.ndarray
     ) -> World:
-        """Return the state after placing W pods (W, 5), which use the card shares ``taken`` (W, G)."""
+        """Return the state after placing W pods (W, 5) on their hosts.
+
+        ``taken`` (W, G) is the share of each of its host's GPU cards that each pod occupies.
+        """
         world = {**world, **{name: world[name].copy() for name in ("cpu", "memory", "cards", "usable")}}
         np.subtract.at(world["cpu"], (env_index, host), pod[:, CPU])
         np.subtract.at(world["memory"], (env_index, host), pod[:, MEMORY])
@@ -409,7 +418,8 @@ class Cloud(Dynamics):
 def _card_shares(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:
     """Return the share (W, G) of each GPU card that each pod in ``pod`` (W, 5) occupies.
 
-    Among the cards that have room, a pod uses the fullest cards, or random cards if ``lot`` is given.
+    A pod uses only cards that have room for it. By default, it takes the fullest of those cards. If ``lot``
+    is given, it holds a random number for each card, and the pod takes the cards with the lowest numbers.
     """
     part = pod[:, PART, None]
     key = np.where(cards >= part, cards / PARTS if lot is None else lot, 2.0)

@@ -75,7 +75,10 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
             trace.warn(f"pod lifetimes are ignored, because the column {missing[0]} is missing.")
         return _repeat_by_count(trace, rows), None
     if "count" in trace.columns:
-        trace.warn("count is ignored: with creation_time and deletion_time, each row is one pod.")
+        trace.warn(
+            "count is ignored, because the file has the columns 'creation_time' and 'deletion_time'. In such "
+            "a file, each row describes exactly one pod."
+        )
     created, deleted = map(trace.numbers, times)
     trace.refuse(deleted < created, "deletion_time", "must not be before creation_time")
     order = np.argsort(created, kind="stable")  # many published lists are not sorted by time
@@ -205,7 +208,8 @@ class TypicalPods:
     def tables(self, weights: np.ndarray) -> dict[str, np.ndarray]:
         """Return the lookup tables for pods that arrive with relative frequencies ``weights`` (B, J).
 
-        The entry ``need`` (B, 1) is the mean number of cores requested per GPU.
+        Besides the tables, the returned dict has the key ``need``. Its value (B, 1) is the mean number of
+        cores requested per GPU.
         """
         num_envs = len(weights)
         kinds = len(self._num_cards)
@@ -233,7 +237,10 @@ class TypicalPods:
         return {"single": single, "several": several, "need": (cores / np.maximum(gpus, 1e-9))[:, None]}
 
     def perturbed_weights(self, rng: np.random.Generator, num_envs: int, spread: float) -> np.ndarray:
-        """Return pod weights (B, J) that scale the frequency of each kind by a random factor."""
+        """Return random relative frequencies (B, J) for the pods.
+
+        Pods with identical requirements have their frequencies multiplied by the same random factor.
+        """
         factors = np.exp(spread * rng.normal(size=(num_envs, len(self._num_cards))))
         return factors[:, self._kind]
 

@@ -80,9 +80,9 @@ class LeastLoaded(_ServerRule):
     MOVE_PROBABILITY = 0.15
 
     def score(self, state: EnvironmentState) -> np.ndarray:
-        """Return the servers' loads as scores.
+        """Return the servers' loads as scores; the server with the lowest score is chosen.
 
-        If a user must stay on its current server, that server gets the winning score of -1.
+        If a user must stay on its current server, that server gets the score -1, which is below any load.
         """
         load = last_load(state)
         on_server = is_last_server(state)
@@ -134,7 +134,7 @@ class Edge(Dynamics):
         sites: Place | None = Field(
             None,
             description="Read the server positions from this CSV file, with the columns LATITUDE and "
-            "LONGITUDE. If null, they are sampled for each episode.",
+            "LONGITUDE. If null, the positions are sampled for each episode.",
         )
         users: Place | None = Field(
             None,
@@ -312,7 +312,10 @@ class Edge(Dynamics):
         self._velocity = np.where(moved == self.users, self._velocity, -self._velocity)
 
     def _scatter_by_server(self, server: np.ndarray, values: np.ndarray) -> np.ndarray:
-        """Scatter ``values`` (B, N, L) by server index (B, N, L) into a zero array (B, N, R)."""
+        """Expand ``values`` (B, N, L) from each user's candidate servers to all servers (B, N, R).
+
+        ``server`` (B, N, L) holds the candidates' server indices. The entries of all other servers are zero.
+        """
         out = np.zeros((*server.shape[:2], self.num_resources))
         np.put_along_axis(out, server, values, axis=2)
         return out
@@ -329,7 +332,10 @@ def is_last_server(state: EnvironmentState) -> np.ndarray:
 
 
 def _gather_by_server(values: np.ndarray, server: np.ndarray) -> np.ndarray:
-    """Gather per-server ``values`` (B, R) at the indices ``server`` (B, N, L)."""
+    """Select from per-server ``values`` (B, R) the entries (B, N, L) of each user's candidate servers.
+
+    ``server`` (B, N, L) holds the candidates' server indices.
+    """
     return np.take_along_axis(values, server.reshape(len(server), -1), axis=1).reshape(server.shape)
 
 

@@ -37,21 +37,28 @@ class GpuCarbonSettings(Section):
 
     year: Literal[2019, 2021] = setting(2021, "Choose the year of the carbon trace.")
     first_day: Annotated[int, Field(ge=0, lt=_DAYS)] = setting(
-        0, "Start the period this many days after 1 May."
+        0, "Start the period of carbon data this many days after 1 May."
     )
-    days: Annotated[int, Field(ge=1, le=_DAYS)] = setting(31, "Set the length of the period in days.")
+    days: Annotated[int, Field(ge=1, le=_DAYS)] = setting(
+        31, "Set the length of the period of carbon data, in days."
+    )
     demand_days: Literal["even", "odd"] = setting(
         "even", "Sample demand from the even or the odd days of the trace."
     )
     watts: Positive = setting(400.0, "Set the power draw of a busy GPU in watts. Only reports use it.")
     episode_length: Count | None = setting(
-        None, "Set the number of steps in a held-out episode. Use it only under `evaluation`."
+        None,
+        "Set the number of steps in a held-out episode. Set this option only in the `evaluation` section of "
+        "the configuration.",
     )
 
 
 @cache
 def demand_by_day() -> tuple[list[str], np.ndarray]:
-    """Return the agent names (as the ``init`` command writes them) and hourly GPU demand (D, 24, N)."""
+    """Return the agents' names and their hourly GPU demand (D, 24, N).
+
+    The names have the form "team / jobs", as in a configuration that the ``init`` command writes.
+    """
     rows = pd.read_csv(_DATA / "gpu_teams" / "demand.csv", parse_dates=["time"])
     rows["agent"] = rows["team"] + " / " + rows["jobs"]
     table = rows.pivot_table("gpus", "time", "agent").asfreq("h").fillna(0.0)

@@ -128,7 +128,9 @@ class MaxWeight(Heuristic):
 
 
 class Iot(Dynamics):
-    """N nodes that share R channels. A node stays silent, or requests a quarter or half of one channel.
+    """A network of N nodes that share R radio channels.
+
+    In each step, a node either stays silent or requests a quarter or half of one channel's airtime.
 
     Sending a packet takes one unit of airtime and one unit of battery charge. The state has two (B, N)
     arrays: ``queue``, the number of waiting packets, and ``charge``, the battery level.
@@ -142,7 +144,9 @@ class Iot(Dynamics):
             8.0, description="Set the size of a node's buffer, in multiples of its mean demand per step."
         )
         battery: Positive = Field(
-            30.0, description="Set how many steps of a node's mean demand a full battery can transmit."
+            30.0,
+            description="Set the capacity of a node's battery, as the number of steps for which a full "
+            "battery lasts when the node transmits its mean demand.",
         )
         sun: Positive = Field(
             1.5,
@@ -151,8 +155,8 @@ class Iot(Dynamics):
         )
         links: Place | None = Field(
             None,
-            description="Read the links from this CSV file, such as a K7 trace, with the columns src, dst, "
-            "channel (11 to 26) and pdr (packet delivery ratio). If null, the links are sampled.",
+            description="Read the links from this CSV file, such as a K7 trace, with the columns 'src', "
+            "'dst', 'channel' (11 to 26) and 'pdr' (packet delivery ratio). If null, the links are sampled.",
         )
 
     heuristics = (RoundRobin, BestChannel, SlottedAloha, MaxWeight)

@@ -311,9 +311,11 @@ class Manufacturing(Dynamics):
         return out.reshape(*mask.shape, -1)
 
     def _delay(self, world: World) -> np.ndarray:
-        """Return a lower bound on the objective: each order's tardiness (B, N), or the makespan (B, 1).
+        """Return a lower bound on the quantity that is being minimised.
 
-        The bound on the makespan is never below the state's ``best`` entry.
+        When minimising tardiness, the result (B, N) bounds each order's tardiness. When minimising makespan,
+        the result (B, 1) bounds the makespan. It is then at least ``world["best"]``, the lower bound that was
+        computed at the start of the episode.
         """
         clock = world["clock"]
         left = world["left"]

@@ -129,9 +129,10 @@ def pad_operations(table: np.ndarray) -> np.ndarray:
 
 
 def entries(table: np.ndarray, index: np.ndarray) -> np.ndarray:
-    """Look up one table entry for each order (B, N), at the position ``index``.
+    """Return one entry of ``table`` for each order (B, N).
 
-    The table either has one row per order (B, N, L + 1) or is shared by all orders (B, M).
+    ``index`` (B, N) gives the position of each order's entry along the table's last axis. The table either
+    has one row per order (B, N, L + 1), or has one row that all orders share (B, M).
     """
     first = np.arange(0, table.size, table.shape[-1]).reshape(len(table), -1)
     return table.ravel().take(first + index)  # several times as fast as take_along_axis

@@ -173,7 +173,10 @@ class RollingPlan(Heuristic):
 
 
 def _summing_matrix(row: np.ndarray, part: np.ndarray) -> sparse.csr_array:
-    """Return a sparse matrix in which column v has the single entry ``part[v]``, in row ``row[v]``."""
+    """Return a sparse matrix that computes weighted sums of a vector's entries.
+
+    Entry v of the vector is multiplied by ``part[v]`` and added to the sum with the index ``row[v]``.
+    """
     return sparse.csr_array((part, (row, np.arange(len(row)))))
 
 
