@@ -84,7 +84,10 @@ class Experiment:
     def __init__(
         self, config: Config, run: RunDirectory, options: SessionOptions, team: PolicyMapping | None = None
     ) -> None:
-        """Build the algorithm and the loop; when resuming, ``team`` comes from the checkpoint."""
+        """Build the algorithm and the training loop.
+
+        ``team`` maps agents to policies. When a run is resumed, it is the mapping stored in the checkpoint.
+        """
         self.config = config
         self.run = run
         training = config.training
@@ -158,7 +161,7 @@ class Experiment:
         if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
             raise ConfigurationError(
                 f"--{min(fixed)}: cannot be changed when a run is resumed, because the run stays in its "
-                "folder. Copy a checkpoint elsewhere and resume from the copy"
+                "folder. To continue in a new folder, copy a checkpoint elsewhere and resume from the copy"
             )
         with ExitStack() as undo:  # lock the folder first, so that no other process changes it meanwhile
             run = None if run_dir is None else RunDirectory.open(run_dir)
@@ -275,9 +278,9 @@ class Experiment:
 
 
 def _check_setup(config: Config, options: SessionOptions, team: PolicyMapping | None = None) -> PolicyMapping:
-    """Validate the configuration, and return the policy mapping.
+    """Validate the configuration, and return the mapping from agents to policies.
 
-    A run on a cluster does not need a GPU on this machine.
+    If the run uses a cluster, the check does not require a GPU on this machine.
     """
     return check_training_setup(config, team, gpu_elsewhere=options.address is not None)
 
@@ -298,7 +301,7 @@ def _provenance(config: Config) -> dict[str, Any]:
 def _resumed_config(
     source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], options: SessionOptions
 ) -> tuple[Config, PolicyMapping]:
-    """Return the configuration and the policy mapping for a resumed run."""
+    """Return the configuration of a resumed run, and its mapping from agents to policies."""
     if "online" in checkpoint.state:
         raise CheckpointError(
             f"{source}: contains agents that learned in a deployment, so it cannot be resumed as a training "
@@ -330,7 +333,8 @@ def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any]) -> 
         options = [word for name, option in overridden.items() for word in (option, overrides[name])]
         raise ConfigurationError(
             f"--{', --'.join(overridden)}: cannot be changed when a run is resumed: the best checkpoint "
-            "and early stopping compare the scores of all evaluations, which must use the same episodes. "
+            "and early stopping depend on comparing evaluation scores. All evaluations of a run must "
+            "therefore use the same episodes. "
             "To evaluate the run on other episodes: "
             f"python -m camac_dra.run {shell.join(map(str, [*words, *options]))}"
         )

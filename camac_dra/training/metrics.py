@@ -51,8 +51,8 @@ class MetricsTracker:
     def _check(self, name: str, others: Mapping[str, Any]) -> None:
         if not name or name in others or name.startswith("/") or name.endswith("/") or name.count("/") > 1:
             raise ConfigurationError(
-                "metric_name must be NAME or SECTION/NAME, and must stay either a series or a single value, "
-                f"got {name!r}"
+                "metric_name must be NAME or SECTION/NAME, and each name can be used for only one kind of "
+                f"metric: either a series or a single value, got {name!r}"
             )
 
     def series(self, metric_name: str) -> list[float]:
@@ -257,7 +257,10 @@ def training_score(row: Row) -> float | None:
 
 
 def _curve_stride(iterations: int) -> int:
-    """Return the number of iterations between two entries of the curves: 1, 2, 4, ..."""
+    """Return the number of iterations between consecutive entries of the training curves.
+
+    The result is a power of two.
+    """
     return 1 << (max(iterations - 1, 0) // MAX_ROWS).bit_length()
 
 

@@ -251,10 +251,12 @@ class OnlineLearner:
         }
 
     def set_state(self, state: LearnerState) -> None:
-        """Restore a saved state. The agents in the state may have been saved by different learners.
+        """Restore a saved state.
+
+        ``state`` may combine per-agent data that was saved by several different `OnlineLearner` objects.
 
         Raises:
-            KeyError, ValueError: the state belongs to different networks.
+            KeyError, ValueError: the state does not match this learner's networks.
         """
         for name, tensor in self._tensors().items():
             tensor.copy_(torch.tensor(state[name].reshape(tensor.shape)))
@@ -329,7 +331,10 @@ class LearningPolicy:
         self.learner = OnlineLearner(agent_networks(self._policy, agents), agents, settings)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return the agents' bids (B, N, P, R). After computing the bids, run a learning update if due."""
+        """Return the agents' bids (B, N, P, R).
+
+        After the bids are computed, a learning update runs if one is due.
+        """
         observations = env.observations.reshape(env.num_envs * env.num_agents, -1)
         bids = self.learner.act(observations)
         self.learner.observe(observations)

@@ -52,7 +52,7 @@ class Population(Actor):
         return nn.utils.parameters_to_vector(self.parameters())
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the action head's inputs (O, rows).
+        """Return the network's outputs (O, rows), which are the inputs to the action head.
 
         In training mode, the perturbed copies compute the result. In evaluation mode, the unperturbed policy
         computes it.
@@ -69,7 +69,10 @@ class Population(Actor):
         return vmap(self._member, out_dims=1)(members, rows).flatten(1)
 
     def _member(self, weights: dict[str, torch.Tensor], rows: torch.Tensor) -> torch.Tensor:
-        """Return one member's inputs (O, rows) to the action head, given scaled observations."""
+        """Return the outputs (O, rows) of one member's network, given scaled observations.
+
+        These outputs are the inputs to the action head.
+        """
         assert self.output is not None
         parts = [
             {name.removeprefix(part): value for name, value in weights.items() if name.startswith(part)}
@@ -103,7 +106,7 @@ class Evolution(Learner[Population]):
         self._resample_noise()
 
     def make_policy(self, generator: torch.Generator) -> Population:
-        """Return the network of one policy, and its population."""
+        """Return a `Population` that holds one policy's network and its perturbed copies."""
         return Population(make_actor(self.config, self.team, generator), self.config.training.population or 2)
 
     @classmethod
@@ -118,7 +121,10 @@ class Evolution(Learner[Population]):
         return members * max(1, (requested + members - 1) // members), config.environment.max_episode_length
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Move the weights towards the perturbed policies that had the highest returns on shared episodes."""
+        """Move the weights towards the perturbed policies that had the highest returns.
+
+        All perturbed policies are compared on the same episodes.
+        """
         self.scale_observations(fragments)
         members = 2 * len(next(iter(self.policies.values())).noise)
         steps = self.sampled(self.config)[1]

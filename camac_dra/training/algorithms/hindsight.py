@@ -47,10 +47,10 @@ class ObservationHistory:
         )
 
     def settled(self, patience: int) -> torch.Tensor:
-        """Return a mask (n, Q, T) of the steps that begin ``patience`` consecutive steps with known prices.
+        """Return a mask (n, Q, T) of the steps from which all prices up to the deadline are known.
 
-        ``patience`` is the number of steps from the arrival of work to its deadline. For work that arrives in
-        a marked step, every price up to the deadline is therefore known.
+        ``patience`` is the number of steps from the arrival of work to its deadline. A step is marked if the
+        prices are known for ``patience`` consecutive steps, starting with that step.
         """
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)

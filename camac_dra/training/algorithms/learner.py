@@ -1,4 +1,4 @@
-"""The base class of all algorithms, which turn fragments of experience into new weights in plain torch.
+"""The base class of all learning algorithms, which use plain torch to train on fragments of experience.
 
 An algorithm is a `Learner` that builds a policy's networks (`make_policy`) and learns from fragments
 (`learn`). If it minimises a loss over minibatches, it also defines `loss` and calls `update`. Algorithms are
@@ -200,7 +200,7 @@ class Learner(ABC, Generic[PolicyT]):
 
     @property
     def num_epochs(self) -> int:
-        """The number of times each row is trained on."""
+        """The number of times each sample is used for training."""
         return self.config.training.num_epochs or self.default_num_epochs
 
     def set_schedules(self, env_steps: int) -> None:
@@ -278,9 +278,9 @@ class Learner(ABC, Generic[PolicyT]):
             self._observation_moments[name] = moments
 
     def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
-        """Return the scale of a policy's rewards.
+        """Return the scale of a policy's rewards, which is normally 1.
 
-        The scale is the largest absolute reward if that reward is tiny but nonzero, and 1 otherwise.
+        If the largest absolute reward is nonzero but below ``TINY_REWARD``, that value is returned instead.
         """
         agents = self.team.members(name)
         largest = max(
@@ -362,7 +362,7 @@ def _return_scaler(policy: Actor) -> ReturnScaler | None:
 
 
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
-    """Return a policy's observation moments from a saved learner state."""
+    """Return the statistics that normalise a policy's observations, from a saved learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
         return RobustMoments.from_running_moments(
             RunningMoments(**tensors_to_arrays(state["observation_moments"]))
@@ -380,7 +380,10 @@ def name_policy_in_errors(name: str) -> Iterator[None]:
 
 
 def total_env_steps(config: Config) -> int:
-    """Return the run's total number of environment steps, which is the length of hyperparameter schedules."""
+    """Return the run's total number of environment steps.
+
+    Hyperparameter schedules run over this number of steps.
+    """
     return config.training.num_episodes * config.environment.max_episode_length
 
 

@@ -51,9 +51,10 @@ _DELTA = 1e-3  # finite-difference step, in queue units
 
 
 class Bidder(Actor):
-    """The network that chooses the bids. Its weights are a moving average of the weights of ``learned``.
+    """An actor with two copies of the bidding network: one that acts, and one that is trained.
 
-    ``learned`` is the copy of the network that is trained.
+    The trained copy is ``learned``. The weights of the acting copy are a moving average of the trained
+    weights.
     """
 
     def __init__(self, actor: Actor) -> None:
@@ -114,11 +115,14 @@ class Market(Learner[Bidder]):
 
     @staticmethod
     def watch(env: Any) -> Any:
-        """Return the environment's state. It is never mutated, so no copy is needed."""
+        """Return the environment's state, to be stored in the fragment.
+
+        State objects are never mutated, so the state is not copied.
+        """
         return env.state
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Compute targets for the fragments, and train on them together with those of recent iterations."""
+        """Compute targets for the new fragments, then train on both the new data and recent stored data."""
         rows = 0
         for fragment in fragments:
             if not fragment.done[-1].all():
@@ -191,9 +195,9 @@ class Market(Learner[Bidder]):
 
     @torch.no_grad()
     def _inputs_and_gains(self, name: str, fragment: Fragment) -> tuple[torch.Tensor, np.ndarray]:
-        """Return a policy's network inputs, and its agents' gains from having a queued unit served.
+        """Return a policy's network inputs, and each agent's gain when one queued unit is served.
 
-        The inputs are (T * B * n, R, S), and the gains are (T, B, n, R, L + 1).
+        The inputs have the shape (T * B * n, R, S), and the gains have the shape (T, B, n, R, L + 1).
         """
         network: BiddingNetwork = self.policies[name].torso
         x = as_tensor(fragment.observations[:-1, :, self.team.members(name)])  # (T, B, n, F)

@@ -22,7 +22,11 @@ OPTIMIZERS: dict[str, Any] = {
 
 
 class Optimizer:
-    """Wraps a torch optimiser. Each step backpropagates, checks for non-finite values, clips and updates."""
+    """Wraps a torch optimiser, adding gradient clipping and divergence checks.
+
+    Each step backpropagates the loss, checks that the loss and gradients are finite, clips the gradients, and
+    updates the parameters.
+    """
 
     def __init__(
         self,

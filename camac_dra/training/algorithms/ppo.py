@@ -87,7 +87,9 @@ class ActorCritic(Actor):
         return self.head.distribution(inputs), values
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
-        """Return the values, (rows,) or (rows, D), of scaled observations or of hidden states.
+        """Return the critic's value estimates, with the shape (rows,) or (rows, D).
+
+        ``x`` holds either scaled observations or hidden states.
 
         For a centralised critic, ``joint`` (rows, N * F) holds every agent's own scaled features.
         """
@@ -98,9 +100,9 @@ class ActorCritic(Actor):
 
 
 def self_features(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
-    """Extract the features that describe the agent itself (..., F) from its scaled observation.
+    """Return the part (..., F) of an agent's scaled observation that describes the agent itself.
 
-    The observations are (..., *input_shape).
+    The observations ``x`` have the shape (..., *input_shape).
     """
     return x[..., 0, :-1] if len(input_shape) == 2 else x
 

@@ -120,7 +120,7 @@ class ReplayLearner(Learner[NetworksT]):
 
     @property
     def num_epochs(self) -> int:
-        """The average number of times each row is trained on."""
+        """The average number of times each transition is used for training."""
         training = self.config.training
         rows = total_env_steps(self.config) * len(self.team.agent_ids) / len(self.buffers)
         needed = math.ceil(MIN_UPDATES * training.batch_size / rows)
@@ -138,7 +138,8 @@ class ReplayLearner(Learner[NetworksT]):
     def _updates_due(self, rows: int) -> int:
         """Return the number of updates to run after adding ``rows`` transitions to the buffers.
 
-        A fractional update is carried over to the next call.
+        The number is rounded to a whole number of updates, and the remainder is carried over to the next
+        call.
         """
         if not any(map(len, self.buffers.values())):
             return 0
@@ -155,7 +156,7 @@ class ReplayLearner(Learner[NetworksT]):
         return {k: torch.from_numpy(v).to(self.device) for k, v in columns.items() if v is not None}
 
     def _replay(self, updates: int) -> Iterator[dict[str, Batch]]:
-        """Yield minibatches lazily, so that each is sampled after the previous update."""
+        """Yield minibatches lazily, so that each one is sampled only after the previous gradient update."""
         filled = [name for name, buffer in self.buffers.items() if len(buffer)]
         for _ in range(updates):
             yield {name: self._draw(name) for name in filled}

@@ -37,7 +37,10 @@ class TwinCritics(nn.Module):
         )
 
     def forward(self, x: torch.Tensor, actions: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Map scaled observations (rows, F) and actions (rows, D) to two values (rows,)."""
+        """Return the two critics' Q-values, each with the shape (rows,).
+
+        The inputs are scaled observations (rows, F) and actions (rows, D).
+        """
         both = torch.cat([x, actions], dim=1)
         return self.first(both)[:, 0], self.second(both)[:, 0]
 

@@ -82,7 +82,7 @@ class SlackMarket(Learner[Actor]):
         return torch.cat(parts)
 
     def _minibatches(self, sequences: dict[str, torch.Tensor]) -> Iterator[dict[str, Batch]]:
-        """Yield the minibatches of all epochs, by policy."""
+        """Yield the minibatches of all epochs. Each item maps policy names to minibatches."""
         size = (self.config.training.batch_size,)
         for _ in range(self.num_epochs):
             batches = {name: self._compute_targets(name, observed) for name, observed in sequences.items()}
@@ -107,7 +107,10 @@ class SlackMarket(Learner[Actor]):
 
 
 def shift_clock(columns: torch.Tensor, angles: torch.Tensor) -> torch.Tensor:
-    """Return columns (rows, C) with the time of day advanced by ``angles`` (rows,). One day is 2 pi."""
+    """Return the observation columns (rows, C) with the time of day advanced by ``angles`` (rows,).
+
+    The angles are in radians, and a full day corresponds to 2 pi.
+    """
     shifted = columns.clone()
     for harmonic, first in enumerate((SlackFeature.CLOCK, SlackFeature.CLOCK + 2), 1):
         sine = columns[:, first]

@@ -135,8 +135,8 @@ def held_out_data(core: VectorEnvironment) -> Iterator[None]:
         yield
     elif change := find_core_change(core):
         warn_once(
-            "evaluate() uses the training data, because an environment built for the held-out data would "
-            f"not have your custom {change}"
+            "evaluate() uses the training data instead of the held-out data. Switching to the held-out data "
+            f"requires a new environment, which would not have your custom {change}"
         )
         yield
     else:

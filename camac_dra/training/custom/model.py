@@ -135,7 +135,7 @@ def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> N
         if value not in (model_config[name], defaults.default_at(name)):
             warn_once(
                 f"model.{name}: {shown(value)} has no effect on a {type(model).__name__} that was created "
-                f"with {shown(model_config[name])}. Pass {name} to its constructor too"
+                f"with {shown(model_config[name])}. Pass {name} to the model's constructor as well"
             )
 
 
@@ -197,8 +197,8 @@ def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learne
     assert isinstance(model, PolicyNetwork)
     ActorCritic(model.actor, model.value, model.return_scaler).load_state_dict(checkpoint.weights[SHARED])
     warn_once(
-        f"The checkpoint was trained without {type(model).__name__}.forward, which will be used from now "
-        "on. The weights were loaded, but the optimiser state was reset"
+        f"The checkpoint was trained without {type(model).__name__}.forward. Training will call that method "
+        "from now on. The weights were loaded, but the optimiser state was reset"
     )
     state = learner.get_state()
     return replace(checkpoint, weights=state["weights"], optimizers=state["optimizers"])

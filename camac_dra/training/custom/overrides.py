@@ -54,12 +54,15 @@ def _function(instance: Any, name: str) -> Any:
 
 
 def check_environment(env: Any) -> None:
-    """Raise `ConfigurationError` unless ``env`` is an `Environment`, or a wrapper that forwards to one."""
+    """Raise `ConfigurationError` unless ``env`` has the attributes of an `Environment`.
+
+    A wrapper is accepted if it forwards attribute access to an `Environment`.
+    """
     if missing := [name for name in _REQUIRED_ATTRIBUTES if not hasattr(env, name)]:
         raise ConfigurationError(
-            "env must be an Environment, or a wrapper that forwards attributes to one with __getattr__, but "
-            f"{type(env).__name__} has no attribute {missing[0]!r}. To train on a PettingZoo environment, "
-            "start a run with environment.factory"
+            f"env must be an Environment or a wrapper around one, but {type(env).__name__} has no attribute "
+            f"{missing[0]!r}. A wrapper must use __getattr__ to expose the Environment's attributes. To "
+            "train on a PettingZoo environment, start a run with environment.factory"
         )
 
 
@@ -138,7 +141,7 @@ def warn_of_unused_changes(env: Environment) -> None:
 
 
 def changes_outputs(model: BaseModel) -> bool:
-    """Return whether a `DQNAgent` or `PolicyNetwork` modifies the outputs of its built-in layers."""
+    """Return whether user code alters the built-in layers' outputs in a `DQNAgent` or `PolicyNetwork`."""
     base = _built_in_base(model)
     if base is None:
         return False

@@ -1,4 +1,7 @@
-"""Baselines on the held-out episodes: the heuristics and the optimum, which need no trained policy."""
+"""Computes the baselines (the heuristics and the optimum) on the held-out episodes.
+
+The baselines can be computed without a trained policy.
+"""
 
 from __future__ import annotations
 

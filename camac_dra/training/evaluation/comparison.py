@@ -43,12 +43,13 @@ _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality g
 _DECISION_LABELS = {"together": "agreed", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
 _INTERVAL_NOTE = (
-    "The share is computed over all episodes; the interval is for the interquartile mean of the "
-    "per-episode shares."
+    "The share of the optimum is computed over all episodes together. The confidence interval is for the "
+    "interquartile mean of the per-episode shares."
 )
 COLUMN_NOTES = (
-    "Served, lost (or late), and left waiting at the end: shares of the demand. Waits: mean wait of a unit, "
-    "in steps. Fair: Jain's index, which is 1 if all agents got the same share."
+    "The demand is split into the shares that were served, lost (or late), and left waiting at the end. "
+    "Waits: mean number of steps that a unit of work waited. Fair: Jain's index, which is 1 if all agents "
+    "got the same share."
 )
 
 
@@ -355,7 +356,7 @@ def _format_shares(measures: Mapping[str, float]) -> list[str]:
 
 
 def notes(comparison: Comparison) -> str:
-    """Return the table's footnotes: column definitions, the optimum, and the `remarks`."""
+    """Return the table's footnotes: the column definitions, a note on the optimum, and the `remarks`."""
     lines = [_describe_optimum(comparison.reference)]
     definitions = [_OPTIMUM_NOTE] if comparison.reference.optimum is not None else []
     if any(row.interval is not None for row in comparison.rows.values()):
@@ -463,7 +464,7 @@ def advice(row: Row, baseline: Row, run: str) -> list[str]:
             )
         elif waited >= _MIN_WAIT:
             explanation = (
-                f"Work waited {waited:.1f} steps on average, but the order of service did not matter: if "
+                f"Work waited {waited:.1f} steps on average, but the order of service did not matter. If "
                 "all agents have equal weight and can wait indefinitely, any rule that leaves no capacity "
                 "idle is optimal. If some agents matter more or cannot wait, set environment.weights and "
                 "environment.backlog_limit."

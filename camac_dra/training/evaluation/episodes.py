@@ -47,7 +47,10 @@ StepCallback = Callable[[EnvironmentState, StepResult, EnvironmentState], None]
 
 @dataclass(frozen=True, kw_only=True)
 class Method:
-    """A policy's name, decision mode and communication cost."""
+    """A description of a policy: its name, its communication cost, and how it makes decisions.
+
+    Decisions are made by independent agents, through an agreement protocol, or by a central planner.
+    """
 
     name: str
     decides: Decides  # independently, through an agreement protocol, or by a central planner
@@ -246,7 +249,10 @@ def _select_agreement(
 
 
 def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[str, Any]:
-    """Return a policy's decision mode, and the number of rounds, messages and bytes per decision."""
+    """Return how a policy makes decisions, and how much communication each decision needs.
+
+    Communication is measured in rounds, messages and bytes.
+    """
     agreement = env.agreement
     listener = MessagingPolicy.of(policy)
     # Learned communication takes one extra round before the agreement.

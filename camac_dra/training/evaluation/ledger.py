@@ -86,7 +86,9 @@ class Bookkeeper:
 
 
 def optimum_ledger(episodes: Episodes) -> Ledger:
-    """Return the ledger of the optimal clairvoyant plan, with the backlog valued at the mean price.
+    """Return the ledger of the optimal plan, which is computed with perfect foresight.
+
+    Work in the backlog is charged at the episode's mean price.
 
     Raises:
         OutOfTimeError: the active time limit is exceeded.

@@ -55,7 +55,10 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
 
 
 def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
-    """Return a policy's overview scalars, or an empty dict if the active time limit expires first."""
+    """Evaluate a policy, and return its metrics for the TensorBoard overview charts.
+
+    Return an empty dict if the time limit expires before the evaluation finishes.
+    """
     with suppress(OutOfTimeError):
         return overview_scalars(held_out_measures(config, policy))
     return {}

@@ -161,7 +161,7 @@ def _savings_finding(
     title: str,
     scores: Sequence[tuple[int, float]],
 ) -> Finding:
-    """Return the report's content for a comparison on a price trace."""
+    """Return the report's content for a problem that has a price trace."""
     unknown = comparison.reference.unknown_because
     notes = [*([f"The optimum is not known: {unknown}"] if unknown else []), *remarks(comparison)]
     return Finding(
@@ -343,7 +343,10 @@ def _scarcest_resources(trace: EpisodeTrace) -> list[int]:
 def _resource_section(
     before: EpisodeTrace, after: EpisodeTrace, problem: EnvironmentConfig, resource: int
 ) -> PageSection:
-    """Return a section that compares one resource's grants and backlog under two policies, in one episode."""
+    """Return a report section that compares two policies on one resource, in one episode.
+
+    The section shows how much of the resource was granted, and how much work was waiting for it.
+    """
     name = problem.resource_ids[resource]
     traces = {"○": before, "●": after}
     grants = {f"gets {sign}": trace.granted[..., resource] for sign, trace in traces.items()}  # (T, N) each

@@ -38,7 +38,10 @@ _LABELS = {
 
 @dataclass(frozen=True)
 class Saving:
-    """One policy's saving per episode. Ratios with a non-positive denominator are NaN."""
+    """The amount that one policy saves per episode, compared with running all work immediately.
+
+    A field that is a ratio is NaN if its denominator is not positive.
+    """
 
     name: str
     label: str  # in plain words
@@ -69,7 +72,7 @@ class Saving:
 
 @dataclass(frozen=True)
 class Savings:
-    """The savings of every policy in a comparison on a price trace."""
+    """The savings of all compared policies, for a problem that has a price trace."""
 
     rows: dict[str, Saving]  # in order: baseline, frozen agents, rules, learning agents, optimum
     subject: Saving  # the agents that keep learning, or else the evaluated policy
@@ -81,7 +84,10 @@ class Savings:
     def of(
         cls, results: Sequence[EvaluationResult], at_once: EvaluationResult, reference: Reference
     ) -> Savings:
-        """Compute each policy's savings from ``results``. The first result is the evaluated policy's."""
+        """Compute each policy's savings from ``results``.
+
+        The first entry of ``results`` must belong to the policy under evaluation.
+        """
         baseline = at_once.ledger
         optimum = reference.ledger
         assert baseline is not None  # on a price trace
@@ -125,7 +131,7 @@ class Savings:
 
     @property
     def best_baseline(self) -> Saving | None:
-        """The rule or planner with the highest gain, excluding the evaluated policy.
+        """The rule or planner that saves the most, other than the policy under evaluation.
 
         If several are tied, the one that comes first in ``rows`` is returned.
         """

@@ -1,4 +1,7 @@
-"""Report sections for a comparison on a price trace, built from its ledgers."""
+"""HTML report sections on cost savings, for problems that have a price trace.
+
+The sections are built from each policy's `Ledger`, which records its cost in every step.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ _SAME_PRICE = 0.005  # mean prices within this relative difference count as equa
 def headline(savings: Savings) -> list[str]:
     """Return the headline sentences that compare the evaluated policy with the best baseline.
 
-    The sentence about the better of the two comes first.
+    If the baseline does better than the policy, the sentence about the baseline comes first.
     """
     row = savings.subject
     best_rule = savings.best_baseline
@@ -108,7 +111,10 @@ def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
 
 
 def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> PageSection:
-    """Return a section that plots the costliest resource's usage in the middle of the first episode."""
+    """Return a report section that plots the price and usage of the costliest resource.
+
+    The plot covers a stretch of time from the middle of the first episode.
+    """
     row = savings.subject
     baseline = savings.at_once
     resource = int((baseline.ledger.price * baseline.ledger.use).sum(axis=0).argmax())

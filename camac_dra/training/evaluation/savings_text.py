@@ -1,4 +1,7 @@
-"""Text output for savings: an 80-column terminal table and a conclusion, which the HTML report reuses."""
+"""Formats savings as text: an 80-column terminal table and a written conclusion.
+
+The HTML report reuses this text.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ from camac_dra.utils.reporting.progress import make_result_table
 
 _TIE_TOLERANCE = 0.005  # share of the optimum's saving within which two policies tie
 _BOOKING_NOTE = (
-    "Of optimum: share of the optimum's saving over running everything at once, including late penalties. "
+    "Of optimum: a policy's saving as a share of the optimum's saving. Both savings are relative to running "
+    "everything at once, and include late penalties. "
     "Work that is late, or still waiting at the end, is charged at the mean price."
 )
 _DEPLOY = "python -m camac_dra.run deploy"
@@ -40,7 +44,10 @@ def footnotes(savings: Savings) -> list[str]:
     ledger = savings.at_once.ledger
     notes = [_BOOKING_NOTE]
     if not ledger.unit.name:
-        notes.append("Cost: the sum of price times unit-hours (unit-steps if the data have no dates).")
+        notes.append(
+            "Cost: the sum of price times usage. Usage is measured in unit-hours, or in unit-steps if the "
+            "data have no dates."
+        )
     if ledger.price.shape[-1] > 1:
         notes.append(
             "The agents and the optimum minimise a different cost, which weights each resource by capacity."

@@ -207,7 +207,10 @@ class _Mirror:
         return info.st_size, info.st_mtime_ns
 
     def push(self, *, last: bool = False) -> None:
-        """Upload changed files, newest checkpoint first, then delete pruned checkpoints from the store."""
+        """Upload the changed files, starting with the newest checkpoint.
+
+        Afterwards, checkpoints that were pruned locally are deleted from the store.
+        """
         # A file that vanishes while the folder is listed ends this round, and the next one starts afresh.
         with self._push_lock, suppress(FileNotFoundError):
             if self._finished:
@@ -347,7 +350,11 @@ def _run_periodically(seconds: float, work: Callable[[], None], label: str) -> I
 
 
 def _with_timeout(seconds: float, work: Callable[[], Result]) -> Result:
-    """Run uninterruptible work in a thread; return its result, or raise `TimeoutError` after ``seconds``."""
+    """Call ``work`` in a background thread, and return its result.
+
+    Raise `TimeoutError` if the call takes longer than ``seconds``. The call cannot be interrupted, so it
+    keeps running in that case.
+    """
     return _result(_in_thread(work), seconds)
 
 

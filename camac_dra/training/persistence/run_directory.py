@@ -200,7 +200,10 @@ def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
 
 
 def has_only_startup_files(names: Iterable[str]) -> bool:
-    """Return whether ``names`` (relative paths) lists only files written before a run's first checkpoint."""
+    """Return whether ``names`` contains only files that a run writes before its first checkpoint.
+
+    ``names`` holds paths relative to the run's folder.
+    """
     return all(name in (CONFIG, PROVENANCE, METRICS) or name.startswith("events.out.") for name in names)
 
 
@@ -208,8 +211,8 @@ def check_name(name: str) -> str:
     """Return the run name unchanged; raise `ConfigurationError` if it is not a valid folder name."""
     if not re.fullmatch(r"[\w][\w.+=@ -]*", name):
         raise ConfigurationError(
-            f"training.name: must be the name of a folder (letters and digits, and . + = @ - after the "
-            f"first character), got {name!r}"
+            f"training.name: must be the name of a folder, got {name!r}. Start with a letter, a digit or an "
+            "underscore. The rest of the name may also contain spaces and the characters . + = @ -"
         )
     return name
 

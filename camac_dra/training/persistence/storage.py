@@ -50,7 +50,7 @@ SESSION_SETTINGS = (
 
 @dataclass(frozen=True)
 class StoredRun:
-    """A run with its resolved storage location."""
+    """A run's configuration and its storage location, as determined from the ``--storage`` option."""
 
     config: Config  # ``training.output_dir`` and ``training.name`` give the local working directory
     changes: dict[str, Any]  # settings that differ from the existing run, by dotted path

@@ -32,7 +32,9 @@ logger = logging.getLogger(__name__)
 
 
 class SamplingProcesses:
-    """Env runners as Ray actors, spread across the nodes, each with at most one fragment in flight.
+    """Runs env runners as Ray actors, spread across the cluster's nodes.
+
+    Each actor has at most one fragment in flight.
 
     Each sampling request includes the policy weights to use. A fragment is discarded if it was sampled with
     weights that are more than ``max_lag`` updates old.
@@ -77,12 +79,16 @@ class SamplingProcesses:
             self._pings[self.actors[index].__ray_ready__.remote()] = index
 
     def _wait_for_start(self, free: int) -> None:
-        """Wait until one process per ``free`` core has started. If no core is free, wait for one process."""
+        """Wait until as many processes have started as there are free cores.
+
+        ``free`` is the number of free cores. If it is 0, wait until one process has started.
+        """
         count = len(self.actors)
         if free < count:
             logger.warning(
-                "%d cores are needed for sampling, but only %d are free. Starting with %d of the processes; "
-                "the others will join as cores become free. Use --min_workers %d to wait for all of them",
+                "%d cores are needed for sampling, but only %d are free. Starting with %d of the sampling "
+                "processes. The others will join as cores become free. Use --min_workers %d to wait for all "
+                "of them",
                 *(count, free, max(free, 1), count),
             )
         ray.wait(list(self._pings), num_returns=min(max(free, 1), count), timeout=START_TIMEOUT)

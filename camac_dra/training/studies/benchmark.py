@@ -322,7 +322,11 @@ def _train(config: Config) -> dict[str, Any]:
 
 
 def earned(measures: Mapping[str, float]) -> float:
-    """Return the main metric, which is efficiency or, in a third-party environment, the return per agent."""
+    """Return the metric by which benchmark runs are compared.
+
+    On the allocation problem, the metric is ``efficiency``. In a third-party environment, the metric is
+    ``return_per_agent``.
+    """
     return measures["efficiency"] if "efficiency" in measures else measures["return_per_agent"]
 
 

@@ -63,9 +63,9 @@ POINTS = 25  # per learning curve
 MIN_THRESHOLD = -1.0  # lowest score that a performance profile shows
 MIN_RUNS = 3  # per algorithm; with fewer, differences may be due to chance
 NOTES = (
-    "Scores on held-out episodes, from 0 % (random actions) to 100 % (the optimum): interquartile means "
-    "over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). If no optimum is known, "
-    "100 % is the best rule, or the best run if no rule beats random actions.\n"
+    "Scores on held-out episodes, from 0 % (random actions) to 100 % (the optimum). Scores are interquartile "
+    "means over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). If no optimum is known, "
+    "100 % is the best rule. If, in addition, no rule beats random actions, 100 % is the best run.\n"
     "The label 'all' covers the scenarios that every algorithm ran on."
 )
 

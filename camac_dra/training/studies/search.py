@@ -283,7 +283,10 @@ def domains(space: Space) -> dict[str, Any]:
 
 
 def num_grid_points(space: Space) -> int:
-    """Return the number of trials per sample: the product of the grid sizes."""
+    """Return the number of combinations of the ``grid`` settings' values.
+
+    Ray Tune runs this many trials for each sample.
+    """
     return math.prod(len(domain["grid"]) for domain in space.values() if "grid" in domain)
 
 
