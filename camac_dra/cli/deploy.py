@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 OPTIONS = {
     "--protocol": option(
         "P",
-        "Choose how agents agree on their requests: none, centralized, distributed_consensus or gossip.",
+        "Choose how agents agree on their requests: 'none', 'centralized', 'distributed_consensus' or "
+        "'gossip'.",
         dest="coordination.protocol",
     ),
     "--agents_per_actor": option(
@@ -55,10 +56,10 @@ OPTIONS = {
     ),
     "--chaos": option(
         "FAULTS",
-        "Inject faults to test resilience, as in kill_agents=0.1,drop=0.05,seed=3. Set kill_agents to the "
-        "fraction of agent processes killed per minute. Set kill_bus to the number of message bus crashes "
-        "per minute. Set partitions to the number of network partitions per minute. Set drop to the fraction "
-        "of messages lost, and delay to the mean message delay in seconds.",
+        "Inject faults to test resilience, as in 'kill_agents=0.1,drop=0.05,seed=3'. Set 'kill_agents' to "
+        "the fraction of agent processes killed per minute. Set 'kill_bus' to the number of message bus "
+        "crashes per minute. Set 'partitions' to the number of network partitions per minute. Set 'drop' to "
+        "the fraction of messages lost, and 'delay' to the mean message delay in seconds.",
         default="",
     ),
     "--plant": option(
@@ -67,7 +68,8 @@ OPTIONS = {
         "of a function that returns a custom plant. By default, the plant is simulated.",
     ),
     "--evict": flag(
-        "Evict any new pod that Kubernetes admitted by mistake and that exceeds its team's quota."
+        "Evict new pods that exceed their team's quota. Kubernetes can admit such pods while it is "
+        "recounting the quota's usage."
     ),
     "--price": path_option(
         "FILE",
@@ -120,7 +122,7 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
-    """Build the configuration and the deployment request from the parsed command-line options."""
+    """Return the configuration and, separately, the deployment request, both built from the options."""
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, log_folder, persistent_log_folder
     from camac_dra.deployment.runtime.deployment import Options

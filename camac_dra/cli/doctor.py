@@ -150,7 +150,10 @@ def check_gpu(needed: float) -> Check:
 
 
 def check_shared_memory() -> Check:
-    """Check that enough shared memory is free. Without enough, Ray stores objects on disk, which is slow."""
+    """Check that enough shared memory is free.
+
+    If too little is free, Ray stores objects on disk, which is slow.
+    """
     if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
     remedy = (
@@ -228,7 +231,7 @@ def check_ray() -> Check:
             command, capture_output=True, text=True, timeout=RAY_START_TIMEOUT, check=False, env=environment
         )
     except subprocess.TimeoutExpired:
-        remedy = f"{logs}; a firewall on loopback is the usual cause"
+        remedy = f"{logs}. The usual cause is a firewall that blocks connections to localhost"
         return Check("ray", Severity.FAILURE, f"did not start within {RAY_START_TIMEOUT:g} s", remedy)
     if result.returncode == 0 and "answer 42" in result.stdout:
         return Check("ray", Severity.OK, "starts and runs a task")

@@ -14,9 +14,9 @@ OPTIONS = {
     **WORKLOAD,
     "--price": path_option(
         "FILE",
-        "Read prices from this table of times and prices, such as a tariff, a spot price or carbon "
-        "intensity. If the table covers one day or one week, its prices repeat every day or week. The "
-        "--price option requires --patience.",
+        "Read prices from this table of times and prices. The prices can be a tariff, spot prices or carbon "
+        "intensities, for example. If the table covers one day or one week, its prices repeat every day or "
+        "week. The --price option requires --patience.",
     ),
     "--price_column": option(
         "COLUMN",

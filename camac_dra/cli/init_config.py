@@ -98,7 +98,8 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     lines.append(module_command("camac_dra.run", "--config", new_files.path))
     if source.patience is not None:
         lines.append(
-            "Then deploy the agents and let them keep learning (training prints the folder runs/NAME):"
+            "Then deploy the agents and let them keep learning (replace runs/NAME with the folder that "
+            "training prints):"
         )
         lines.append(module_command("camac_dra.run", "deploy", "--checkpoint", "runs/NAME", "--learn"))
     return lines
@@ -120,7 +121,10 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
 def _derive(
     demand: Demand, source: Source, known: WorkloadOptions, options: Mapping[str, Any], zone: str | None
 ) -> Derived:
-    """Derive settings from the command-line options, and align any prices with the demand's time steps."""
+    """Derive the training schedule and the time zone from the demand table and the command-line options.
+
+    If ``--price`` is given, also align the prices with the time steps of the demand table.
+    """
     if source.patience is None:
         return Derived(timezone=zone)
     patience = int(known.patience.max())

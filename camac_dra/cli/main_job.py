@@ -1,4 +1,4 @@
-"""The main job, which runs when the program gets no arguments."""
+"""The main job: an end-to-end example that runs when the program is started without arguments."""
 
 from __future__ import annotations
 

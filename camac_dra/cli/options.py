@@ -10,8 +10,8 @@ from camac_dra.utils.schema.model import ACTION_MODES
 CONFIG = {
     "--config": path_option(
         "FILE",
-        "Load this YAML or JSON configuration. If it is omitted, the default problem is used, except that "
-        "evaluate and deploy use the configuration of their checkpoint.",
+        "Load this YAML or JSON configuration. By default, a command that loads a checkpoint uses the "
+        "checkpoint's configuration. Other commands default to the built-in problem.",
     ),
     "--scenario": path_option(
         "NAME",
@@ -19,7 +19,7 @@ CONFIG = {
         dest="config",
     ),
     "--size": option(
-        "NAME", "Use one of the variants listed under 'sizes' in the configuration, such as full."
+        "NAME", "Use one of the variants listed under 'sizes' in the configuration, such as 'full'."
     ),
 }
 
@@ -32,13 +32,13 @@ POLICY = {
     ),
     "--policy": option(
         "NAME",
-        "Use this heuristic, such as greedy, instead of trained agents. The problem comes from --config "
+        "Use this heuristic, such as 'greedy', instead of trained agents. The problem comes from --config "
         "or --checkpoint.",
     ),
     "--action_mode": option(
         "MODE",
-        "Choose whether trained agents take their most likely action (most_likely) or sample one "
-        "(sampled). The default is the mode that scored better in validation.",
+        "Choose whether trained agents take their most likely action ('most_likely') or sample one "
+        "('sampled'). The default is the mode that scored better in validation.",
         choices=ACTION_MODES,
     ),
 }
@@ -69,7 +69,8 @@ PROCESSES = {
 CLUSTER = {
     "--address": option(
         "ADDRESS",
-        "Connect to the Ray cluster at HOST:PORT. On one of the cluster's own machines, you can pass auto.",
+        "Connect to the Ray cluster at HOST:PORT. On one of the cluster's own machines, you can pass "
+        "'auto' instead.",
     ),
     "--quiet": flag("Print only results, without progress messages."),
 }
@@ -98,7 +99,7 @@ DEMAND_TABLE = {
     "file": path_option(
         "DEMAND.csv",
         "Read demand from this table, which records how much of each resource each team requested over "
-        "time. Pass gpu_teams to use the built-in example.",
+        "time. Pass 'gpu_teams' to use the built-in example.",
     ),
     "--time": option(
         "COLUMN",
@@ -133,8 +134,8 @@ DEMAND_TABLE = {
     ),
     "--step": option(
         "TIME",
-        "Set the length of a time step, such as 15min. Pass auto to derive it from the job durations and "
-        "--patience. The plan command uses auto by default.",
+        "Set the length of a time step, such as '15min'. Pass 'auto' to derive the length from the job "
+        "durations and --patience. The 'plan' command uses 'auto' by default.",
     ),
 }
 
@@ -142,8 +143,8 @@ DEMAND_TABLE = {
 WORKLOAD = {
     "--quotas": path_option(
         "FILE",
-        "Read each team's current quota from this table, which has the columns team and units. Instead of "
-        "a file, you can pass the name of a column in the demand table.",
+        "Read each team's current quota from this table, which has the columns 'team' and 'units'. Instead "
+        "of a file, you can pass the name of a column in the demand table.",
     ),
     "--patience": option(
         "TIMES",

@@ -10,7 +10,10 @@ from camac_dra.utils.command_line import module_command
 
 
 def print_location(folder: Path, url: str | None = None) -> None:
-    """Print the host name and path of the results. The user may be reading this on another machine."""
+    """Print the path of the results and the name of the host that stores them.
+
+    The host name is included because the user may be reading the output on another machine.
+    """
     if url is not None:
         print(f"Stored:      {url}")
     print(f"Results:     {socket.gethostname()}:{folder.resolve()}")

@@ -37,7 +37,8 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     options = SessionOptions(display, address=cluster_address(args))
     if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
         raise ConfigurationError(
-            "--storage: a folder cannot be combined with --training.output_dir. Pass only one of them"
+            "--storage: this option and --training.output_dir both set the output folder. "
+            "Pass only one of them"
         )
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     if args.storage is None:
@@ -59,8 +60,8 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
     """Run the training, and return the exit code.
 
-    If training is interrupted, this function prints a shell command that resumes the run. If the ``resume``
-    argument is given, it is printed instead of the default command.
+    If training is interrupted, this function prints a shell command that resumes the run. The caller can
+    supply that command in ``resume``. By default, the ``resume`` subcommand for the run's folder is printed.
     """
     from camac_dra.training.training_loop import Status
 

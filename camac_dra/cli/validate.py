@@ -11,7 +11,7 @@ from camac_dra.utils.config.config_loader import build_config
 
 OPTIONS = {
     "config": path_option(
-        "FILE", "Check this YAML or JSON file, or the built-in configuration of this name."
+        "FILE", "Check this YAML or JSON file, or the built-in configuration with this name."
     ),
     "--size": CONFIG["--size"],
 }

@@ -154,7 +154,10 @@ class Agent:
 
     @property
     def _is_active(self) -> bool:
-        """Whether the agent is still in its environment. If not, it is closed and must not publish."""
+        """Whether the agent is still in its environment.
+
+        An agent that was removed from its environment counts as closed, and must not publish its state.
+        """
         return self.env.agents.get(self.agent_id) is self
 
     def act(self, observation: np.ndarray) -> Any:

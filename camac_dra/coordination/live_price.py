@@ -48,7 +48,7 @@ _NOT_REPORTED = NoPrice(
 
 
 def base_price(problem: EnvironmentConfig) -> float:
-    """Return the constant price that training used for resources without a price series."""
+    """Return the constant price that applied in training to any resource that had no price series."""
     replay = problem.dynamics.replay
     return 0.0 if replay is None else replay.price_base
 

@@ -50,9 +50,9 @@ class MeasuredQueues(Queues):
     ) -> None:
         """Create the queues. The ``training`` clock supplies the number of steps per day and the time zone.
 
-        Deadlines are converted to steps using a step length that depends on the observation type. For the
-        ``slack`` type (time left until a deadline), this is the step length used in training. For all other
-        types, it is ``interval``.
+        Converting a deadline to a number of steps requires a step length. If the observation type is
+        ``slack`` (time left until a deadline), the step length from training is used. For all other
+        observation types, the step length is ``interval``.
         """
         # The options of the problem's configured dynamics do not apply to this class.
         super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)
@@ -104,10 +104,12 @@ class MeasuredQueues(Queues):
 def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
     """Reconcile the modelled queues with the measured demand.
 
+    If the measured demand is below the modelled backlog, the shortfall counts as withdrawn work.
+
     Returns:
-        The queue state and a copy of ``draw``. In the queue state, withdrawn work has been removed from the
-            record of recent arrivals. In the copy, ``arrivals`` is the measured demand minus the modelled
-            backlog, which is negative if work was withdrawn.
+        Two values. The first is the queue state, with any withdrawn work removed from its record of recent
+            arrivals. The second is a copy of ``draw`` whose ``arrivals`` field holds the measured demand
+            minus the modelled backlog. This difference is negative if work was withdrawn.
     """
     arrivals = draw.arrivals - world["waiting"]
     if "recent" in world:

@@ -231,7 +231,7 @@ class Plant(ABC):
     def _timeliness(
         self, before: EnvironmentState, info: Mapping[str, np.ndarray]
     ) -> tuple[np.ndarray, np.ndarray] | tuple[None, None]:
-        """Return the amount of work served on time in a step, and the amount that missed its deadline.
+        """Return two amounts for a step: the work served on time, and the work that missed its deadline.
 
         Both values are None if work has no deadlines. The fields of `Effect` give the shapes and units.
         """
@@ -365,7 +365,8 @@ class MeasuredPlant(Plant):
     def set_interval(self, seconds: float) -> None:
         """Set the step length in seconds. Call this before the first step.
 
-        Work may still wait the same number of steps, so its deadline in seconds scales with the step length.
+        The number of steps that work may wait does not change. Deadlines measured in seconds therefore grow
+        or shrink with the step length.
         """
         self._next += seconds - self.interval
         self.interval = self._measured_queues.interval = seconds
@@ -471,10 +472,10 @@ class MeasuredPlant(Plant):
         self._measured_queues.timestamp = now
 
     def _measure_and_validate(self, *, first: bool = False) -> Measurement:
-        """Take and validate a measurement.
+        """Take a measurement and validate it.
 
-        An invalid price raises `PlantError` if ``first`` is true. If ``first`` is false, an invalid price is
-        replaced by NaN.
+        ``first`` says whether this is the plant's first measurement. In the first measurement, an invalid
+        price raises `PlantError`. In later measurements, an invalid price is replaced by NaN.
         """
         measurement = self.measure()
         groups = self.env.constraints.capacity.shape

@@ -115,9 +115,9 @@ class Protocol:
         core = env.core
         if core.config.action_type == "bids":
             raise ProtocolError(
-                "environment.action_type: 'bids' needs no Protocol, because the environment computes the "
-                "clearing price. Step the environment with the bids, or use `python -m camac_dra.run deploy` "
-                "to let the agents compute the price by exchanging messages"
+                "environment.action_type: 'bids' cannot be used with a Protocol, because the environment "
+                "computes the clearing price itself. Step the environment with the bids. Alternatively, use "
+                "`python -m camac_dra.run deploy` to let the agents compute the price by exchanging messages"
             )
         names = {agent.id for agent in team}
         self._indices = {name: index for index, name in enumerate(core.agent_ids) if name in names}

@@ -61,8 +61,8 @@ class TrainingClock:
 def _training_timezone(queues: Queues) -> tzinfo | None:
     """Return the time zone used in training.
 
-    The result is None if the training data's timestamps have no time zone, and UTC if the data has no
-    timestamps.
+    If the training data has timestamps without a time zone, the result is None. If the training data has no
+    timestamps at all, the result is UTC.
     """
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC

@@ -119,7 +119,7 @@ class Channel:
         return np.flatnonzero(self.party_of == party)
 
     def begin(self, step: int, deadline: float, cut: Collection[str] = ()) -> float:
-        """Start a decision, and return the time at which to stop waiting for other parties.
+        """Start a decision, and return the `clock` time at which to stop waiting for other parties' data.
 
         Args:
             step: the number of the decision.
@@ -401,7 +401,10 @@ class Negotiator:
 
 
 def play_together(plays: Iterable[Play[Result]]) -> list[Result]:
-    """Run several parties' coroutines round-robin in one thread, and return their results in order."""
+    """Run several parties' generators round-robin in one thread.
+
+    Returns each generator's result, in the order in which the generators were given.
+    """
     results: dict[int, Result] = {}
     running = dict(enumerate(plays))
     while running:

@@ -129,7 +129,7 @@ def agreement_among(
 
 
 def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
-    """Return how many rounds these agents need for consensus, and how many pairs of them communicate."""
+    """Return two counts: the rounds that ``agents`` need for consensus, and the pairs that communicate."""
     check_connected(topology)
     if topology.is_complete:
         return min(len(agents) - 1, 1), math.comb(len(agents), 2)
@@ -143,7 +143,10 @@ def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[
 
 
 def gossip_rounds(parties: int) -> int:
-    """Return the number of gossip rounds needed to reach all parties, at one peer per party per round."""
+    """Return the number of gossip rounds needed for every party's data to reach all other parties.
+
+    Each party reads from one peer in each round.
+    """
     return math.ceil(math.log2(parties))
 
 
@@ -172,7 +175,10 @@ class Partners:
 
     @classmethod
     def of(cls, protocol: str, topology: Topology, party_of: np.ndarray) -> Partners:
-        """Build the schedule from the agents' topology. ``party_of`` (N,) gives each agent's party."""
+        """Build the communication schedule from the agents' topology.
+
+        ``party_of`` (N,) gives the index of the party (process) that hosts each agent.
+        """
         parties = int(party_of.max()) + 1
         if protocol == "gossip":
             return cls(protocol, [()] * parties)

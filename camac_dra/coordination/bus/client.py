@@ -113,7 +113,9 @@ class BusClient:
     # -- agents ----
 
     def open_inbox(self, agent_id: str, auto_ack: bool, offsets: Offsets, implicit: bool = False) -> Inbox:
-        """Create an agent's inbox, or reuse the inbox that an earlier receive call created for the agent.
+        """Create and return an agent's inbox.
+
+        If an earlier receive call has already created an inbox for the agent, that inbox is reused.
 
         Raises:
             DuplicateAgentError: the agent is already registered in this process.
@@ -135,7 +137,8 @@ class BusClient:
     def confirm_registration(self, inbox: Inbox, session: int) -> bool:
         """Record that the shard accepted an agent's registration.
 
-        Returns False if the session in which the agent was registered is no longer active.
+        The registration was sent in one session (a numbered connection) with the shard. Returns False if
+        that session has since ended.
         """
         link = self.links[inbox.shard]
         with link.lock:
@@ -241,7 +244,10 @@ class BusClient:
     # -- latest values ----
 
     def publish(self, sender: str, topic: str, payload: bytes, version: int | None) -> None:
-        """Store a topic's latest value, unless ``version`` is older than the stored value's version."""
+        """Store a published value as the latest value of its topic.
+
+        The new value is ignored if its ``version`` is lower than the version already stored.
+        """
         self.outbox.announce(sender)
         shard = shard_of(sender, len(self.links))
         slot = (sender, topic)

@@ -179,8 +179,9 @@ class Inbox:
         self.unreported.add(sender_session)
 
     def confirm(self, covered: Offsets | None) -> None:
-        """Acknowledge the delivered messages up to the offsets in ``covered``.
+        """Acknowledge delivered messages.
 
+        ``covered`` gives, for each sending process, the sequence number of the last message to acknowledge.
         If ``covered`` is None, all delivered messages are acknowledged.
         """
         for sender_session, stream in self._streams.items():
@@ -204,7 +205,11 @@ class Inbox:
         return {DELIVERED: delivered, REJECTED: returned}
 
     def take_acks(self) -> list[Ack]:
-        """Return the unsent acknowledgements, including any rejections that the sender may have missed."""
+        """Return the acknowledgements that have not been sent yet, and mark them as sent.
+
+        Each acknowledgement lists the rejected messages that it covers. Earlier rejections are repeated, in
+        case the sender missed them.
+        """
         acks = []
         for sender_session in self.unreported:
             stream = self._streams[sender_session]
@@ -221,11 +226,14 @@ class Inbox:
         return [payload for arrived in self._arrived for _, payload in arrived.envelopes[arrived.index :]]
 
     def accepted(self, sender_session: str) -> int:
-        """Return the sequence number of the last envelope received on a stream."""
+        """Return the sequence number of the last message received from the given sending process."""
         return self._streams[sender_session].accepted if sender_session in self._streams else 0
 
     def close(self, reason: str) -> Offsets:
-        """Close the inbox, discard its undelivered messages, and return its final offsets."""
+        """Close the inbox and discard its undelivered messages.
+
+        Returns the final read offsets, which record how far the agent has read from each sending process.
+        """
         self.closed = reason
         self._arrived.clear()
         self.size = 0

@@ -313,13 +313,16 @@ def _open(path: Path) -> sqlite3.Connection:
 
 
 def _remove(path: Path) -> None:
-    """Delete an emptied journal file. On Windows, the file stays if another process has it open."""
+    """Delete a journal file that no longer holds any messages.
+
+    On Windows, the file is not deleted if another process has it open.
+    """
     with contextlib.suppress(FileNotFoundError, PermissionError):
         path.unlink()
 
 
 def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dict[Path, sqlite3.Connection]:
-    """Lock and return the databases of dead processes, without modifying them."""
+    """Lock and return the journal databases left by dead processes. The contents are not modified."""
     databases = {}
     for path in sorted(folder.glob(f"*{SUFFIX}")):
         try:
@@ -339,7 +342,7 @@ def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dic
 
 
 def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, BinaryIO]:
-    """Lock and return the journal files of dead processes that used the legacy (non-SQLite) format."""
+    """Lock and return the legacy-format (non-SQLite) journal files left by dead processes."""
     files: dict[Path, BinaryIO] = {}
     for path in folder.glob(f"*{LEGACY_SUFFIX}"):
         try:
@@ -406,5 +409,6 @@ def _parse_streams(
 def _invalid_file_error(problem: str) -> JournalError:
     return JournalError(
         f"journal: expected valid journal files, got an unreadable one: {problem}; have the version of "
-        "camac-dra that wrote the file deliver the stored messages, or move the file out of the folder"
+        "camac-dra that wrote the file open this journal. That version can deliver the stored messages. "
+        "Alternatively, move the file out of the folder"
     )

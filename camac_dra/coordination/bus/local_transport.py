@@ -83,7 +83,10 @@ class LocalTransport:
         return [self._pump_and_call(lambda shard: getattr(shard, method)(*arguments))]
 
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
-        """Register an agent with the shard; return the status and the session number."""
+        """Register an agent with the shard.
+
+        Returns the status from `Shard.register`, and the number of the client's session with the shard.
+        """
         name = self.client.name
         link = self.client.links[0]
         status = self._pump_and_call(lambda s: s.register(time.monotonic(), name, link.session, agent_id))
@@ -99,13 +102,14 @@ class LocalTransport:
     def kill(self, index: int) -> None:
         """Raise `BusArgumentError`, because a local bus has no actors."""
         raise BusArgumentError(
-            f"number: must be the index of a shard actor, got {index!r}. A local bus has no actors"
+            f"number: cannot select shard actor {index!r}, because a local bus has no shard actors"
         )
 
     def handle(self) -> int:
-        """Return this process's ID.
+        """Return this process's ID (PID), which serves as the bus's handle.
 
-        Other processes cannot join a local bus. If one tries, the error message includes this ID.
+        Other processes cannot join a local bus. If another process tries to join, the error message that it
+        gets includes this PID.
         """
         return os.getpid()
 

@@ -69,14 +69,15 @@ class BusSettings:
         return _start_shards(count, max(self.timeout, START_SECONDS))
 
     def join(self, handle: Any) -> Transport:
-        """Return a transport that connects to an existing bus.
+        """Return a transport that connects to a bus that another process created.
 
-        ``handle`` comes from the `handle` method of that bus's transport in another process.
+        ``handle`` identifies the bus. The other process gets this value from its transport's `handle` method.
         """
         if self.backend == "local":
             raise BusClosedError(
-                f"a local bus works only in the process that created it (PID {handle}), and only while open. "
-                f"This process has PID {os.getpid()}. To share a bus, create it with backend='ray'"
+                f"a local bus works only in the process that created it (PID {handle}), and only until the "
+                f"bus is closed. This process has PID {os.getpid()}. To share a bus between processes, "
+                "create the bus with backend='ray'"
             )
         from camac_dra.coordination.bus.ray_transport import RayTransport
 
@@ -280,7 +281,10 @@ class OpenBus:
 def _rejoin(
     bus_class: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
 ) -> OpenBus:
-    """Unpickle a bus: return its open instance in this process, connecting to the bus first if necessary."""
+    """Return this process's instance of a pickled bus. This function is called during unpickling.
+
+    If the bus is not yet open in this process, the function connects to the bus first.
+    """
     with LOCK:
         bus = OPEN_BUSES.get(identity)
         if bus is None:

@@ -178,9 +178,10 @@ class SendQueue:
         return True
 
     def rejected(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
-        """Yield (sequence number, reason, envelope) for each message that ``ack`` rejects.
+        """Yield (sequence number, reason, envelope) for each message that ``ack`` marks as rejected.
 
-        If a message was already acknowledged, it is yielded only if ``ack`` includes its envelope.
+        The queue no longer has a copy of a message that was acknowledged earlier. Such a message is yielded
+        only if ``ack`` carries a copy of the message's envelope.
         """
         reasons = {}
         for number, reason, envelope in ack.rejections:
@@ -249,7 +250,10 @@ class Outbox:
         self._dead_letter_bytes = 0
 
     def announce(self, name: str) -> None:
-        """Queue a sending agent's name for upload to its shard, unless the name was queued before."""
+        """Queue a sending agent's name for upload, so that the agent's shard learns that the agent exists.
+
+        Each name is queued only once.
+        """
         if name not in self.names:
             self.unannounced[shard_of(name, len(self.unannounced))].append(name)
             self.names.add(name)
@@ -290,7 +294,10 @@ class Outbox:
             return count
 
     def _has_room(self) -> bool:
-        """Return whether the send queues' total size is small enough to accept another large message."""
+        """Return whether all send queues together hold less than `MAX_PROCESS_BYTES`.
+
+        A large message is accepted only while the total is below this limit.
+        """
         return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 
     def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:

@@ -70,7 +70,11 @@ class ShardActor:
         return known
 
     async def poll(self, client: str, session: int, seconds: float) -> Download | str | None:
-        """Long-poll for a client's next download; return `HELLO_REQUIRED` if its session is unknown."""
+        """Wait up to ``seconds`` for data for a client, and return the data, or None if there is none.
+
+        Returns `HELLO_REQUIRED` if the shard does not know the client's session. The client must then start
+        a new session.
+        """
         if not self._shard.alive(time.monotonic(), client, session):
             return HELLO_REQUIRED
         download = self._shard.collect(client)
@@ -166,7 +170,7 @@ class RayTransport:
     # -- the two threads of a shard ----
 
     def _run(self, work: Callable[[int], None], index: int) -> None:
-        """Run a shard's push loop or poll loop.
+        """Run the loop that uploads to a shard (push), or the loop that downloads from a shard (poll).
 
         If the loop ends because of `ray.shutdown`, all threads that are blocked on the bus are woken.
         """
@@ -346,7 +350,10 @@ class RayTransport:
         return list(replies.values())
 
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
-        """Register an agent with a shard; return the status and the session number used."""
+        """Register an agent with a shard.
+
+        Returns the status from `Shard.register`, and the number of the session that carried the request.
+        """
         session = self.client.links[index].session
         actor = self._actors[index]
         client = self.client.name

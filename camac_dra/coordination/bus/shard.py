@@ -87,7 +87,11 @@ class Shard:
     # -- sessions ----
 
     def hello(self, now: float, hello: Hello) -> None:
-        """Start a new session for a client. Discard its old state, and record which agents it hosts."""
+        """Start a new session for a client.
+
+        The shard discards the state of the client's previous session, and records which agents the client
+        hosts.
+        """
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
@@ -210,13 +214,13 @@ class Shard:
         self._request_resend(name)
 
     def _drop_queued(self, name: str) -> None:
-        """Drop the messages to an agent that are still waiting to be downloaded by the agent's client."""
+        """Drop an agent's incoming messages that its client has not downloaded yet."""
         session = self._sessions.get(self._recipient(name).host or "")
         if session is not None:
             session.segments = deque(segment for segment in session.segments if segment.recipient != name)
 
     def _request_resend(self, name: str) -> None:
-        """Ask every client that has sent to an agent to resend its unacknowledged messages to that agent."""
+        """Ask an agent's senders to resend all messages that the agent has not acknowledged."""
         senders = self._recipients[name].senders
         for client in senders:
             senders[client] = False

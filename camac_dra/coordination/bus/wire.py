@@ -76,7 +76,7 @@ class Ack(NamedTuple):
 
 
 class TopicValue(NamedTuple):
-    """The latest value of a sender's topic."""
+    """The latest value that a sender has published on one topic."""
 
     sender: str
     topic: str
@@ -125,7 +125,10 @@ class TopicStore:
         return [(sender, topic) for sender, topics in list(self._senders.items()) for topic in list(topics)]
 
     def forget_sender(self, sender: str, keep_client: str = "") -> None:
-        """Drop a sender's topics, but keep any whose latest value came from the client ``keep_client``."""
+        """Drop the values that the agent ``sender`` has published.
+
+        Values that were published through the client ``keep_client`` are kept.
+        """
         topics = self._senders.pop(sender, OrderedDict())
         if kept := OrderedDict(
             (topic, value) for topic, value in topics.items() if value.client == keep_client

@@ -57,7 +57,7 @@ class BackgroundLearner:
             self._idle.set()
 
     def act(self, step: int, observations: np.ndarray) -> np.ndarray:
-        """Return bids (n, P, R) for the observations (n, F) of a decision, and store the observations."""
+        """Return the bids (n, P, R) for one decision, and store its observations (n, F) for learning."""
         if step != self._next_step:
             self._learner.mark_gap()
         self._next_step = step + 1

@@ -39,9 +39,9 @@ from camac_dra.utils.schema import Config
 LEARNED = "learned"  # in the deployment's log folder
 ONLINE_LEARNING_CAVEAT = (
     "These agents kept learning during a deployment. If that deployment covered the same period as this "
-    "evaluation, the data is no longer held out, and the results for both the frozen and the learning "
-    "agents are too optimistic. For a fair test, run init on newer tables and pass the resulting file to "
-    "evaluate as --config."
+    "evaluation, the data is no longer held out. In that case, the results for both the frozen and the "
+    "learning agents are too optimistic. For a fair test, run the init command on newer tables. Then pass "
+    "the resulting file to the evaluate command as --config."
 )
 _DECISIONS_KEY = "online_decisions"  # in a checkpoint's metrics
 _CHECKPOINTS_KEPT = 2  # so that a save never deletes a checkpoint that is being read
@@ -50,7 +50,7 @@ _log = logging.getLogger(__name__)
 
 
 def weights_digest(checkpoint: Path) -> str:
-    """Return the SHA-256 of a checkpoint's weights, which identifies the checkpoint regardless of path."""
+    """Return the SHA-256 of a checkpoint's weights, which identifies the checkpoint even if it is moved."""
     return read_manifest(checkpoint).hashes.get(WEIGHTS, "")
 
 
@@ -116,7 +116,10 @@ class LearningStore:
         self.accepted = 0
 
     def _restore(self, learner: OnlineLearner, checkpoint: Path) -> None:
-        """Load the latest online learning state derived from ``checkpoint``, if there is any."""
+        """Load the latest saved state of the online learning that started from ``checkpoint``.
+
+        Does nothing if no state has been saved.
+        """
         latest = None if self._checkpoints is None else self._checkpoints.latest()
         source = latest or checkpoint
         stored = read_checkpoint(source)

@@ -28,7 +28,9 @@ and the interval in seconds."""
 
 
 def clean(plant: str) -> list[str]:
-    """Remove the limits that `deploy` runs left on a plant; return the cleaned cgroups or namespaces.
+    """Remove any resource limits that earlier deployments left on a plant.
+
+    Returns the cgroups or namespaces from which limits were removed.
 
     Raises:
         ConfigurationError: ``plant`` is neither ``cgroups:FOLDER`` nor ``kubernetes:CONTEXT``, is

@@ -34,10 +34,11 @@ class Capacity:
     def raise_limits(
         self, limits: np.ndarray, targets: np.ndarray, taken: np.ndarray, order: Iterable[int]
     ) -> np.ndarray:
-        """Return ``limits`` raised towards ``targets`` as far as the capacity allows.
+        """Return a copy of ``limits``, raised towards ``targets`` as far as the shared capacity allows.
 
-        Agents are served in the given ``order``. ``taken`` is the amount that each agent uses now or is
-        already allowed to use. All arrays are (N, R).
+        The agents' limits are raised one agent at a time, in the given ``order``. ``taken`` holds the
+        capacity that each agent already occupies, either by using it or by being allowed to use it. All
+        arrays are (N, R).
         """
         limits = limits.copy()
         taken = taken.copy()

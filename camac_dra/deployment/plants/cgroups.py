@@ -164,7 +164,8 @@ class CgroupPlant(MeasuredPlant):
             run = _read_saved_limits(group)[0]
             if run and run != self._run and not first:
                 raise PlantError(
-                    f"{group}: another `deploy` has taken over; only one may set limits at a time"
+                    f"{group}: another `deploy` has taken over this group. Only one deployment may set "
+                    "limits at a time"
                 )
             if run != self._run:
                 _save_limits(group, self._run, self._original[str(group)])
@@ -174,8 +175,9 @@ class CgroupPlant(MeasuredPlant):
 
         The room is needed because, without swap, a group's memory usage can stay above the group's limit.
 
-        The mask ``new`` marks the limits that are being set for the first time. For these limits, the
-        increase starts from the group's current usage.
+        The mask ``new`` marks the limits that are being set for the first time. Each of these limits starts
+        low and is raised from there. The starting point is the minimum limit, or, for memory, the group's
+        current usage if that is higher.
         """
         held = np.zeros_like(limits)
         if "memory" in self._resources:
@@ -266,9 +268,10 @@ def _check_arguments(groups: list[Path], resources: list[str], interval: float) 
 
 
 def _read_saved_limits(group: Path) -> tuple[str, dict[str, str]]:
-    """Return the id of the run that owns a group, and the group's saved limits by file name.
+    """Return two values: the id of the run that owns a control group, and the group's saved limits.
 
-    Both values are empty if no limits have been saved.
+    The limits are keyed by the name of their control file, such as ``cpu.max``. Both values are empty if no
+    limits have been saved.
     """
     try:
         saved = json.loads(os.getxattr(group, XATTR))  # type: ignore[attr-defined]  # Linux only
@@ -298,7 +301,10 @@ def _working_set(group: Path) -> float:
 
 
 def _read_pressure(path: Path) -> float:
-    """Return the seconds for which any process of a group was stalled, or NaN if that is not reported."""
+    """Return the total seconds during which at least one process of a group was stalled on a resource.
+
+    Returns NaN if the kernel does not report this time.
+    """
     try:
         return 1e-6 * int(path.read_text().partition("total=")[2].split()[0])
     except (OSError, ValueError, IndexError):  # a kernel booted without PSI has the file, but reading fails
@@ -310,7 +316,7 @@ def _read_limit(path: Path) -> float:
 
 
 def _parse_limit(text: str, file: str) -> float:
-    """Parse the content of cpu.max as cores, or of memory.high as GiB."""
+    """Parse a limit from a control file. The result is in cores for cpu.max, and in GiB for memory.high."""
     amount, _, period = text.partition(" ")
     return UNLIMITED if amount == "max" else int(amount) / (int(period) if file == "cpu.max" else GIB)
 
@@ -330,7 +336,7 @@ def _read(path: Path) -> str:
 
 
 def _write(path: Path, text: str) -> None:
-    """Write to a control group file, unless it no longer exists."""
+    """Write text to a control group file. Do nothing if the file no longer exists."""
     try:
         path.write_text(text)
     except OSError as error:

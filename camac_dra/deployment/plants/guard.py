@@ -67,7 +67,10 @@ class Guard:
         self._stop()
 
     def _wait_until_ready(self) -> None:
-        """Raise `OSError` if the guard exits or does not report that it is ready in time."""
+        """Wait for the guard process to report that it is ready.
+
+        Raises `OSError` if the guard process exits or the wait times out.
+        """
         assert self._process.stdout is not None
         watchdog = threading.Timer(_TIMEOUT, self._process.kill)  # Windows cannot select on a pipe
         watchdog.start()

@@ -306,7 +306,7 @@ class _TlsConnection(_Connection, HTTPSConnection):
 
 
 class _ResponseStream(io.RawIOBase):
-    """A response body that returns bytes as soon as they arrive, without waiting to fill the buffer."""
+    """A stream over a response body. Reads return as soon as any bytes arrive, even if more would fit."""
 
     def __init__(self, response: BaseHTTPResponse) -> None:
         self._response = response
@@ -326,9 +326,10 @@ def plant_token() -> str:
 
 
 def find_proxy(url: str) -> str:
-    """Return the proxy that the environment variables set for ``url``, or an empty string.
+    """Return the proxy for ``url`` according to the environment variables, or an empty string for no proxy.
 
-    Loopback addresses bypass the proxy, as do the hosts, domains and networks (10.0.0.0/8) in NO_PROXY.
+    No proxy is used for loopback addresses. No proxy is used either for the hosts, domains and networks
+    (such as 10.0.0.0/8) that are listed in NO_PROXY.
     """
     target = urlsplit(url)
     proxies = getproxies()
@@ -373,7 +374,10 @@ def _parse_retry_after(header: str) -> float:
 
 
 def _root_cause(error: BaseException) -> BaseException:
-    """Return the socket, TLS or protocol error that urllib3 has wrapped, or else ``error`` itself."""
+    """Return the socket, TLS or protocol error that urllib3 wrapped in ``error``.
+
+    If ``error`` does not wrap such an error, ``error`` itself is returned.
+    """
     if isinstance(error, HTTPError):
         for inner in (*error.args, error.__cause__):
             if isinstance(inner, BaseException):
