@@ -22,7 +22,10 @@ _NO_LIMIT = 1e9  # finite, because target networks track it by Polyak averaging
 
 
 class _FromRaw(ObservationScaler):
-    """Scaler that passes observations through, unscaled and unclipped, until its moments are set."""
+    """Observation scaler that starts out inactive.
+
+    Until `set_moments` provides a mean and a variance, observations are neither scaled nor clipped.
+    """
 
     limit: torch.Tensor
 

@@ -52,7 +52,8 @@ class _StrictLearner(MaskedLoss):
     def first_failure(self) -> Exception | None:
         """Return the first error that occurred during an update.
 
-        If no update failed, return an error if any weight is not finite, and None if all weights are finite.
+        If no update has failed, check the weights instead. Return `TrainingDivergedError` if a weight is not
+        finite. Return None if all weights are finite.
         """
         try:
             for policy, module in self.module.items():
@@ -131,7 +132,10 @@ def raise_without_env_runners(algorithm: Algorithm) -> None:
 
 
 def raise_learner_failure(algorithm: Algorithm) -> None:
-    """Raise the first learner error, if any. Non-finite values raise `TrainingDivergedError`."""
+    """Raise the first error that any learner has recorded; do nothing if there is none.
+
+    If the failure was a non-finite loss, gradient or weight, the error is a `TrainingDivergedError`.
+    """
     for result in algorithm.learner_group.foreach_learner(_get_failure):
         if (failure := result.get()) is not None:
             raise failure

@@ -49,8 +49,8 @@ def get_environment_config(runner: Any) -> EnvironmentConfig:
     except Exception as error:  # a custom class can raise anything
         raise CapabilityError(
             f"environment: cannot verify that {names} leaves observations and actions unchanged, as a "
-            f"checkpoint requires, because a test run on a copy raised {type(error).__name__}: {error}. "
-            f"Instead, {USE_RLLIB}"
+            "checkpoint requires. A test run on a copy of the environment raised "
+            f"{type(error).__name__}: {error}. Instead, {USE_RLLIB}"
         ) from error
     if changed is not None:
         raise CapabilityError(
@@ -92,7 +92,10 @@ class _Recording(VectorEnvironment):
 
 
 def _find_modifications(env: Any, arrays: bool) -> Iterator[str]:
-    """Take random actions and yield "observations" or "actions" whenever a custom class modifies them."""
+    """Step the environment with random actions, and report each modification that a custom class makes.
+
+    Yield the string "observations" if observations were modified, and "actions" if actions were modified.
+    """
     core = env if arrays else env.unwrapped.core
     cls = type(core)
     core.__class__ = _Recording if cls is VectorEnvironment else type(cls.__name__, (cls, _Recording), {})

@@ -22,7 +22,7 @@ from camac_dra.utils.file_handler import atomic_write_bytes, atomic_write_text
 CORRECTIONS = """\
 Is that right? If not: --time COLUMN --agent COLUMN --resource COLUMN --amount COLUMN --kind COLUMN
 --amount mean:COLUMN averages readings, --amount sum:COLUMN adds up events, --amount rows counts rows.
---agent none treats all rows as one agent, or each column of amounts as an agent."""
+--agent none treats all rows as one agent. If there are several amount columns, each becomes an agent."""
 _EQUAL_WEIGHTS = """\
   # All agents count equally. To favour some, set `weights: [2, 1, ...]`, with one weight per agent.
 """
@@ -39,7 +39,8 @@ _PATIENCE = """\
   holding_cost: 0.0
 """
 _COSTS = """\
-  # The value of a unit of work is its relative --worth times {mean:g}, the mean price in the training period.
+  # A weight is the value of a unit of work: the agent's relative --worth multiplied by {mean:g}.
+  # That factor is the mean price in the training period.
   weights: {weights}
   # ASSUMED: late work costs {times} times its value. The cost is at least twice the top price in training.
   loss_cost: {loss_cost}
@@ -178,7 +179,7 @@ def configuration(
     derived: Derived | None = None,
     price: str | None = None,
 ) -> str:
-    """Return a commented configuration that trains on ``trace``, the path of ``demand.trace()``.
+    """Return the text of a YAML configuration, with comments, for training on the given demand.
 
     Args:
         demand: the demand in the trace.

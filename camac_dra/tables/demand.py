@@ -53,7 +53,10 @@ class Demand:
         self.units = self.units or [Unit(name) for name in self.resources]
 
     def trace(self) -> pd.DataFrame:
-        """Return the rows of a demand trace, with at least one row per step so that it has no gaps."""
+        """Return the demand as a trace table, with a row for each nonzero amount.
+
+        A step without demand gets one row with the amount 0, so that no step is missing from the table.
+        """
         step, agent, resource = np.nonzero(self.amounts)
         idle = np.flatnonzero(~self.amounts.any(axis=(1, 2)))
         unused = np.flatnonzero(~self.amounts.any(axis=(0, 1)))

@@ -104,9 +104,10 @@ def _check_one_row_per_job(name: str, ids: Column) -> None:
 def _add_truncated_steps(
     name: str, columns: Sequence[Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> np.ndarray:
-    """Return the mask of job steps ``steps`` (J,), extended by the job steps that have a truncated id.
+    """Return a mask (J,) of all job steps, including the job steps whose id was truncated.
 
-    ``cut`` (J,) marks the rows whose id was truncated before the dot.
+    ``steps`` (J,) marks the job steps that were already found. ``cut`` (J,) marks the rows whose id was
+    truncated so much that the dot, as in 4000.batch, is missing.
     """
     fields = {column.name.casefold(): column for column in columns if column.kind is not Kind.NOTHING}
     if "jobname" in fields:

@@ -185,9 +185,10 @@ def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
 def _remap_indices(
     cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
 ) -> list[tuple[np.ndarray, np.ndarray]]:
-    """Convert indices into ``names`` to indices into the demand's lists of agents and resources.
+    """Renumber the agent and resource indices in ``cells`` to match the lists of names in ``demand``.
 
-    An agent or resource that was dropped for being the sum of others gets the index -1.
+    The original indices refer to ``names``, which holds the agent names and the resource names. An agent or
+    resource that was dropped for being the sum of others gets the index -1.
     """
     agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
     resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
@@ -195,9 +196,9 @@ def _remap_indices(
 
 
 def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
-    """Record that counting rows is another way to interpret the table, so it can be suggested to the user.
+    """Record an alternative to suggest to the user: counting the rows in each step.
 
-    The current interpretation treats each row as a job that occupies one unit of a resource.
+    By default, each row is instead treated as a job that occupies one unit of a resource.
     """
     unnamed = (
         end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
@@ -317,7 +318,10 @@ def _aggregate(
     place = grid.places(rows.times)
 
     def add(total: np.ndarray, at: np.ndarray, values: np.ndarray) -> None:
-        """Add values (J, A) to their steps (J,), ignoring steps beyond the end."""
+        """Add each row's ``values`` (J, A) to ``total``, in the step that ``at`` (J,) gives for that row.
+
+        Rows whose step lies beyond the last step are ignored.
+        """
         for start, (column, indices) in product(range(0, len(at), _BLOCK), enumerate(cells)):
             block = slice(start, start + _BLOCK)
             agent, resource = (np.broadcast_to(index, at.shape)[block] for index in indices)
@@ -394,7 +398,7 @@ def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
     others = amounts.sum(axis=1) - amounts[:, top]
     if len(names) < _SEVERAL or not own.any() or np.isclose(own, others, _NEAR)[own > 0].mean() < 1 - _NEAR:
         return []
-    advice = "If it is their total, remove it from the table."
+    advice = "If it is the total of the others, remove it from the table."
     return [f"{names[top]!r} is about as large as all others together. {advice}"]
 
 
@@ -410,8 +414,8 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
         return []
     prefix = f"{cut.sum():,} of {len(cut):,} rows {'runs' if cut.sum() == 1 else 'run'} past the final step"
     return [
-        f"{prefix}, in which the last row starts, so {lost / (values @ rows.durations):.1%} of the demand "
-        "is cut off."
+        f"{prefix}, so {lost / (values @ rows.durations):.1%} of the demand is cut off. The trace ends with "
+        "the step in which the last row starts."
     ]
 
 

@@ -1,4 +1,6 @@
-"""Determine the form of a table's rows (steps, readings, events, jobs or sessions), and a suitable grid.
+"""Determine what a table's rows represent, and choose a suitable grid of time steps for them.
+
+The rows may be time steps, readings, events, jobs or sessions.
 
 Shapes: J rows.
 """
@@ -131,8 +133,8 @@ def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
 def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
     """Treat the rows as jobs that occupy resources for their duration.
 
-    The rows are left as they are in two cases: if each row lasts exactly one step, or if the rows are very
-    short and do not state a job size.
+    The rows are not treated as jobs if each row lasts exactly one step. They are also not treated as jobs if
+    they are very short and do not state a job size, such as a number of CPUs.
     """
     durations = np.zeros(0) if rows.durations is None else rows.durations
     steps = durations[np.isfinite(durations)] / grid.step
@@ -155,7 +157,9 @@ def _divide_by_runtime(rows: Rows, roles: Roles, seconds: np.ndarray, notes: lis
     for place, column in enumerate(roles.amounts):
         if (held := unit_time(column.name)) is not None:
             rows.amounts[:, place] *= held[1] / np.where(seconds > 0.0, seconds, np.inf)
-            notes.append(f"{column.name!r} is divided by each job's runtime to get its number of {held[0]}.")
+            notes.append(
+                f"{column.name!r} is divided by each job's runtime to get the job's number of {held[0]}."
+            )
 
 
 def _are_spread(grid: Grid, rows: Rows) -> bool:

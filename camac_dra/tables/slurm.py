@@ -46,7 +46,7 @@ def drop_truncated_amounts(cells: Cells) -> tuple[Cells, list[str]]:
 
 
 def truncation_warning(heading: str) -> str:
-    """Return the warning about a column that sacct cut short."""
+    """Return the warning to show if ``sacct`` truncated the cells of a column."""
     effect = (
         "the column cannot be used"
         if re.fullmatch(_TRES, heading)
@@ -67,8 +67,8 @@ def memory_of_jobs(column: Column, columns: Sequence[Column], notes: list[str]) 
             factor[each] = np.fmax.reduce([*counts, factor])[each]
         elif each.any():
             notes.append(
-                f"{column.name!r} is given per {unit}, but no column has the number of {unit}s, so 1 is "
-                "assumed."
+                f"{column.name!r} is given per {unit}, but no column has the number of {unit}s. One {unit} "
+                "per job is assumed."
             )
     if (factor == 1).all():
         return column

@@ -1,4 +1,6 @@
-"""Choose the step length, either from ``--step`` or from the lengths of charging sessions and deadlines.
+"""Choose the length of a time step.
+
+The length is given by ``--step``, or is derived from the deadlines and the durations of charging sessions.
 
 Shapes: J rows, T steps, N agents, R resources.
 """
@@ -62,7 +64,9 @@ class StepChoice:
 
 
 def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: list[str]) -> None:
-    """Apply the chosen step to a grid of irregularly timed rows. `with_step` handles regular tables.
+    """Apply the chosen step length to the grid of a table whose rows are unevenly spaced in time.
+
+    If each row of the table is already one step, this function does nothing; use `with_step` instead.
 
     Args:
         grid: the grid to change in place; its form must be set already.
@@ -173,7 +177,8 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
         raise TraceError(
             f"--step: cannot merge steps of {unknown[0]!r}, whose unit is unknown. Pass --amount sum:COLUMN "
-            "if it is consumable (like kWh), or --amount mean:COLUMN if it is a level (like GPUs in use)"
+            "if the amount is consumed (like kWh), or --amount mean:COLUMN if it is a level (like GPUs in "
+            "use)"
         )
     if rest:
         notes.append(

@@ -74,7 +74,10 @@ class Trace:
             yield part
 
     def warn(self, message: str, rows: Any = None) -> None:
-        """Log a warning about the file once, citing the line of the first row in the mask ``rows`` (J,)."""
+        """Log a warning about the file, unless the same warning was already logged.
+
+        If the mask ``rows`` (J,) is given, the warning includes the line number of the first marked row.
+        """
         place = self._path
         if rows is not None:
             lines = np.concatenate([cells.index for cells in self._read_chunks([0])])
@@ -82,9 +85,10 @@ class Trace:
         warn_once(f"{place}: {message}")
 
     def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
-        """Raise ``TraceError`` for the first row in the mask ``wrong`` (J,), citing its line and cell.
+        """Raise ``TraceError`` for the first row that is marked in ``wrong`` (J,), if any row is marked.
 
-        The message suggests the closest of the ``known`` names.
+        The message gives the row's line number and its cell in ``column``. If the cell resembles one of the
+        ``known`` names, the message suggests that name.
         """
         rows = np.flatnonzero(wrong)
         if len(rows):
@@ -204,7 +208,11 @@ class Trace:
             )
 
     def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
-        """Warn about an ignored column if its name matches a used column or resembles an optional column."""
+        """Warn about ignored columns that the user probably meant to be read.
+
+        A column causes a warning if it has the same name as a column that is used. It also causes a warning
+        if its name resembles that of an optional column that is missing from the file.
+        """
         requested = [*required, *optional]
         used = {self.columns.index(name): folded(name) for name in requested if name in self.columns}
         missing = [name for name in optional if name not in self.columns]
@@ -274,7 +282,10 @@ class Trace:
 
 
 def parse_utc_offsets(times: pd.Series) -> np.ndarray:
-    """Return the trailing UTC offset (J,) of each text, such as Z or -07:00, in seconds; NaN if absent."""
+    """Return the UTC offset (J,), in seconds, with which each timestamp ends, such as Z or -07:00.
+
+    The result is NaN for a timestamp without an offset.
+    """
     codes, ends = pd.factorize(times.str.slice(11).str.slice(-6))  # few are different
     ahead = np.full(len(ends), np.nan)
     for number, end in enumerate(ends):
@@ -285,9 +296,10 @@ def parse_utc_offsets(times: pd.Series) -> np.ndarray:
 
 
 def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> list[str]:
-    """Respell each heading as the ``requested`` name that it matches.
+    """Return the headings, replacing each one that matches a ``requested`` name with that name's spelling.
 
-    An exact match takes precedence over a match after normalisation with `folded`.
+    A heading matches a name if they are equal, either exactly or after normalisation with `folded`. An exact
+    match takes precedence.
     """
     inexact = {folded(name): name for name in requested if name not in headings}
     taken = {folded(name) for name in requested}

@@ -72,7 +72,10 @@ class Table:
         return replace(self, columns=[one.only(these) for one in self.columns], lines=self.lines[these])
 
     def named(self, column: str, option: str) -> str:
-        """Resolve an option's value, a column heading or number, to the name of a non-empty column."""
+        """Return the name of the column that the user selected with a command-line option.
+
+        ``column`` is either a heading or a column number. The selected column must not be empty.
+        """
         names = [one.name for one in self.columns]
         numbered = self.in_file or names
         if column not in names and column.isdecimal() and 1 <= int(column) <= len(numbered):
@@ -125,7 +128,7 @@ class Table:
         option: str = "",
         most: float = _MAX_UNUSABLE_SHARE,
     ) -> None:
-        """Add a note about the unusable rows in the mask ``wrong`` (J,).
+        """Record a note for the user that the rows marked by ``wrong`` (J,) are unusable and were skipped.
 
         Raises:
             TraceError: the fraction of unusable rows exceeds ``most``. The message suggests choosing another

@@ -197,8 +197,8 @@ class ArrayAlgorithm:
         """Roll back an iteration that a shutdown cut short, so that a resumed run can repeat it in full.
 
         Return whether the iteration was rolled back. ``learned`` is true if the learner has already trained
-        on the iteration's fragments. In that case, a learner that saves its replay buffer in checkpoints
-        cannot be rolled back.
+        on the iteration's fragments. No rollback is possible if ``learned`` is true and the learner saves its
+        replay buffer in checkpoints.
         """
         if not self.stopping or self.env_runner is None or sampling is None or seconds_left() > 0.0:
             return False
@@ -272,10 +272,10 @@ class ArrayAlgorithm:
             self._sampler.reset_episodes(env_steps)
 
     def _resample_reused_iterations(self, starts: Sequence[dict[str, Any]]) -> None:
-        """Rebuild the learner's stored fragments by repeating the sampling of the recent iterations.
+        """Rebuild the fragments that the learner keeps from recent iterations, by sampling them again.
 
-        A checkpoint holds only the state at the start of each of these iterations. Saving the fragments
-        themselves would make checkpoints hundreds of times larger.
+        ``starts`` holds the state at the start of each of those iterations. A checkpoint stores these states
+        instead of the fragments, because the fragments would make it hundreds of times larger.
         """
         self._iteration_starts.clear()
         if self.env_runner is None or not self._iteration_starts.maxlen:

@@ -1,4 +1,8 @@
-"""Interpret column headings: their topics, units of time, and names that combine an agent and a resource."""
+"""Interpret column headings.
+
+The functions find a heading's topic and its unit of time. They also split a heading that names both an agent
+and a resource.
+"""
 
 from __future__ import annotations
 
@@ -144,7 +148,10 @@ def is_submission(name: str) -> bool:
 
 
 def rate(name: str) -> tuple[str, float] | None:
-    """Split a rate such as "requests per minute" into its quantity and period in seconds, or return None."""
+    """Split a heading such as "requests per minute" into the quantity's name and the period in seconds.
+
+    Return None if the heading does not name a rate.
+    """
     if (found := _RATE.search(name)) is None:
         return None
     period = re.sub(r"(?i)^(/|per[ _]?)", "", found[0])
@@ -176,9 +183,9 @@ def are_metrics(names: Sequence[str]) -> bool:
 
 
 def is_grant_for(name: str, others: Iterable[str]) -> bool:
-    """Return whether a heading names the granted amount for a request that is named in ``others``.
+    """Return whether a heading names a granted amount, and one of ``others`` names the matching request.
 
-    For example, AllocCPUS is the granted amount for ReqCPUS.
+    For example, AllocCPUS is the granted amount that matches the request ReqCPUS.
     """
     rest = [word for word in words(name) if not _has_topic(word, "got")]
     return len(rest) < len(words(name)) and any(

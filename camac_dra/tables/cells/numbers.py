@@ -67,7 +67,10 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
 
 
 def own_decimal_sign(texts: pa.Array) -> str:
-    """Return a column's decimal separator, or "" unless several of its cells show it unambiguously."""
+    """Return the decimal separator that a column's own cells use.
+
+    Return "" if too few cells show unambiguously which separator is used.
+    """
     votes = Counter(filter(None, map(detect_decimal_sign, sample_texts(texts).to_pylist())))
     return next((sign for sign, number in votes.most_common(1) if number >= _MIN_VOTES), "")
 
@@ -94,10 +97,12 @@ def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
 def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | None] | None:
     """Parse texts as numbers, and convert the numbers to the most common unit among the texts.
 
-    Returns the values (D,) and the factor of that unit, such as 1024 for Ki. The factor is None if the texts
-    have no unit. A text with an unknown unit becomes NaN if the other texts have known units.
+    Return a pair: the values (D,), and the multiplier of the most common unit, such as 1024 for Ki. The
+    multiplier is None if the texts have no unit. A text with an unknown unit becomes NaN if the other texts
+    have known units.
 
-    Returns None instead of a pair if the texts' suffixes are not units, or are units of time.
+    Return None instead of a pair if the numbers are followed by units of time, or by suffixes that are not
+    units at all (as in 12a and 12b).
     """
     plain = pc.match_substring_regex(texts, _PLAIN.format(decimal or "."))
     is_plain = plain.to_numpy(zero_copy_only=False)

@@ -19,7 +19,11 @@ _SAMPLE_SIZE = 500  # texts sampled to detect a column's type
 
 
 def sample_texts(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
-    """Sample up to 500 texts across a column, weighted by frequency if the rows' ``codes`` (J,) are given."""
+    """Return a sample of up to 500 texts, spread evenly over a column.
+
+    ``codes`` (J,) gives the index of each row's text. If it is passed, rows are sampled instead of distinct
+    texts, so frequent texts appear more often.
+    """
     rows = np.arange(len(texts)) if codes is None else codes[codes >= 0]
     if len(rows) > _SAMPLE_SIZE:  # golden-ratio spacing avoids aliasing with periodic rows
         rows = rows[(np.arange(_SAMPLE_SIZE) * 0.6180339887 % 1.0 * len(rows)).astype(int)]

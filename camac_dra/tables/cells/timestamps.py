@@ -254,10 +254,12 @@ class _Day(NamedTuple):
 def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None) -> tuple[np.ndarray, str]:
     """Convert distinct dates (D,) to seconds since 1970.
 
-    The dates may not reveal whether the day or the month comes first. In that case, if the table also has
-    times of day (``has_clock``), the order that makes the dates span the shorter period is chosen.
+    Some dates, such as 01/02/2024, do not reveal whether the day or the month comes first. If the table also
+    has times of day (``has_clock``), both orders are tried, and the order that gives the shorter date range
+    is chosen.
 
-    The second return value is an example of an ambiguous date if the order remains unknown, or else "".
+    Return the seconds and a string. The string is an example of an ambiguous date if the order could not be
+    determined, and is empty otherwise.
     """
     written = [_read_day(text) for text in texts]
     if day_first is not None:
@@ -282,14 +284,19 @@ def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None
 
 
 def _reparse_year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock: bool) -> np.ndarray:
-    """Reinterpret dates (D,) such as 24-03-01 as year-month-day, if they then span a much shorter period.
+    """Reread dates (D,) such as 24-03-01 as year-month-day, if that gives a much shorter date range.
 
-    ``usual`` holds the dates read with the year last, and is returned if the dates are not reinterpreted.
+    ``usual`` holds the same dates read with the year last. It is returned if the year-first reading is
+    rejected.
 
-    Annual dates such as 31-12-01 to 31-12-24 must not be mistaken for days in December 2031. Dates are
-    therefore reinterpreted only if they have a time of day, or if the last field of some date is 30 or 31.
-    If just one of these two conditions holds, the reinterpreted dates must also be about evenly spaced. If
-    both hold, the spacing may be uneven, as in an event log.
+    Annual dates such as 31-12-01 to 31-12-24 must not be mistaken for days in December 2031. The year-first
+    reading therefore also needs support from these two signs:
+
+    - The dates have a time of day.
+    - The last field of some date is 30 or 31.
+
+    If both signs are present, the reading is accepted even if the dates are unevenly spaced, as in an event
+    log. If only one sign is present, the year-first dates must be about evenly spaced.
     """
     days = [one for one in written if one is not None]
     if not days or not all(one.sign and one.month > 12 and 2000 < one.year <= 2031 for one in days):

@@ -283,7 +283,10 @@ def _may_be_code(column: Column) -> bool:
 
 
 def _looks_like_counts(column: Column) -> bool:
-    """Return whether larger values are rarer in a column, which is typical of counts but not of IDs."""
+    """Return whether a column's large numbers occur less often than its small numbers.
+
+    This pattern is typical of counts, but not of IDs.
+    """
     rows = pd.Series(_rows_per_value(column))
     if column.distinct < _MAX_RANGE_LABELS or column.has_topic("code") or rows.nunique() == 1:
         return False

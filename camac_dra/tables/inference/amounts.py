@@ -252,9 +252,10 @@ class Amounts:
                     self.ranks[candidates[whole]] = CAPACITY
 
     def _compare_sums(self) -> None:
-        """Adjust the ranks so that a sum column and the columns that add up to it are never both chosen.
+        """Adjust the ranks if one column is the sum of other columns, so that no demand is counted twice.
 
-        The parts are preferred if each part may be an agent's column. Otherwise the sum is preferred.
+        If the table may have one column per agent, the individual columns are preferred to their sum. In
+        other tables, the sum column is preferred.
         """
         candidates = [
             one for one, rank in self.ranks.items() if one.distinct > 1 and (rank.points or rank == NEGATIVE)
@@ -319,16 +320,17 @@ class Amounts:
                 self.ranks[mean] = Rank(0.0, "the mean of the others")
 
     def _drop_conversions(self) -> None:
-        """Drop unrecognized columns that only repeat a recognized quantity in another unit."""
+        """Drop a column with an unrecognized heading if it repeats a quantity column in another unit."""
         if len(self.ranks) <= MAX_COMPARED:
             for column, named in product(self._with_rank(UNKNOWN), self._with_rank(QUANTITY)):
                 if named not in self._confirmed and is_multiple(column.rows(), named.rows()):
                     self.ranks[column] = _DUPLICATE
 
     def _add_similar_columns(self, agents: Sequence[Column]) -> list[Column]:
-        """Return the agent columns, plus any lower-ranked columns whose values are of similar size.
+        """Return the columns in ``agents``, plus any lower-ranked columns whose values are of similar size.
 
-        A real agent can rank low if its demand is constant or zero, or if it has a name such as "Port".
+        This applies to tables with one column per agent. An agent's column can get a low rank by mistake if
+        its demand is constant or zero, or if its heading is misleading ("Port" suggests an identifier).
         """
         if self._confirmed or sum(by_heading(one) == UNKNOWN for one in agents) < max(1, len(agents) / 2):
             return list(agents)
@@ -439,8 +441,9 @@ def _small_counts(columns: Sequence[Column]) -> list[Column]:
 def _find_variants(columns: Sequence[Column]) -> list[Column]:
     """Return the columns that are variants of other columns, such as their seasonally adjusted versions.
 
-    A variant has about the same mean as its original column. Its heading is the original heading plus a
-    prefix or suffix that all variants share. The result is empty unless every original column has a variant.
+    A variant has about the same mean as the column that it is derived from. The variant's heading is the
+    heading of that column plus a prefix or suffix, which is the same for all variants. If any of the original
+    columns lacks a variant, no columns are returned.
     """
     added = dict[str, list[Column]]()
     for one, other in permutations(columns if len(columns) <= MAX_COMPARED else (), 2):

@@ -33,7 +33,10 @@ _SIGNIFICANCE = 1e-9
 
 
 def combined(*codes: np.ndarray) -> np.ndarray:
-    """Merge several arrays of codes (J,) into one (J,), numbering each distinct combination from 0."""
+    """Combine several arrays of integer codes (J,) into one array of codes (J,).
+
+    Each distinct combination of codes in a row gets its own new code, counting from 0.
+    """
     both = np.zeros(len(codes[0]), np.int64)
     for one in codes:
         both = pd.factorize(both * (int(one.max(initial=0)) + 2) + one + 1)[0]
@@ -113,7 +116,10 @@ def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:
 
 
 def are_ranges(numbers: Column, names: Column) -> bool:
-    """Return whether names such as small and large merely label ranges of a numeric column."""
+    """Return whether the column ``names`` merely labels ranges of the values in the column ``numbers``.
+
+    An example is a size class with the labels "small" and "large".
+    """
     if numbers.distinct < 2 * names.distinct:
         return False
     values = numbers.rows()
@@ -209,9 +215,10 @@ class Sample:
         return [] if times >= enough and self.even else None
 
     def _separates_rows(self, series: np.ndarray, enough: float) -> bool:
-        """Return whether rows that share a timestamp are in different series far more often than by chance.
+        """Return whether ``series`` (J,) tells apart the rows that share a timestamp.
 
-        ``series`` (J,) gives the series that each row belongs to.
+        ``series`` gives the series that each row belongs to. Rows with the same timestamp must belong to
+        different series far more often than they would by chance.
         """
         at_once = np.bincount(self.instants)
         different = pairs(self.instants, series)

@@ -163,7 +163,7 @@ def _apply_to_table(
 
 
 def _shorten_column_list(option: str, table: Table) -> str:
-    """Shorten a long list of columns by replacing the headings with column numbers."""
+    """Shorten a long comma-separated list of headings by replacing each heading with its column number."""
     in_file = table.in_file or [one.name for one in table.columns]
     numbers = {name: str(number) for number, name in enumerate(in_file, 1)}
     names = option.split(",")
@@ -437,7 +437,8 @@ def _subtract_from_capacity(roles: Roles, table: Table, *, required: bool) -> No
         )
     else:
         table.notes.append(
-            f"{free.name!r} seems to count free units rather than units in use. Check that it is the demand."
+            f"{free.name!r} seems to count free units rather than units in use. Check that this column "
+            "really holds the demand."
         )
 
 
@@ -460,7 +461,10 @@ def _use_difference(roles: Roles, larger: Column, smaller: Column) -> None:
 
 
 def _unused_reason(column: Column) -> str:
-    """Return the reason why a column is unused, for columns that were never scored as possible amounts."""
+    """Return the explanation that tells the user why a column is not used.
+
+    This function handles only the columns that were never scored as possible amounts.
+    """
     if column.kind in (Kind.CLOCK, Kind.LENGTH):
         return DURATION.why
     if column.kind is Kind.NUMBER and by_heading(column) == DURATION and not rises(column.rows()):

@@ -1,7 +1,7 @@
 """Detect columns or agents whose amounts are sums, products, ratios or multiples of other amounts.
 
-A sum need not be exact. Its error, added up over all rows, may be up to 0.5 % of the total of its parts. The
-largest part is left out of that total when the tolerance is computed.
+A supposed sum need not match its parts exactly. The absolute differences, added up over all rows, may reach a
+tolerance. The tolerance is 0.5 % of the total of the parts, not counting the largest part in each row.
 
 Shapes: A columns or agents, J rows.
 """
@@ -90,10 +90,13 @@ def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
 
 
 def _adjacent_parts(amounts: np.ndarray, one: int) -> list[int]:
-    """Return the indices of neighbouring series in amounts (A, J) that add up to the series at ``one``.
+    """Find consecutive series in amounts (A, J) that add up to the series at index ``one``.
 
-    The list is empty if there are no such series. This search complements the least-squares search, which
-    fails on collinear columns, such as costs that are each a multiple of another column.
+    The series must lie directly before or directly after index ``one``. Return their indices, or an empty
+    list if there are no such series.
+
+    This search is needed because the least-squares search for sums fails on collinear columns, such as costs
+    that are each a multiple of another column.
     """
     for run in ([*range(one - 1, -1, -1)], [*range(one + 1, len(amounts))]):
         error = np.abs(np.cumsum(amounts[run], axis=0) - amounts[one]).sum(axis=1)

@@ -383,9 +383,10 @@ def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
 
 
 def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
-    """Return whether ``other`` is a later event than ``one`` in the same row, such as the end of a job.
+    """Return whether ``other`` marks a later event of each row than ``one`` does.
 
-    The result is false if the two times are unrelated, or are the same moment in different time zones.
+    For example, ``one`` may be the start of a job and ``other`` its end. The result is false if the two times
+    are unrelated, or are the same moment in different time zones.
     """
     named = other.has_topic("end") or other.has_topic("start")
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
@@ -426,9 +427,10 @@ def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
 def _add_durations(
     start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]
 ) -> TimeCandidate:
-    """Return the candidate ``start``, with the rows' durations added if ``later`` contains an end time.
+    """Return the time candidate ``start``, extended with each row's duration if an end time is found.
 
-    A row's demand begins at ``start``. A row's duration is its running time, excluding any time in a queue.
+    The end time is chosen from ``later``, the candidates whose times come after ``start``. A row's demand
+    begins at ``start``. A row's duration is its running time, excluding any time in a queue.
     """
     ends = [one for one in later if one.names[-1] in selection] or [
         one

@@ -116,9 +116,10 @@ def _with_cell_unit(column: Column) -> str:
 
 
 def _infer_unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
-    """Return the first unit that is named in ``headings``.
+    """Return the unit of a resource, taken from the first of the ``headings`` that names a unit.
 
-    If that unit conflicts with ``measure``, return a generic unit with the given ``measure`` instead.
+    ``measure`` states whether the amounts are a level or a total per step, if that is already known. If the
+    heading's unit contradicts ``measure``, return a generic unit with that ``measure`` instead.
     """
     named = (_unit_from_heading(name, heading) for heading in headings)
     unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
@@ -146,7 +147,7 @@ def _unit_from_heading(name: str, heading: str) -> Unit:
 
 
 def _unit_from_quantity(name: str, heading: str) -> Unit:
-    """Return the unit that a heading names. The heading must not contain a rate such as "per day"."""
+    """Return the unit that a heading names, for a heading that contains no rate such as "per day"."""
     if has_topic(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
         return Unit(name, Measure.MONEY)
     if energy := _kilowatt_hours(heading):

@@ -1,4 +1,6 @@
-"""Unpivot tables whose headings are times, such as a row per customer and day with a column per half hour.
+"""Unpivot tables whose headings are times.
+
+An example is a table with one row for each customer and day, and one column for each half hour.
 
 The headings may be dates, times of day, numbered hours, months, years, or weeks such as ``W0`` to ``W51``.
 
@@ -133,7 +135,10 @@ def _parse_week_headings(table: Table, headings: pa.Array) -> np.ndarray | None:
 
 
 def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:
-    """Return the start of each step, given times of day (C,) that may label the steps by their end."""
+    """Return the time of day (C,) at which each step starts, given the times of day in the headings.
+
+    If the headings give the end of each step, as in 0:30 to 24:00, they are moved back by one step.
+    """
     if kind is not Kind.CLOCK:
         return values
     if values.min() == 0 and abs(values.argmin() - values.argmax()) == 1:  # 0:00 after 23:30

@@ -157,7 +157,8 @@ def _parse_delimited(
     def lines(*, whole: bool) -> Iterator[int]:
         """Yield the line numbers of either the well-formed or the malformed lines.
 
-        If ``whole`` is true, select the lines with the right number of cells. If not, select the other lines.
+        A line is well-formed if it has one cell per heading. ``whole=True`` selects the well-formed lines,
+        and ``whole=False`` selects the malformed lines.
         """
         stream = io.BytesIO(text)
         stream.seek(begin)

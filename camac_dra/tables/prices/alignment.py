@@ -1,4 +1,6 @@
-"""Compute the mean price in each step of the demand, after converting both to the same time zone.
+"""Compute the mean price in each step of the demand.
+
+The times of the prices and of the demand are first converted to the same time zone.
 
 Shapes: T steps, R priced resources, P prices in a series.
 """
@@ -156,7 +158,8 @@ def _to_common_zone(
 def _in_zone(series: PriceSeries, offset: float, zone: str) -> PriceSeries:
     """Convert the times of a price series to local time in ``zone``.
 
-    An hour that daylight saving repeats gets two prices. An hour that it skips gets the preceding price.
+    When the clocks go back for daylight saving, the repeated hour gets two prices. When the clocks go
+    forward, the skipped hour gets the preceding price.
     """
     starts = wall_clock(series.starts - offset, zone)
     ends = wall_clock(series.ends - offset, zone)
@@ -261,15 +264,18 @@ def _shift_to_priced_year(series: PriceSeries, steps: _Steps, notes: list[str]) 
         covered = _coverage(series, moved)
         if 1.0 - covered.mean() <= MAX_MISSING + _TINY and _longest_gap(covered)[1] * steps.length <= MAX_GAP:
             notes.append(
-                f"The prices do not cover the demand, which begins in {year}, so the prices for the same "
-                f"dates in {other} are used. The weekdays may differ."
+                f"The prices do not cover the demand, which begins in {year}. Instead, the prices for the "
+                f"same dates in {other} are used. The weekdays may differ."
             )
             return moved
     return steps
 
 
 def _integrals(series: PriceSeries, values: np.ndarray, steps: _Steps, cycle: float | None) -> np.ndarray:
-    """Integrate ``values`` (P,), one per price interval, over each step (T,)."""
+    """Return, for each step, the integral (T,) of a piecewise constant function over the step's duration.
+
+    ``values`` (P,) gives the function's value during each price interval of ``series``.
+    """
     low = 0.0 if cycle else steps.starts.min()
     high = cycle or steps.starts.max() + steps.length
     inside = (series.ends > low) & (series.starts < high)
@@ -314,8 +320,9 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
         raise TraceError(
             f"{name}: the prices ({period}) do not cover the demand "
             f"({' to '.join(map(_format_time, demand.period))}): {missing:.0%} of the time has no "
-            f"price{run}. Gaps are filled only up to one day each and {MAX_MISSING:.0%} in total. Export "
-            "prices for the demand's dates, or for one whole day or week"
+            f"price{run}. Gaps are filled only if none is longer than a day and together they make up at "
+            f"most {MAX_MISSING:.0%} of the time. Export prices for the demand's dates, or for one whole "
+            "day or week"
         )
     if empty := int((covered <= _TINY).sum()):
         notes.append(
@@ -324,7 +331,8 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
         )
     if partly := int(((covered > _TINY) & (covered < 1.0 - _TINY)).sum()):
         notes.append(
-            f"Steps that the prices cover only in part ({partly:,}) get the mean price of that part."
+            f"Some steps ({partly:,}) have a price for only part of their duration. The mean price of that "
+            "part is used for the whole step."
         )
 
 

@@ -62,7 +62,11 @@ class PriceSeries:
 
 @dataclass(frozen=True)
 class PriceTable:
-    """The prices in a file. Times are seconds since 1970, seconds into a cycle, or plain numbers."""
+    """The prices that were read from one file.
+
+    Times are given in one of three ways: as seconds since 1970, as seconds since the start of a repeating day
+    or week, or as plain numbers.
+    """
 
     name: str  # for messages
     series: list[PriceSeries]
@@ -77,7 +81,8 @@ class PriceTable:
 class _Times:
     """The times of a price table's rows. Rows without a time are excluded.
 
-    As in `PriceTable`, times are seconds since 1970, seconds into a cycle, or plain numbers.
+    Times are given in one of three ways: as seconds since 1970, as seconds since the start of a repeating day
+    or week, or as plain numbers.
     """
 
     names: list[str]

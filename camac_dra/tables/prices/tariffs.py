@@ -124,10 +124,10 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
-    """Raise `TraceError` if a row without a valid time contains a number, which may be a price.
+    """Raise `TraceError` if a row has no valid time but contains a number that could be a price.
 
-    ``unread`` (J,) marks the rows without a valid time. Skipping such a row would silently leave the previous
-    price in effect.
+    ``unread`` (J,) marks the rows without a valid time. If such a row were skipped, the previous price would
+    silently stay in effect.
     """
     numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
     rows = np.flatnonzero(unread & np.any(numbers, axis=0))
@@ -150,9 +150,10 @@ def _parse_day_name(name: str) -> list[int]:
 
 
 def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column | None, list[list[int]]]:
-    """Return the weekday column, and the weekday numbers for each distinct value in that column.
+    """Return the column that names the days of the week, and the weekday numbers that its cells stand for.
 
-    The second result is a list (D + 1,). Its last entry stands for empty cells, and contains no days.
+    The second result is a list of length D + 1, with the weekday numbers of each distinct cell. The extra
+    last entry stands for empty cells, and contains no days.
     """
     for column in columns:
         if column.kind is Kind.NAME and column.distinct <= WEEK / 60.0:

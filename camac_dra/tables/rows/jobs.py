@@ -35,9 +35,10 @@ def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: fl
 
     Args:
         rows: the usable rows, with their durations.
-        cells: for each amount column, the agent and resource index of each row; -1 excludes a row.
-        unit: the time unit of the rows, in seconds.
-        step: the step length, in that time unit.
+        cells: one pair (agent indices, resource indices) for each amount column, with one index per row. A
+            row is left out of the log if either of its indices is -1.
+        unit: the number of seconds in one unit of the rows' times.
+        step: the step length, in the same unit as the rows' times.
     """
     durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
     limits = durations

@@ -254,7 +254,7 @@ def _summary_rows(when: TimeCandidate, usable: np.ndarray) -> np.ndarray:
 
 
 def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, float]]:
-    """Return the maximum of a quota column, by agent and resource.
+    """Return each agent's quota for each resource, which is the largest value in its rows of ``column``.
 
     Raises:
         TraceError: the column is not numeric, or the table does not identify its agents or resources.

@@ -70,14 +70,15 @@ class Auction(PPO):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments (32 by default) and the episode length."""
+        """Return the number of environments to sample from (32 by default), and the length of an episode."""
         return config.training.num_envs or 32, config.environment.max_episode_length
 
     @staticmethod
     def watch(env: Any) -> tuple[np.ndarray, np.ndarray]:
-        """Return two arrays (B, N): the resource each agent can bid on, and whether the agent just won.
+        """Return two arrays (B, N) that describe each agent's part in the auctions.
 
-        The second array refers to the previous step. The resource index is -1 for an agent that cannot bid.
+        The first array holds the index of the resource that the agent can bid on, or -1 if it cannot bid. The
+        second array says whether the agent won an auction in the previous step.
         """
         max_request = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
         return np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1), env.state.last_grant.any(
@@ -117,7 +118,10 @@ class Auction(PPO):
         return np.where(won & np.isfinite(price), price, 0.0)
 
     def build_batch(self, name: str, fragments: list[Fragment]) -> Batch:
-        """Return the winner-loser pairs from `_sample_pairs`, plus a random sample of all rows."""
+        """Return a training batch with the rows of each auction's winner and of one of its losers.
+
+        `_sample_pairs` chooses the losers. The batch also includes extra rows, drawn at random from all rows.
+        """
         batch = super().build_batch(name, fragments)
         agents = self.team.members(name)
         if len(batch["actions"]) < 2:

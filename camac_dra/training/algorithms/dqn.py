@@ -70,7 +70,9 @@ class QNetworks(ReplayNetworks[QNetwork]):
     def by_component(self, q: torch.Tensor, masks: torch.Tensor | None = None) -> torch.Tensor:
         """Reshape Q-values from (rows, O) to (rows, D, W), with one branch per action component.
 
-        Padding, and actions for which ``masks`` (rows, O) is false, are set to ``IMPOSSIBLE``.
+        D is the number of action components, W is the largest number of choices in a component, and O is
+        D * W. Two kinds of entry are set to ``MASKED_LOGIT``: the padding of components with fewer than W
+        choices, and the actions for which ``masks`` (rows, O) is false.
         """
         if masks is not None:
             q = q.masked_fill(~masks, MASKED_LOGIT)
