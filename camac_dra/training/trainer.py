@@ -131,8 +131,9 @@ class Trainer:
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
         if change is not None:
             warn_once(
-                f"{type(self.env).__name__} has a custom {change}, so the Trainer runs it directly, one "
-                "episode at a time and without workers. This is slower than running parallel environments"
+                f"{type(self.env).__name__} has a custom {change}, so the Trainer runs this environment "
+                "directly, one episode at a time and without workers. This is slower than running parallel "
+                "environments"
             )
         sequential = change is not None
         if config != self.config or sequential != self._sequential:
@@ -233,9 +234,9 @@ class Trainer:
         return {name: values[-1] for name, values in results.items()}
 
     def _train(self, num_episodes: int, length: int, round_size: int, total: int, env_steps: int) -> Series:
-        """Train on episodes of ``length`` steps.
+        """Train for ``num_episodes`` episodes of ``length`` steps each, and return the metrics by name.
 
-        Hyperparameter schedules run over ``total`` episodes in all, and resume at step ``env_steps``.
+        The hyperparameter schedules span ``total`` episodes. They continue from step ``env_steps``.
         """
         algorithm = self._algorithm or self._make_algorithm(length, round_size, total)
         algorithm.counters.env_steps = env_steps
@@ -258,7 +259,10 @@ class Trainer:
         return results
 
     def _make_algorithm(self, length: int, round_size: int, total: int) -> ArrayAlgorithm:
-        """Create an algorithm that runs ``round_size`` episodes per batch, and cache it until `_close`."""
+        """Create an algorithm that runs ``round_size`` episodes per batch.
+
+        The trainer reuses this algorithm until `_close` is called.
+        """
         self._check_scalers_unchanged()
         training = self.config.training
         seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)
@@ -324,7 +328,7 @@ class Trainer:
     # Evaluation
 
     def evaluate(self, num_episodes: int, *, action_mode: str = MOST_LIKELY) -> dict[str, float]:
-        """Run held-out episodes, and return their mean metrics.
+        """Run the model on held-out episodes, and return the mean of each metric over those episodes.
 
         The episodes are generated from the held-out data with ``training.evaluation_seed``, so they are the
         same for every call and every model. By default, agents take their most likely actions, just as an
@@ -393,8 +397,8 @@ class Trainer:
             current = (model.actor.observation_scaler, model.return_scaler)
         if any(one is not other for one, other in zip(current, scalers, strict=True)):
             raise ModelError(
-                "model: its normalisation has changed since it was passed to this Trainer. Load weights "
-                "before creating the Trainer"
+                "model: its normalisation has changed since the model was passed to this Trainer. Loading "
+                "weights can cause this change. Load weights before creating the Trainer"
             )
 
     # Checkpoints

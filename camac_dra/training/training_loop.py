@@ -122,7 +122,7 @@ class TrainingLoop:
         )
 
     def _action_mode(self) -> str:
-        """Return the action mode that scored higher in the latest evaluation."""
+        """Return the action mode (most likely or sampled) that scored higher in the latest evaluation."""
         last = self.history.evaluations[-1] if self.history.evaluations else {}
         return str(last.get("action_mode", MOST_LIKELY))
 
@@ -237,7 +237,10 @@ class TrainingLoop:
         return int(evaluations[-1]["episodes"] - best["episodes"])
 
     def iterate(self) -> None:
-        """Train for one iteration and record it; if every env runner is down, wait a moment instead."""
+        """Train for one iteration and record its metrics.
+
+        If every env runner is down, no training takes place, and the method waits briefly before it returns.
+        """
         before = asdict(self.algorithm.counters)
         started = time.perf_counter()  # on Windows, monotonic() may not advance during a short iteration
         limit = self.config.training.time_limit
@@ -271,9 +274,9 @@ class TrainingLoop:
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
 
     def _preview(self, steps_before: int) -> dict[str, float]:
-        """Run an extra evaluation for the TensorBoard overview if one is due, and return its scalars.
+        """Run an extra evaluation for display in TensorBoard, if such an evaluation is due.
 
-        The training history and the global random generators are left unchanged.
+        Returns the scalars to log. The training history and the global random generators are left unchanged.
         """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)

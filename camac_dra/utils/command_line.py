@@ -156,10 +156,10 @@ def run_command(command: Callable[[], int]) -> int:
 
 
 def _early_exit_code(error: SystemExit) -> int:
-    """Return the exit code for a command that called ``sys.exit(0)``.
+    """Return the exit code for a command during which ``sys.exit(0)`` was called.
 
-    If argparse made the call, as it does after ``--help``, the code is 0. Any other call ended the command
-    prematurely, so an error is printed and the code is 1.
+    If argparse called ``sys.exit``, as it does after ``--help``, the exit code is 0. A call from any other
+    code means that the command ended prematurely. In that case, an error is printed and the exit code is 1.
     """
     frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
     if frame.f_globals is vars(argparse):
@@ -183,7 +183,10 @@ def _stdout_exit_code(stdout: TolerantStream) -> int:
 
 
 def _print_error(message: str) -> None:
-    """Write to standard error, flushing standard output first so that a combined log keeps its order."""
+    """Write a message to standard error.
+
+    Standard output is flushed first, so that the lines stay in order if both streams go to the same log.
+    """
     sys.stdout.flush()
     sys.stderr.write(f"{message}\n")
 
@@ -244,7 +247,9 @@ def parse_arguments(
     names = [name for name, _ in pairs]
     for name in names:
         if names.count(name) > 1:
-            raise ConfigurationError(f"--{name}: is given twice. A shorthand option may also be setting it")
+            raise ConfigurationError(
+                f"--{name}: is given twice. Give it only once, either by this name or by a shorthand option"
+            )
     overrides, retired = filter_retired_overrides(dict(pairs))
     for name, reason in retired.ignored.items():
         warn_once(f"--{name}: {reason}")

@@ -42,9 +42,10 @@ class AllocationError(CamacError, ValueError):
 
 
 class ActionError(CamacError, ValueError):
-    """An active agent has no action, an unknown agent has an action, or an action is invalid.
+    """The actions passed to an environment are incomplete or invalid.
 
-    An action is invalid if it is out of range or not finite.
+    Either an active agent has no action, an action was given for an unknown agent, or an action is out of
+    range or not finite.
     """
 
 
@@ -138,7 +139,7 @@ class MessageError(BusError, ValueError):
 
 
 class UnknownAgentError(BusError, LookupError):
-    """A call to ``acknowledge``, ``reject`` or ``unregister`` names an agent unknown to this process."""
+    """``acknowledge``, ``reject`` or ``unregister`` was called for an agent unknown to this process."""
 
 
 class DuplicateAgentError(BusError, ValueError):
@@ -241,7 +242,10 @@ def check_number(
 def check_array(
     name: str, value: Any, error: type[Exception], shape: tuple[int, ...] | None = None
 ) -> NDArray[np.float64]:
-    """Return ``value`` as a float array, copying only if necessary, and check its ``shape`` if given."""
+    """Convert ``value`` to a float array, copying the data only if necessary.
+
+    If ``shape`` is given, check that the array has that shape.
+    """
     try:
         array = np.asarray(value, np.float64)
     except (TypeError, ValueError):
@@ -280,7 +284,7 @@ def check_list(name: str, value: Any, of: str, error: type[Exception]) -> list[A
 
 
 def check_rows(name: str, value: Any, columns: tuple[str, ...], error: type[Exception]) -> list[Any]:
-    """Return ``value`` as a list of rows, checking that each has one entry per column."""
+    """Return ``value`` as a list of rows. Raise ``error`` unless each row has one entry per column."""
     of = f"({', '.join(columns)})"
     rows = check_list(name, value, of, error)
     for row in rows:

@@ -50,7 +50,10 @@ class FileHandler:
 
     @staticmethod
     def load(path: StrPath, dataset: str | None = None) -> Any:
-        """Return a file's contents; for HDF5, a dict of all arrays, or only the array named ``dataset``.
+        """Return the contents of a file.
+
+        For an HDF5 file, the result is the array named ``dataset``. If ``dataset`` is None, the result is a
+        dict of all the arrays in the file.
 
         Raises:
             TraceError: the file or dataset is missing or corrupt, or a JSON file contains NaN.
@@ -155,8 +158,8 @@ def _read_arrays(path: StrPath, dataset: str | None) -> Any:
             return {f"/{name}": file[name][()] for name in names}
         if dataset.strip("/") not in names:
             raise TraceError(
-                f"{path}: has no dataset {dataset!r} (it has {len(names)} with other "
-                f"names).{did_you_mean(dataset, [f'/{name}' for name in names])}"
+                f"{path}: has no dataset {dataset!r} (datasets in the file: "
+                f"{len(names)}).{did_you_mean(dataset, [f'/{name}' for name in names])}"
             )
         return file[dataset][()]
 
@@ -340,7 +343,10 @@ def _temporary_path(target: Path) -> Path:
 
 
 def _sync(path: Path) -> None:
-    """Flush a file or a folder's entries to disk; folders are skipped on Windows, which cannot sync them."""
+    """Flush a file's contents or a folder's entries to disk.
+
+    On Windows, folders are skipped, because Windows cannot flush a folder.
+    """
     windows = sys.platform == "win32"
     if windows and path.is_dir():
         return

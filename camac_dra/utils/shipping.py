@@ -1,6 +1,7 @@
 """Ship this package, the user's modules and data files to the other nodes of a cluster.
 
-All of it goes as ``py_modules`` of Ray's runtime environment, so nodes need no shared folder.
+Everything is sent through the ``py_modules`` option of Ray's runtime environment, so the nodes do not need a
+shared folder.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
 
 
 def data_files(config: Config) -> list[str]:
-    """Return the paths of the files that a configuration's problem is read from."""
+    """Return the paths of the data files, such as traces and graphs, that the environment reads."""
 
     def find_files(value: Any) -> list[str]:
         if isinstance(value, Mapping):
@@ -71,7 +72,10 @@ def data_digests(config: Config) -> dict[str, str]:
 
 
 def replaced(settings: Any, paths: Mapping[str, str]) -> Any:
-    """Return a copy of nested settings with file paths replaced according to ``paths``."""
+    """Return a copy of nested settings in which each file path in ``paths`` is replaced.
+
+    ``paths`` maps each old path to its new path.
+    """
     if isinstance(settings, Mapping):
         return {name: replaced(value, paths) for name, value in settings.items()}
     return paths.get(settings, settings) if isinstance(settings, str) else settings

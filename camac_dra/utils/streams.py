@@ -14,9 +14,10 @@ _WRITE_ERRORS = (OSError, ValueError, RuntimeError)
 
 
 class TolerantStream:
-    """An output stream wrapper that drops unwritable text and records the error instead of raising it.
+    """An output stream wrapper that never raises an error when a write fails.
 
-    Every write is attempted, so a log continues once its disk has free space again.
+    The text of a failed write is dropped, and the error is recorded. Later writes are still attempted, so a
+    log continues once its disk has free space again.
     """
 
     def __init__(self, stream: Any, errors: dict[int | None, Exception] | None = None) -> None:

@@ -31,7 +31,10 @@ class TimeLimit:
         return remaining if self.outer is None else min(remaining, self.outer.left())
 
     def shorten(self, seconds: float) -> None:
-        """Move the deadline to at most ``seconds`` from now; safe to call from a signal handler."""
+        """Bring the deadline forward, so that at most ``seconds`` remain.
+
+        This method is safe to call from a signal handler.
+        """
         self.deadline = min(self.deadline, time.monotonic() + seconds)
 
 
@@ -75,7 +78,10 @@ def duration(seconds: float) -> str:
 
 
 class StepBudget:
-    """Divides the current time limit among similar steps, and aborts early if they cannot finish in time."""
+    """Divides the time left under the current limit among a series of similar steps.
+
+    The series is aborted early if the steps cannot all finish in time.
+    """
 
     def __init__(self, steps: int) -> None:
         self._steps = steps

@@ -1,4 +1,4 @@
-"""Access to a study's run folder for trials on nodes that do not share its file system."""
+"""Lets trials use a study's run folder from nodes that do not have that folder on their file system."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ def node_name(node: dict[str, Any]) -> str:
 
 
 def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None, suggestion: str) -> None:
-    """Wait until the cluster can schedule these CPU and GPU bundles, and warn if that takes a while.
+    """Wait until the cluster can schedule these CPU and GPU bundles. Log a warning if the wait is long.
 
     An autoscaler can see the request for the bundles. No resources stay reserved after the call. Inside a
     Tune trial, the function returns at once, because the trial already has its resources.
@@ -183,7 +183,7 @@ def wait_for_training_resources(training: TrainingConfig) -> None:
     if training.trainer == "rllib":
         learners = [gpu if training.num_gpus else core] * training.num_learners
         workers = training.num_workers
-        suggestion = "--num_workers and --num_learners that add up to at most {}"
+        suggestion = "values for --num_workers and --num_learners that add up to at most {}"
     else:
         learners = []
         workers = min(training.num_workers, training.min_workers or 1)

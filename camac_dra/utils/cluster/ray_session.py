@@ -88,7 +88,10 @@ def _start(num_cpus: int) -> None:
 
 
 def _summarize_error(error: Exception) -> str:
-    """Return an error's first line, or the whole message on one line if the first line ends in a colon."""
+    """Return a one-line summary of an error, which is normally the first line of its message.
+
+    If the first line ends in a colon, all lines of the message are joined into one.
+    """
     first = str(error).strip().partition("\n")[0]
     return " ".join(str(error).split()) if first.endswith(":") else first or type(error).__name__
 
@@ -104,7 +107,7 @@ def _connect(address: str, files: Iterable[str]) -> None:
         sources = f"{TOKEN} or ~/{TOKEN_FILE}"
         # A token problem is a plain ConnectionError from Ray; `_check_address` raises only its subclasses.
         if type(error) is not ConnectionError:
-            hint = "Pass the HOST:PORT of a running cluster's head, or auto"
+            hint = "Pass the HOST:PORT of a running cluster's head node, or pass 'auto'"
         elif has_token():
             hint = f"Check the address (HOST:PORT or auto), and that {sources} holds the cluster's token"
         else:

@@ -93,9 +93,9 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
 
 
 def is_cluster_node() -> bool:
-    """Return whether a Ray node runs on this machine, waiting up to 3 s for a node to start.
+    """Return whether a Ray node is running on this machine, waiting up to 3 s for a node to start.
 
-    A driver can join a cluster only from a machine that runs a node.
+    The check matters because a driver can join a cluster only from a machine that runs a Ray node.
     """
     from ray._private.services import find_node_ids  # `ray.init` polls this for a minute
 

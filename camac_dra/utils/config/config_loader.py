@@ -145,7 +145,10 @@ def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
 
 
 def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tuple[dict[str, Any], Origin]:
-    """Apply the preset named ``size`` from the ``sizes`` section; return the settings and their `Origin`."""
+    """Apply the preset named ``size`` from the ``sizes`` section of the configuration.
+
+    Returns the resulting settings and their `Origin`.
+    """
     unsized = {name: section for name, section in data.items() if name not in ("about", "sizes")}
     if size is None:
         return unsized, origin
@@ -254,13 +257,16 @@ def _check_plain(value: Any, path: str) -> None:
             _check_plain(entry, f"{path}.{key}".lstrip("."))
     elif not isinstance(value, _SAVED_TYPES):
         raise ConfigurationError(
-            f"{path}: must be a number, string, list or mapping to be saved, got {shown(value)}. Pass a "
-            "name instead of the object, and have your class look up the object by that name"
+            f"{path}: must be a number, string, list or mapping, got {shown(value)}. Other objects cannot be "
+            "saved. Pass a name instead of the object, and have your class look up the object by that name"
         )
 
 
 def unimportable_functions(config: Config) -> list[str]:
-    """Return the paths of the environment settings whose function cannot be saved as a dotted path."""
+    """Return the dotted names of the environment settings that hold an unimportable function.
+
+    Such a function, a lambda for example, cannot be saved with the configuration.
+    """
     paths = (f"{section}.{name}" for section, name in FUNCTIONS if section == "environment")
     functions = {path: config.value_at(path) for path in paths if callable(config.value_at(path))}
     return [path for path, function in functions.items() if import_path(function).startswith(UNIMPORTABLE)]
@@ -343,8 +349,8 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
         if path.startswith(SCRIPT):
             raise ConfigurationError(
                 f"{setting}: {path} belongs to a script or notebook, and is not defined in this process. "
-                f"Define it here first, or move it into a module and set {setting} to its new path (other "
-                "processes can only import modules)"
+                f"Either define it in this process first, or move it into a module and set {setting} to its "
+                "new dotted path. Other processes can import code only from modules"
             ) from error
         raise ConfigurationError(
             f"{setting}: cannot import {path!r} ({type(error).__name__}: {error}). Pass the dotted path of "

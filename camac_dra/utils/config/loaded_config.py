@@ -131,7 +131,10 @@ class _SectionDict(_ObservedDict):
 
 
 def _wrap(root: LoadedConfig, value: Any) -> Any:
-    """Wrap a dict so that it reports its changes to ``root``; return any other value unchanged."""
+    """If ``value`` is a dict, return a version of it that notifies ``root`` of every change.
+
+    Any other value is returned unchanged.
+    """
     return _SectionDict(root, value) if isinstance(value, dict) else value
 
 
@@ -155,7 +158,10 @@ class LoadedConfig(_ObservedDict):
     """
 
     def __init__(self, content: Mapping[str, Any], explicit: Mapping[str, Any]) -> None:
-        """Wrap ``content``; ``explicit`` holds the values that the user set, by dotted path."""
+        """Wrap the sections in ``content``, so that changes to those sections are detected.
+
+        ``explicit`` holds the values that the user set, keyed by dotted path.
+        """
         super().__init__({name: _wrap(self, section) for name, section in content.items()})
         self._explicit = dict(explicit)
         self._snapshot = _flatten(self)
@@ -205,7 +211,12 @@ class LoadedConfig(_ObservedDict):
         return LoadedConfig, (dict(self), self._explicit)
 
     def _derive(self) -> tuple[Config, dict[str, str]]:
-        """Return the effective configuration, and the reason each ignored setting is ignored, by path."""
+        """Compute the effective configuration from the values that the user set.
+
+        Returns:
+            The configuration, and a dict that maps the dotted path of each ignored setting to the reason why
+            that setting is ignored.
+        """
         explicit = dict(self._explicit)
         if explicit.get("model.type") == "dqn":  # a `DQNAgent` has one Q-value for an agent's whole request
             explicit["training.factored_credit"] = False
@@ -246,7 +257,8 @@ class LoadedConfig(_ObservedDict):
 def _is_stale(stored: Any, effective: Any) -> bool:
     """Return whether a setting's stored value should be replaced by its effective value.
 
-    A `_LazySize` on either side gives True, because comparing it would compute the observation size.
+    The result is always True if either value is a `_LazySize`. Such values are not compared, because a
+    comparison would trigger the computation of the observation size.
     """
     return isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != effective
 

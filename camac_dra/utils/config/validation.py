@@ -57,9 +57,10 @@ def validated(data: Any, origin: Origin | None = None) -> Config:
 
 
 def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, str]]:
-    """Validate plain data; return the typed configuration and the reason each ignored setting is ignored.
+    """Validate plain data, and return the typed configuration and a dict of the ignored settings.
 
-    The reasons are keyed by dotted path. Unlike `validated`, this function does not log them.
+    The dict maps the dotted path of each ignored setting to the reason why that setting has no effect. Unlike
+    `validated`, this function does not log the reasons.
 
     Raises:
         ConfigurationError: a setting is invalid, or an episode would exceed the memory or time limit.

@@ -41,7 +41,10 @@ class Display:
     """Prints a line of training progress at regular intervals. Step counts are summed over environments."""
 
     def __init__(self, stream: TextIO | None = None, seconds: float = SECONDS_BETWEEN_LINES) -> None:
-        """Write to ``stream``, or stay silent if it is None. Lines that cannot be written are dropped."""
+        """Set up a display that writes to ``stream``. If ``stream`` is None, nothing is printed.
+
+        Lines that cannot be written are dropped.
+        """
         self._stream = None if stream is None else TolerantStream(stream)
         self._seconds = seconds
         self._total = 0

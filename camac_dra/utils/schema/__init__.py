@@ -59,8 +59,8 @@ class CoordinationConfig(Section):
     )
     sync_interval: Count = setting(
         10,
-        "Set the number of steps between state updates to neighbours. Agent, Protocol and deploy use it; "
-        "training does not.",
+        "Set the number of steps between the state updates that an agent sends to its neighbours. The Agent "
+        "and Protocol classes and the deploy command use this setting. Training does not use it.",
     )
     max_queue_size: Count = setting(
         1000, "Limit the number of queued messages per agent. The limit is used only in deployment."
@@ -133,7 +133,7 @@ class Config(Section):
         return rllib_types.get(self.training.algorithm, self.model.type)
 
     def held_out(self) -> Config:
-        """Return a copy whose environment is the held-out one used for evaluation."""
+        """Return a copy of this configuration with the held-out environment that is used for evaluation."""
         return self.model_copy(update={"environment": self.environment.held_out()})
 
     def settle(self) -> dict[str, str]:
@@ -216,9 +216,10 @@ class Config(Section):
         The protocol reduces requests to fit the capacity, so agents can safely request their whole queue.
 
         The deferral price gives an agent an immediate reward for postponing work. That reward solves two
-        problems. First, the saving from waiting for a cheap hour arrives too late to be a useful learning
-        signal. Second, when agent A yields capacity to agent B, A is credited with all the service that B
-        receives, even though B would have been served eventually anyway.
+        problems. First, an agent that waits for a cheap hour would otherwise be rewarded too late to learn
+        from the reward. Second, when agent A leaves capacity to agent B, A would otherwise get credit for all
+        the demand that B serves with that capacity. That credit is too high, because B's demand would have
+        been served later anyway.
         """
         environment = self.environment
         if self._is_default("environment.max_multiple") and environment.action_type != "bids":
@@ -259,8 +260,8 @@ class Config(Section):
         """Clear ``environment.agreement`` if ``coordination.protocol`` was set explicitly, even to ``none``.
 
         Returns:
-            A dict that maps the cleared setting's path to a warning, if the cleared value conflicts with the
-            ``coordination`` section. Otherwise the dict is empty.
+            A dict of warnings, keyed by setting path. It holds one warning if the cleared value conflicts
+            with the ``coordination`` section. If there is no conflict, the dict is empty.
         """
         path = "environment.agreement"
         coordination = self.coordination
@@ -277,7 +278,10 @@ class Config(Section):
         return bool(self.value_at(path) == self.default_at(path))
 
     def _set(self, path: str, value: Any) -> None:
-        """Set the value at ``path``, copying the section first because other configurations may share it."""
+        """Set the value at a dotted path.
+
+        The enclosing section is copied first, because other configurations may share that section.
+        """
         section, _, name = path.partition(".")
         object.__setattr__(self, section, getattr(self, section).with_value(name, value))
 

@@ -151,7 +151,10 @@ def setting_metadata(section: type[Section], prefix: str = "") -> Iterator[tuple
 
 
 def _takes_null(field: FieldInfo) -> bool:
-    """Return whether a null value is passed to the field as is, instead of being replaced by the default."""
+    """Return whether a null value should be passed to the field unchanged.
+
+    If the result is False, a null value selects the field's default.
+    """
     return field.is_required() or type(None) in get_args(field.annotation)
 
 
@@ -207,7 +210,10 @@ class Section(BaseModel):
         return schema
 
     def settle(self) -> dict[str, str]:
-        """Fill in derived settings; return a dict that maps each ignored setting's path to a reason."""
+        """Fill in derived settings, and return a dict of the settings that are ignored.
+
+        The dict maps each ignored setting's path to the reason why that setting has no effect.
+        """
         return {}
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
@@ -245,6 +251,6 @@ class Section(BaseModel):
         return section and type(section).model_fields[name].get_default(call_default_factory=True)
 
     def with_value(self, path: str, value: Any) -> Any:
-        """Return a copy with a new value at a dotted path, without validating it."""
+        """Return a copy of this section with a new value at a dotted path. The copy is not validated."""
         name, _, rest = path.partition(".")
         return self.model_copy(update={name: getattr(self, name).with_value(rest, value) if rest else value})

@@ -20,8 +20,8 @@ class GroupConfig(Section):
     )
     lent: bool = setting(
         False,
-        "Treat the limits as the members' current quotas. They are then not enforced, but the baselines "
-        "fixed_quotas and quotas_lent use them.",
+        "Treat the group's limits as the quotas that its members have today. The limits are then not "
+        "enforced. The baselines 'fixed_quotas' and 'quotas_lent' still use them.",
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
@@ -36,8 +36,8 @@ class ConstraintsConfig(Section):
     num_groups: Count = setting(1, "Split the agents and the pool into this many equal groups.")
     groups: list[GroupConfig] | None = setting(
         None,
-        "List the capacity groups explicitly. They may overlap, and the pool (resource_limits) remains "
-        "group 0.",
+        "List the capacity groups explicitly. Groups may overlap. The shared pool, whose capacity is set by "
+        "resource_limits, always exists as group 0 in addition to the listed groups.",
     )
     agent_limits: dict[str, Positive] = setting(
         dict, "Limit how much of each resource one agent can use per step, in that resource's unit."

@@ -51,20 +51,24 @@ SAMPLED: Literal["sampled"] = "sampled"
 
 
 class ObjectiveWeights(Section):
-    """The weight of each objective. Arrays of objectives use the same order."""
+    """The weight of each objective. Arrays with an objective axis follow the order of these fields."""
 
     service: NonNegative = setting(
         0.0,
-        "Set the weight of the service objective: the amount served times the agent's weight, minus "
-        "holding and loss costs, in fair shares.",
+        "Set the weight of the service objective. This objective is the value of the demand served, minus "
+        "holding and loss costs. The value is the amount served, in fair shares, times the agent's entry in "
+        "environment.weights.",
     )
     cost: NonNegative = setting(
-        0.0, "Set the weight of the cost objective: minus the price paid for the grants, in fair shares."
+        0.0,
+        "Set the weight of the cost objective. This objective is the negative of the price times the amount "
+        "granted. The amount is measured in fair shares.",
     )
     fairness: NonNegative = setting(
         0.0,
-        "Set the weight of the fairness objective: the service in fair shares, times Jain's index of the "
-        "service ratios.",
+        "Set the weight of the fairness objective. This objective is the amount served, in fair shares, "
+        "times Jain's index of the agents' service ratios. An agent's service ratio is the fraction of its "
+        "demand that was served.",
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
@@ -126,8 +130,8 @@ class EnvironmentConfig(ForeignProblem):
     )
     message_delay: NonNegative = setting(
         0.0,
-        "Delay a neighbour's data by this many steps times the edge weight, rounded up. Edges with a weight "
-        "above 1 always have a delay of at least one step.",
+        "Set the delay of a neighbour's data, in steps per unit of edge weight. Each delay is rounded up to "
+        "whole steps. Edges with a weight above 1 always have a delay of at least one step.",
         If.NOT_FULL_VIEW,
     )
     message_loss: Probability = setting(
@@ -138,7 +142,9 @@ class EnvironmentConfig(ForeignProblem):
     )
 
     contention: NonNegative = setting(
-        1.0, "Set how much usable capacity is lost per unit of overload. With 0, overload costs no capacity."
+        1.0,
+        "Set how much capacity is wasted when requests exceed the capacity. With 1, requests that are 10 % "
+        "above the capacity waste 10 % of the capacity. With 0, no capacity is wasted.",
     )
     contention_floor: Probability = setting(
         0.3, "This fraction of the capacity stays usable under any overload."
@@ -150,8 +156,9 @@ class EnvironmentConfig(ForeignProblem):
     )
     agreement: Literal["proportional", "weighted", "max_weight"] | None = setting(
         None,
-        "This takes the place of coordination.objective when the environment section is used on its own. If "
-        "null, agents do not coordinate their requests.",
+        "Choose how agents reduce their requests to fit a capacity. This setting replaces "
+        "coordination.objective when the environment section is used without the other sections. If null, "
+        "agents do not coordinate their requests.",
         If.NO_BIDS,
     )
     whole_units: list[Text] = setting(
@@ -173,8 +180,9 @@ class EnvironmentConfig(ForeignProblem):
     )
     weights: list[Positive] | None = setting(
         None,
-        "Set the value of one served unit for each agent. If null, it is 1 for traces, and is otherwise "
-        "drawn from 1, 2 and 4 in each episode.",
+        "List each agent's weight, which is the value of serving one unit of that agent's demand. If null, "
+        "the weights depend on the dynamics. Synthetic dynamics draw each weight from 1, 2 and 4 in each "
+        "episode. With traces, all weights are 1.",
     )
     holding_cost: NonNegative = setting(
         0.003, "Each queued unit costs this much per step, multiplied by the agent's weight."
@@ -334,7 +342,7 @@ class EnvironmentConfig(ForeignProblem):
             yield (
                 "patience",
                 f"must be a single value or have exactly one entry per agent, but {min(mismatched)!r} is "
-                "missing or is not an agent",
+                "missing from the entries or is not the name of an agent",
             )
         for length in set(patience.values()):
             try:
@@ -377,7 +385,10 @@ class EnvironmentConfig(ForeignProblem):
         return [group for group in self.constraints.groups or () if group.lent]
 
     def must_have(self, reason: str, **settings: Any) -> None:
-        """Raise `ConfigurationError`, quoting ``reason``, unless the settings have the given values."""
+        """Raise `ConfigurationError` unless each setting in ``settings`` has the value given for it.
+
+        ``reason`` is the phrase that explains the requirement in the error message.
+        """
         for name, required in settings.items():
             if (actual := getattr(self, name)) != required:
                 rule = f"must be {shown(required)} {reason}, got {shown(actual)}"
@@ -385,7 +396,10 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def drawn_weights(self) -> tuple[list[float], list[float]]:
-        """The values from which agent weights are drawn if ``weights`` is null, and their probabilities."""
+        """The possible values of a randomly drawn agent weight, and the probability of each value.
+
+        Agent weights are drawn only if ``weights`` is null.
+        """
         return ([1.0, 2.0, 4.0], [0.5, 0.3, 0.2]) if self.dynamics.kind == "synthetic" else ([1.0], [1.0])
 
     @property

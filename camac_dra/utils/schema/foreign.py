@@ -49,7 +49,10 @@ class ForeignProblem(Section):
         names = ["trained", "random", *(path.rpartition(".")[2] for path in self.baselines)]
         for i, name in enumerate(names[2:]):
             if name in names[: i + 2]:
-                yield f"baselines.{i}", f"must have a unique function name, got {name!r}"
+                yield (
+                    f"baselines.{i}",
+                    f"must have a unique function name, but {name!r} is already the name of another policy",
+                )
         if self.factory is not None and "max_episode_length" not in self.model_fields_set:
             yield (
                 "max_episode_length",

@@ -99,8 +99,8 @@ class ModelConfig(Section):
     )
     options: dict[str, Any] = setting(
         dict,
-        "These extra arguments are passed to the constructor of your class. It also receives hidden_sizes "
-        "and activation if it accepts them.",
+        "These extra arguments are passed to the constructor of your custom model class. The settings "
+        "hidden_sizes and activation are also passed if the constructor accepts them.",
         If.CUSTOM_NETWORK,
     )
     double: bool = setting(True, "Use double Q-learning.", If.DQN)

@@ -110,7 +110,7 @@ def _is_text(text: str, tag: str, node: Node | None) -> bool:
 
 
 def _keep_text(value: yaml.Node, node: Node | None) -> None:
-    """Retag scalars as strings, recursively, wherever the schema expects text."""
+    """Mark YAML scalars as strings wherever the schema expects text, including in nested values."""
     if node is None:
         return
     if isinstance(value, yaml.ScalarNode):

@@ -183,8 +183,8 @@ class ReplayConfig(Section):
     )
     order: Order = setting(
         "random",
-        "Choose whether episodes start at random points or cover consecutive parts of the trace, one per "
-        "environment.",
+        "Choose whether episodes start at random points or cover consecutive parts of the trace. In "
+        "consecutive order, each parallel environment takes the next part.",
     )
     day_length: Positive | None = setting(
         None,
@@ -283,7 +283,8 @@ class SessionsConfig(Section):
     )
     order: Order = setting(
         "random",
-        "Choose whether episodes cover random days or consecutive days from the start, one per environment.",
+        "Choose whether episodes cover random days or consecutive days. Consecutive days begin with the "
+        "first day, and each parallel environment takes the next day.",
     )
     timezone: Text | None = setting(
         None,
@@ -294,7 +295,10 @@ class SessionsConfig(Section):
         5.0, "Set the length of a step in minutes."
     )
     plan: SessionPlan | None = setting(
-        None, "Add each agent's own plan for the current step to its observation. If null, there is no plan."
+        None,
+        "Compute a plan for each agent, which is the schedule that the agent would follow without "
+        "coordination. The agent observes the amount planned for the current step. If null, no plan is "
+        "computed.",
     )
     shuffle_prices: bool = setting(
         False,
@@ -397,9 +401,10 @@ class DynamicsConfig(Section):
 
 
 def _held_out(training: _Traced, evaluation: ReplayEvaluation | SessionsEvaluation | None) -> _Traced:
-    """Return the training settings with the values from ``evaluation`` applied.
+    """Return a copy of the training settings, overridden by the values in their ``evaluation`` section.
 
-    If ``evaluation`` is given, ``start`` and ``end`` are always taken from it, even when they are None.
+    If that section exists, its ``start`` and ``end`` always replace the training values, even if they are
+    None.
     """
     if evaluation is None:
         return training

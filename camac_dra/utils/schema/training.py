@@ -35,7 +35,7 @@ class TrainingConfig(Section):
     name: Text | None = setting(
         None,
         "Name the run's folder under output_dir. If null, the name is made from the date, time and seed. On "
-        "resume, name and output_dir can change only for a checkpoint that was copied out of its run.",
+        "resume, you can change name and output_dir only if the checkpoint was copied out of its run folder.",
         resumable=True,
     )
     output_dir: Place = setting("runs", "Runs are written to this folder.", resumable=True)
@@ -98,10 +98,11 @@ class TrainingConfig(Section):
     )
     num_epochs: Count | None = setting(
         None,
-        "Set the number of passes over each training batch; for dqn and sac, this is the average number of "
-        "times that a transition is used. If null, it is 4 for PPO, 8 for auction, 3 (of 20 minibatches "
-        "each) for bidding by slack, and 1 otherwise. For dqn and sac, the default rises to at most 8 if "
-        "there would be fewer than 400 updates.",
+        "Set the number of passes over each training batch. For dqn and sac, this is the average number of "
+        "times that a transition is used. If null, the number is 4 for PPO, 8 for auction, 3 when "
+        "model.bidding is 'slack', and 1 in all other cases. Each of the 3 passes for 'slack' has 20 "
+        "minibatches. In short dqn and sac runs, the default is raised so that the run reaches 400 gradient "
+        "updates, but it never exceeds 8.",
         If.EPOCHS,
         If.NOT_EVOLUTION,
         If.NOT_POLICY_GRADIENT,
@@ -164,8 +165,9 @@ class TrainingConfig(Section):
     deferral_price: NonNegative | None = setting(
         None,
         "Reward agents as if their queued demand were served later at this price per fair share. This "
-        "leaves the optimal policy unchanged when model.gamma is 1, and makes agents more willing to wait "
-        "when it is lower. If null, it is 1.3 with a protocol and disabled without one.",
+        "reward leaves the optimal policy unchanged when model.gamma is 1. When model.gamma is below 1, the "
+        "reward makes agents more willing to wait. If null, the price is 1.3 in runs with a coordination "
+        "protocol, and other runs do not use this reward.",
         If.ALLOCATION,
         If.BUILT_IN_REWARD,
         If.NOT_MARKET,
@@ -174,8 +176,8 @@ class TrainingConfig(Section):
     factored_credit: bool | None = setting(
         None,
         "Credit the action for each resource with only that resource's reward. If null, this is enabled "
-        "only for dqn with a protocol, and only if rewards are sums over resources. In that case, "
-        "multi_discrete actions are enabled too.",
+        "only for dqn with a coordination protocol, and only if rewards are sums over resources. Under those "
+        "conditions, environment.action_type also defaults to 'multi_discrete'.",
         If.ALLOCATION,
         If.BUILT_IN_REWARD,
         If.OWN_TRAINER,

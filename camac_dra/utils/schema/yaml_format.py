@@ -39,7 +39,10 @@ class _Loader(yaml.SafeLoader):
     yaml_implicit_resolvers: dict[str, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
-        """Construct a node's value; raise a YAML error with its position if it is invalid for its tag."""
+        """Construct the value of a YAML node.
+
+        If the node's text is invalid for its tag, raise a YAML error that gives the node's position.
+        """
         try:
             return super().construct_object(node, deep)
         except (ArithmeticError, AttributeError, LookupError, ValueError) as error:
@@ -53,7 +56,7 @@ class _Loader(yaml.SafeLoader):
             raise yaml.constructor.ConstructorError(None, None, reason, node.start_mark) from None
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        """Reject duplicate keys instead of keeping the last value."""
+        """Construct a mapping, and raise an error on a duplicate key. PyYAML would keep the last value."""
         first: dict[str, int] = {}
         for key, _ in node.value:
             if key.tag != "tag:yaml.org,2002:merge" and key.value in first:

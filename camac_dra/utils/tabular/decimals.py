@@ -10,7 +10,7 @@ import pandas as pd
 DIGITS = r"\d{1,3}(?:[.,'’\s]\d{3})+(?:[.,]\d+)?|\d+(?:[.,]\d*)?|[.,]\d+"
 NUMBER = rf"[+−-]?(?:{DIGITS})(?:[eE][+-]?\d+)?".replace(r"\s", " \u00a0\u202f")  # without a unit
 AMBIGUOUS = r"[+−-]?[1-9]\d{0,2}[.,]\d{3}"  # 1,234
-AMBIGUITY = "must be unambiguous (written without a thousands separator, or with four decimals)"
+AMBIGUITY = "must be unambiguous (remove the thousands separator, or add a fourth decimal place)"
 OTHER = {",": ".", ".": ","}
 _SAMPLE = 20  # numbers sampled to detect a column's decimal separator
 

@@ -24,7 +24,10 @@ class Header:
 
     @property
     def notes(self) -> list[str]:
-        """Notes for the user: one note if lines above the header are skipped, and none otherwise."""
+        """Messages for the user. The list has one message if lines above the header are skipped.
+
+        If no lines are skipped, the list is empty.
+        """
         return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
 
 
@@ -59,10 +62,10 @@ def data_above(head: str, header: Header) -> int | None:
 
 
 def first_header(head: str) -> Header | None:
-    """Detect a table's header row.
+    """Detect a table's header row from ``head``, the start of the table's text.
 
-    Return None if the header cannot be identified, or if ``pandas.read_csv`` would find the header with its
-    default options.
+    Returns None if the header cannot be identified. Also returns None if no detection is needed, because
+    ``pandas.read_csv`` would find the header with its default options.
     """
     rows = {separator: _filled_rows(head, separator) for separator in ";\t,|"}  # the first wins a tie
     if not all(rows.values()):
@@ -89,7 +92,7 @@ def _kinds(row: Header) -> list[str]:
 
 
 def _has_consistent_width(rows: Sequence[Header]) -> bool:
-    """Return whether the first row has several cells, and most other rows have the same number."""
+    """Return whether the first row has several cells, and most other rows have that same number of cells."""
     width = len(rows[0].names)
     below = [len(row.names) for row in rows[1:]]
     if rows[0].separator != "," and not any("," in name for name in rows[0].names):

@@ -145,8 +145,8 @@ def _header_score(row: Sequence[str], usual: Sequence[str]) -> int:
 def _fit_to_width(names: list[str], width: int, *, last_is_empty: bool) -> list[str]:
     """Adjust a list of column names to a table with ``width`` columns.
 
-    A list that is too long is truncated. A list that is too short gets one blank name: at the end if
-    ``last_is_empty``, and otherwise at the start.
+    A list that is too long is truncated. If the list is too short, one blank name is added. The blank name
+    goes at the end if ``last_is_empty`` is true, and at the start if it is false.
     """
     if len(names) < width:
         return [*names, ""] if last_is_empty else ["", *names]
@@ -154,7 +154,10 @@ def _fit_to_width(names: list[str], width: int, *, last_is_empty: bool) -> list[
 
 
 def _with_groups(groups: list[str], names: list[str]) -> list[str]:
-    """Prefix each name with its group heading, which appears only above the group's first column."""
+    """Prefix each column name with the heading of the group of columns that it belongs to.
+
+    ``groups`` is the row above the column names. It holds each heading only in the group's first column.
+    """
     results = []
     group = ""
     for above, name in zip(groups, names, strict=True):

@@ -22,7 +22,7 @@ _LINE_FEED = ord("\n")
 
 @dataclass(frozen=True)
 class _RowBlock:
-    """A block of complete rows: J rows in L bytes of text."""
+    """A block of complete rows. In the shapes below, J is the number of rows and L the number of bytes."""
 
     text: np.ndarray  # (L,)
     lengths: np.ndarray  # (J,) in bytes, with the line feed
@@ -93,7 +93,7 @@ def _complete_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterat
 
 
 def _split(text: bytes, separator: str, line: int) -> _RowBlock:
-    """Split a text into complete rows; ``line`` is the number of its first line."""
+    """Split a text into complete rows. ``line`` is the line number at which the text starts in the file."""
     codes = np.frombuffer(text, np.uint8)
     marks = np.flatnonzero((codes == _LINE_FEED) | (codes == ord(separator)))
     breaks = marks[codes[marks] == _LINE_FEED]

@@ -35,7 +35,13 @@ def is_workbook(raw: bytes) -> bool:
 
 
 def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
-    """Return the names of the sheets of a workbook, in order; arguments and errors as in `sheet_as_text`."""
+    """Return the names of a workbook's sheets, in order.
+
+    The arguments have the same meaning as in `sheet_as_text`.
+
+    Raises:
+        TraceError: the file is damaged, or is too large when unpacked.
+    """
     with _open_workbook(name, raw, max_bytes) as book:
         return book.sheet_names
 
@@ -43,7 +49,9 @@ def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
 def sheet_as_text(
     name: str, raw: bytes, sheet: str | None, max_bytes: int, hint: str
 ) -> tuple[bytes, list[str]]:
-    """Return a sheet as comma-separated text with dates in ISO 8601, and a note if there are other sheets.
+    """Return a sheet as comma-separated text and, separately, a note that lists any other sheets.
+
+    Dates are written in ISO 8601 format.
 
     Args:
         name: the file name, for messages.

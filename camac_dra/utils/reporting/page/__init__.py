@@ -144,7 +144,7 @@ class PageTable:
 
 @dataclass(frozen=True)
 class PageSection:
-    """A section of the page, whose heading states its conclusion."""
+    """A section of the page. The section's heading states the conclusion of that section."""
 
     heading: str
     paragraphs: Sequence[str] = ()
@@ -153,7 +153,7 @@ class PageSection:
 
     @property
     def is_wide(self) -> bool:
-        """Whether the table needs the full page width, with the text above it."""
+        """Whether the section's table needs the full page width. If so, the text goes above the table."""
         return (
             self.table is not None and self.curves is None and len(self.table.headings) >= _MIN_WIDE_COLUMNS
         )
@@ -173,7 +173,7 @@ class Finding:
 
 @dataclass(frozen=True)
 class Page:
-    """A report. Empty parts are omitted."""
+    """The contents of a report page. Any part that is empty is left out when the page is rendered."""
 
     findings: Sequence[Finding]
     assumed: Sequence[str] = ()
@@ -289,7 +289,11 @@ def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int)
 
 
 def _downsample(line: Line, max_points: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """Return a line's finite x, y and band values, averaged down to at most ``max_points`` points."""
+    """Return four arrays for a line: x, y, and the lower and upper bounds of its confidence band.
+
+    Points with a non-finite value are dropped. If more than ``max_points`` points remain, neighbouring points
+    are averaged to give ``max_points`` points.
+    """
     y = np.asarray(line.y, np.float64)
     x = np.arange(len(y)) if line.x is None else np.asarray(line.x, np.float64)
     columns = np.array([x, y, *(line.band or (y, y))])  # (4, points)
