@@ -53,7 +53,7 @@ def assumptions(config: Config) -> tuple[str, ...]:
 
 
 def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray], command: str) -> Comparison:
-    """Compare the performance of the learning agents with that of the frozen agents and the baselines.
+    """Compare the agents that learned online with the same agents without learning, and with the baselines.
 
     The learning agents are scored by replaying their ``grants``. The report is written to the log folder.
     """

@@ -37,7 +37,10 @@ class AgreementContext:
     def build(
         cls, constraints: Constraints, capacity: np.ndarray, weights: np.ndarray, max_request: np.ndarray
     ) -> AgreementContext:
-        """Build the context of a step from its capacity, weights and maximum requests (B, N, R)."""
+        """Build the context for one step from the capacity, the agents' weights and ``max_request``.
+
+        ``max_request`` (B, N, R) holds the largest amount that each agent may request.
+        """
         queues = in_fair_shares(max_request, constraints.fair_share)
         return cls(capacity, constraints.groups, weights, queues)
 
@@ -102,8 +105,9 @@ class PriceAgreement:
 
         Args:
             requests: (..., N, R) demand at a price of zero.
-            weights: (..., N) value of a served unit.
-            queues: (..., N, R) maximum requests, in nominal fair shares.
+            weights: (..., N) the value to each agent of one unit of served demand.
+            queues: (..., N, R) each agent's maximum request, divided by its fair share of the nominal
+                capacity.
         """
         full_request = requests[..., None, :]
         if len(self.prices) == 1:
@@ -133,7 +137,10 @@ AGREEMENTS = {
 def apply_agreement(
     agreement: Agreement, context: AgreementContext, requests: np.ndarray, repeats: int
 ) -> np.ndarray:
-    """Apply an agreement to stacked batches of requests (repeats * B, N, R); no request is increased."""
+    """Apply an agreement to ``repeats`` batches of requests, stacked into one array (repeats * B, N, R).
+
+    All batches use the same ``context``. The agreed requests never exceed the original requests.
+    """
     arrays = (context.capacity, context.weights, context.queues)
     capacity, weights, queues = (repeated(array, repeats, len(context.weights)) for array in arrays)
     stacked = AgreementContext(capacity, context.groups, weights, queues)

@@ -1,4 +1,6 @@
-"""Reads the ``deploy --price`` file, which holds one number or a table, and reloads it when it changes.
+"""Reads the price file given to ``deploy --price``, and reloads the file when it changes.
+
+The file holds either a single price or a table of times and prices.
 
 Axes: R resources.
 """
@@ -25,11 +27,13 @@ _RENAME_HINT = "To avoid half-written files, write to a temporary file and then 
 
 
 class PriceFile:
-    """A `PriceSource` that reads a file.
+    """A `PriceSource` that reads prices from a file.
 
-    If the file holds a table, the price is the table's mean over the next step, as in training. Times
-    without a UTC offset are read in the time zone used in training. A table without dates repeats in a
-    cycle. A table with dates does not repeat, so it gives no price once its last row has expired.
+    If the file holds a table, the reported price is the mean of the table's prices during the next step,
+    as in training. Times without a UTC offset are interpreted in the time zone that was used in training.
+
+    A table without dates repeats in a cycle. A table with dates does not repeat, so it gives no price after
+    the period of its last row has ended.
     """
 
     def __init__(self, path: str, problem: EnvironmentConfig, training: TrainingClock) -> None:

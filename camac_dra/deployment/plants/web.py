@@ -87,7 +87,7 @@ class WebPlant(MeasuredPlant):
     def _parse_price(self, value: Any) -> np.ndarray | None:
         """Return the price (R,) that the service reported, or None if it reported no price.
 
-        A malformed price raises `PlantError` at startup. After startup, a malformed price is returned as NaN.
+        If the price is malformed at startup, raise `PlantError`. If it is malformed later, return NaN.
         """
         if value is None:
             return None

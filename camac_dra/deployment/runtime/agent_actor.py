@@ -128,11 +128,14 @@ class AgentHost:
         return replace(answer, progress=progress, updating=self._learner.updating)
 
     def finish_update(self, seconds: float) -> LearningProgress | None:
-        """Wait at most ``seconds`` for a running update; return the agents' latest state."""
+        """Wait at most ``seconds`` for a learning update to finish; return the agents' learning progress."""
         return None if self._learner is None else self._learner.finish(seconds)
 
     def _begin_episode(self, step: int) -> None:
-        """Reset the hidden state, price and messages for a new episode, keeping the learned weights."""
+        """Reset the policy's hidden state, the price and the messages at the start of an episode.
+
+        The learned weights are kept.
+        """
         self._episode_start = step
         if isinstance(self._policy, JointPolicy):
             self._policy.reset()

@@ -99,9 +99,9 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
 
 
 def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: bool) -> None:
-    """Make the price file the plant's price source, if there is a price file.
+    """Make the plant read its prices from the price file, if a price file was given.
 
-    If there is no price file and the agents need a price, check that the plant itself reports one.
+    Without a price file, check that the plant itself reports a price if the agents need one.
     """
     environment = plant.env.config
     if prices is not None:
@@ -135,7 +135,7 @@ def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
         _log.warning(
             "--interval: a step lasts %g s here, but lasted %g s in training. Deadlines are counted in "
             "decisions, so they are now %.3g times as long as in training. Omit --interval to keep the "
-            "original deadlines",
+            "deadlines used in training",
             seconds,
             training.step_seconds,
             seconds / training.step_seconds,
@@ -170,9 +170,9 @@ def _open_custom_plant(path: str, environment: EnvironmentConfig, seed: int) -> 
         raise ConfigurationError(f"{call} must return a Plant, such as a MeasuredPlant, got {plant!r}")
     if plant.env.agent_ids != environment.agent_ids:
         raise ConfigurationError(
-            f"{call} returned a plant whose agents do not match the environment's. It must have the same "
-            f"{environment.num_agents} agent names as the environment. The returned plant has "
-            f"{plant.env.num_agents} agents"
+            f"{call} returned a plant whose agents do not match the environment's. Both must list the same "
+            f"agent names in the same order. The environment has {environment.num_agents} agents, and the "
+            f"plant has {plant.env.num_agents} agents"
         )
     return plant
 
@@ -197,7 +197,11 @@ def _format_error(error: Exception) -> str:
 
 
 def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: bool) -> str:
-    """Describe the decision interval, the time zone and whether the plant is written to."""
+    """Return a status message that describes how the deployment uses the plant.
+
+    The message gives the time between decisions and the time zone, and says if nothing is written to the
+    plant.
+    """
     if path is None:
         shadow_note = " in which every agent gets its fair share" if shadow else ""
         return (

@@ -1,4 +1,4 @@
-"""The inputs and answers of agent processes, and the merging of answers into one decision.
+"""The data sent to and received from agent processes, and the merging of their answers into one decision.
 
 Axes: N agents, n agents in one process, R resources, K capacity groups.
 """
@@ -59,7 +59,10 @@ class AgentAnswer:
 
 @dataclass(slots=True)
 class Decision:
-    """The requests of all agents in one step, the source of each request, and the communication cost."""
+    """The requests of all agents in one step, and the communication cost of agreeing on them.
+
+    The decision also records the source of each request, such as the agent's own answer or a fallback.
+    """
 
     requests: np.ndarray  # (N, R), finite, from 0 to each agent's maximum request
     fallbacks: Counter[str] = field(default_factory=Counter)  # agents without a usable answer, by reason

@@ -46,7 +46,7 @@ _MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
 
 @dataclass(frozen=True)
 class Request:
-    """The policy, the plant and the duration of a deployment."""
+    """The arguments of a deployment: the policy to run, the plant to run it on, and the duration."""
 
     checkpoint: StrPath | None  # the trained policy
     rule: str | None = None  # name of a baseline to run instead
@@ -204,8 +204,8 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
         reason = "bid based on queue length" if kind == "market" else f"use model.type {kind!r}"
         raise CapabilityError(
             f"--learn: these agents {reason}, so they can learn only from whole episodes in a simulator. "
-            "Online learning needs agents that bid based on deadline slack, because such agents can learn "
-            "from prices alone. "
+            "Online learning needs agents whose bids depend on the time left until a deadline (the slack). "
+            "Such agents can learn from prices alone. "
             "Train with model.type market and environment.patience (`init --patience` sets both), or omit "
             "--learn"
         )
@@ -307,7 +307,10 @@ class _Reporter:
 
 
 def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:
-    """Return a timestamped log folder inside the checkpoint's run folder, or else inside ``runs``."""
+    """Return a timestamped log folder inside the folder of the training run that saved the checkpoint.
+
+    If there is no checkpoint or no such run folder, the log folder is inside ``runs``.
+    """
     run = None if checkpoint is None else find_run_directory(checkpoint)
     return (run or Path("runs")) / f"{prefix}_{datetime.now():%Y%m%d_%H%M%S}"
 

@@ -280,10 +280,11 @@ class Deployment:
         return outcome
 
     def _between_decisions(self, learning: LearningStore) -> None:
-        """Save the agents' learning progress. In a simulation, first wait for updates and process restarts.
+        """Save the agents' learning progress.
 
-        On a real plant, a step is long enough for updates and restarts to finish before the next decision.
-        Simulated steps are much shorter, so the simulation waits in order to behave like a real plant.
+        If the plant is simulated, first wait for learning updates and process restarts to finish. On a real
+        plant, a step is long enough for them to finish before the next decision. Simulated steps are much
+        shorter, so the wait is needed for the simulation to behave like a real plant.
         """
         if isinstance(self.plant, SimulatedPlant):
             self.fleet.finish_updates(self._timeout)
@@ -309,7 +310,10 @@ class Deployment:
 
     @property
     def problems(self) -> dict[str, int]:
-        """Counts of the errors from agents, the plant and callbacks, and of the plant's incidents."""
+        """The number of times that each problem has occurred.
+
+        The problems are errors from the agents, the plant or callbacks, and incidents that the plant reports.
+        """
         learning = {} if self._learning is None else dict(self._learning.problems)
         return dict(self.fleet.problems + self._plant_thread.problems) | self.plant.incidents() | learning
 
@@ -402,8 +406,8 @@ class Deployment:
     def _baseline_requests(self, baseline: Heuristic, state: PlantState) -> np.ndarray:
         """Return a baseline's requests (1, N, R).
 
-        Some baselines defer work until the price is low. While the price is unknown, these baselines request
-        resources for their work immediately instead.
+        Some baselines defer work until the price is low. If the current price is unknown, such a baseline is
+        replaced for this step by a rule that requests resources immediately.
         """
         env = self.plant.env
         if env.state.time == 0:

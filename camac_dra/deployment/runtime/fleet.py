@@ -165,11 +165,11 @@ class Fleet:
     def request_decisions(
         self, inputs: Mapping[int, DecisionInputs], seconds: float
     ) -> dict[int, AgentAnswer]:
-        """Ask the idle processes in ``inputs`` to decide; return the answers that arrive within ``seconds``.
+        """Send each idle process its entry of ``inputs``; return the answers that arrive within ``seconds``.
 
-        The call normally does not wait for processes that are still busy with the previous decision. If no
-        process is idle, however, the call waits for the busy processes. That wait ends no later than
-        ``1.5 * seconds`` after the previous decision was requested.
+        Other processes may still be busy with the previous decision. This method waits for those busy
+        processes only if no process is idle. That wait ends at most ``1.5 * seconds`` after the previous
+        decision was requested.
         """
         busy = [index for index in range(len(self)) if index not in inputs]
         end = max(
@@ -192,7 +192,7 @@ class Fleet:
     def finish_updates(self, seconds: float, *, all_processes: bool = False) -> None:
         """Wait at most ``seconds`` for the running learning updates, and store their results.
 
-        With ``all_processes``, also collect the learner state of processes that are not updating.
+        If ``all_processes`` is true, also collect the learner's state from processes with no running update.
         """
         indices = [index for index in self.idle if all_processes or self._processes[index].updating]
         for index in indices:

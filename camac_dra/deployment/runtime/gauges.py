@@ -1,4 +1,4 @@
-"""Ray gauges that are present in every Prometheus scrape.
+"""Ray gauges that are refreshed regularly, so that they appear in every Prometheus scrape.
 
 Ray drops a gauge that is not set again within two metrics export periods. A background thread therefore
 keeps setting each gauge to its latest value.

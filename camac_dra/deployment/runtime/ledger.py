@@ -62,7 +62,7 @@ class DecisionRecord:
         return self.limits if self.used is None else np.maximum(self.limits, self.used)
 
     def columns(self) -> dict[str, np.ndarray]:
-        """Return all amounts (N, R) by name; missing values are NaN."""
+        """Return the record's arrays of amounts (N, R), keyed by column name. Missing values are NaN."""
         used = np.nan if self.used is None else self.used
         limits = np.nan if self.limits is None else self.limits
         required = {"wanted": self.wanted, "asked": self.decision.requests, "granted": self.grants}
@@ -119,14 +119,17 @@ class Shortfalls:
         self._attribute(record, missed, np.minimum(missed, unmet_share(record.grants)))
 
     def _add_late_work(self, record: DecisionRecord, on_time: np.ndarray, late: np.ndarray) -> None:
-        """Add the work that just missed its deadline (N, R) to the totals, blaming the current decision."""
+        """Add the work that has just missed its deadline, ``late`` (N, R), to the totals of unmet demand.
+
+        The cause of the lateness is determined from the current decision.
+        """
         self._demand += on_time + late
         if late.any():
             available = record.available if record.used is None else np.minimum(record.available, record.used)
             self._attribute(record, late, late * (available >= _FULL * record.grants))
 
     def _attribute(self, record: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
-        """Add the unmet demand ``missed`` (N, R) to the totals for its causes.
+        """Split the unmet demand ``missed`` (N, R) by cause, and add each part to the total for its cause.
 
         ``denied`` (N, R) is the part of ``missed`` that the decision did not grant. The remainder was granted
         but not delivered, and is attributed to the plant.

@@ -20,7 +20,10 @@ MESSAGES = "messages"
 
 @dataclass(frozen=True, slots=True)
 class ReceivedMessages:
-    """The latest message from each neighbour that has arrived, given the configured message delay."""
+    """The latest message received from each neighbour.
+
+    A message counts as received only after the configured message delay has passed.
+    """
 
     messages: np.ndarray  # (n, M, C)
     mask: np.ndarray  # (n, M) bool, false where none was received in this episode, and for padding

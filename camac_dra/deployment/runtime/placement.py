@@ -50,13 +50,13 @@ class Placement:
         return str(self._nodes[process]["NodeManagerHostname"])
 
     def probe(self, processes: list[int]) -> None:
-        """Try to connect to the nodes of these processes, in the background."""
+        """Start a background check of whether the nodes that host ``processes`` accept a connection."""
         for node in (self._nodes[process] for process in processes):
             if node["NodeID"] not in self._probes:
                 self._probes[node["NodeID"]] = self._threads.submit(node_responds, node)
 
     def unreachable_processes(self, processes: list[int]) -> list[int]:
-        """Return each process in ``processes`` whose node has failed a `probe` since the last call."""
+        """Return those ``processes`` whose node has failed a `probe` since this method was last called."""
         results = {
             key: self._probes.pop(key).result() for key in list(self._probes) if self._probes[key].done()
         }

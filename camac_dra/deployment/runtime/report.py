@@ -26,7 +26,7 @@ _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts
 
 @dataclass(frozen=True)
 class LearningResult:
-    """The result of online learning. Updates are counted per agent."""
+    """The result of online learning. Each agent's update counts as a separate update."""
 
     updates: int
     accepted: int
@@ -40,8 +40,9 @@ class LearningResult:
         if self.accepted:
             return counts
         return (
-            f"{counts}. An update is accepted only if it lowers the cost over two days of known prices "
-            "(longer if deadlines are long), and only if the pool is not nearly full"
+            f"{counts}. An update is accepted only if it lowers the cost on past prices. This check needs "
+            "two days of known prices, or more if deadlines are long. Updates are also rejected while the "
+            "resource pool is nearly full"
         )
 
 

@@ -95,9 +95,10 @@ class Telemetry:
         over_capacity: bool,
         shadow_gain: float = 0.0,
     ) -> dict[str, float]:
-        """Record a decision and its grants (N, R); return its metrics by TensorBoard tag.
+        """Record a decision and its grants (N, R); return the decision's metrics, keyed by TensorBoard tag.
 
-        In shadow mode the grants are not applied, and ``shadow_gain`` is the extra reward they would earn.
+        In shadow mode, the grants are not applied. ``shadow_gain`` is then the additional reward that the
+        grants would have earned, compared with the plant's own allocation.
         """
         self.decisions += 1
         self.latencies.append(latency)
@@ -134,14 +135,14 @@ class Telemetry:
         return {**metrics, "allocation/jain": self.jain()}
 
     def on_time(self) -> float | None:
-        """Return the share of work that has met its deadline so far; None without deadlines."""
+        """Return the fraction of work that has met its deadline so far, or None if work has no deadlines."""
         if self._late_work is None:
             return None
         due = self._on_time_work + self._late_work
         return round(self._on_time_work / due, 9) if due > 0.0 else 1.0  # sums leave rounding errors
 
     def jain(self) -> float:
-        """Return Jain's fairness index over the fraction of each agent's demand served so far."""
+        """Return Jain's fairness index, computed from each agent's ratio of served to total demand."""
         wanted = np.atleast_1d(self._wanted)  # (N,)
         served = np.atleast_1d(self._served)  # (N,)
         ratios = np.divide(served, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)

@@ -231,7 +231,9 @@ class Environment:
         return self._by_agent(self._keep(self.core.step_requests(stacked[None])))
 
     def advance(self, actions: Mapping[str, Any]) -> StepResult:
-        """Advance by one step like `step`, but return the `VectorEnvironment` result, with batch size 1.
+        """Advance by one step like `step`, but return the result as arrays instead of per-agent dicts.
+
+        The result comes directly from `VectorEnvironment` and has a batch size of 1.
 
         The other adapters use this method.
         """
@@ -322,7 +324,7 @@ class Environment:
         return rows
 
     def _keep(self, result: StepResult) -> StepResult:
-        """Store the step result and, at the end of an episode, its metrics."""
+        """Store the result of a step. If the step ends the episode, also store the episode's metrics."""
         self._last_result = result
         if result.done[0]:
             self.running = False

@@ -94,7 +94,7 @@ class ParallelEnvironment(ParallelEnv):
         return self._env.observations(everybody=True), rewards, *ends, self._build_infos()
 
     def render(self) -> None:
-        """Print the last step if `render_mode` is human."""
+        """Print a summary of the last step if `render_mode` is ``"human"``."""
         if self.render_mode == "human":
             self._env.render()
 

@@ -79,8 +79,9 @@ class RLlibEnvironment(MultiAgentEnv):
 
         Passing a `seed` makes this episode and all later episodes reproducible. `options` is ignored.
 
-        Without a seed, a reset that follows a finished episode continues the current random number stream.
-        Any other reset without a seed generates a new seed, provided that RLlib created this environment.
+        If no seed is passed and the previous episode has finished, the current random number stream
+        continues. If no seed is passed and the previous episode is unfinished (or there is none), a new seed
+        is generated. A seed is generated only for environments that RLlib itself created.
 
         Raises:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.

@@ -47,9 +47,9 @@ class SequentialEnvironment:
 
         Args:
             env: the environment.
-            num_episodes: episodes in a round.
+            num_episodes: the number of consecutive episodes that each `reset` starts.
             max_steps: episodes are truncated after this many steps.
-            credit: maps the rewards (N,) that ``env.step`` returned to training rewards.
+            credit: converts the rewards (N,) from ``env.step`` into training rewards.
         """
         self.agent_ids = list(env.agent_ids)
         self.resource_ids = list(env.resource_ids)
@@ -110,7 +110,8 @@ class SequentialEnvironment:
     def get_state(self) -> dict[str, Any]:
         """Return an empty state, because the user's environment object cannot be saved.
 
-        Nothing else needs saving: a round of episodes depends only on that object and the round's seed.
+        The adapter has no state of its own to save. The episodes that follow a `reset` depend only on the
+        user's environment and on the seed of that `reset`.
         """
         return {}
 
@@ -191,7 +192,7 @@ class SequentialEnvironment:
         return credited
 
     def _read_endings(self, dones: Mapping[str, Any], info: Mapping[str, Any]) -> tuple[np.ndarray, bool]:
-        """Return which agents (N,) terminated, and whether the episode is over."""
+        """Return a mask (N,) of the agents that terminated and, separately, whether the episode is over."""
         over = bool(dones.get("__all__", all(dones.get(agent, False) for agent in self.agent_ids)))
         core = self._env.core
         out_of_time = self._time >= self._max_steps or core.state.time >= core.episode_length

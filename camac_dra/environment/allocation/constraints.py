@@ -126,9 +126,10 @@ def _explicit_groups(
 
 
 def lending_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
-    """Return the K' groups that lend out their unused quota, and each group's share of the pool (K', R).
+    """Return the groups that lend out their unused quota and, separately, their shares of the pool (K', R).
 
-    Agents that belong to no lending group form one extra group, whose share is zero.
+    K' is the number of returned groups. The last group holds the agents that belong to no lending group,
+    and its share is zero.
     """
     membership, limits, _ = _explicit_groups(config, config.lent_groups)
     membership = np.vstack([membership, 1.0 - membership.sum(axis=0)])

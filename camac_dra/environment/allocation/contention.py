@@ -69,7 +69,8 @@ class ContentionModel:
     ) -> np.ndarray | None:
         """Return the order (B, N) in which agents are served.
 
-        A lottery mechanism draws a random order. Every other mechanism uses the given order ``offered``.
+        If the mechanism is a lottery, the order is drawn at random. For any other mechanism, the argument
+        ``offered`` is returned unchanged.
         """
         return lottery(rng, weights.shape, weights) if self._is_random else offered
 
@@ -111,7 +112,10 @@ class ContentionModel:
         return self._nominal_inverse if capacity is None else _inverse(capacity)
 
     def granted_share_at(self, load: np.ndarray) -> np.ndarray:
-        """Return the fraction of each request that proportional sharing grants at a group's ``load``."""
+        """Return the fraction of each request that is granted under proportional sharing.
+
+        ``load`` is the sum of a group's requests, divided by the group's capacity.
+        """
         filled = np.maximum(load, 1.0)
         share = filled - 1.0
         share *= -self.contention

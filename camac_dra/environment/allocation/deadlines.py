@@ -21,9 +21,9 @@ from camac_dra.environment.allocation.groups import SMALLEST, Groups
 
 
 def add_arrivals(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
-    """Return the running totals ``recent`` (..., P + 1), updated with the ``arrivals`` of a new step.
+    """Return a copy of ``recent`` (..., P + 1) that includes the ``arrivals`` of a new step.
 
-    Entry p of the last axis is the total that arrived during the last p steps.
+    Along the last axis of ``recent``, entry p is the total work that arrived during the last p steps.
     """
     now = np.zeros_like(recent)
     np.add(recent[..., :-1], np.maximum(arrivals, 0.0)[..., None], out=now[..., 1:])
@@ -87,9 +87,10 @@ class Order:
 
     The priority depends on the agent that owns the work, on the work's age, and optionally on the load.
 
-    The order divides the work into ranks, which are served one after another. Let ``s`` be
-    ``newest[load, k, agent]``. The first k ranks then contain all of that agent's work, except the work that
-    arrived in the last ``s`` steps. The current step counts as one of these steps.
+    The order divides the work into ranks, which are served one after another. The array ``newest`` defines
+    the ranks. If ``newest[load, k, agent]`` is s, the work that the agent received in the last s steps
+    (including the current step) lies outside the first k ranks. All of the agent's older work lies within
+    the first k ranks.
     """
 
     newest: np.ndarray  # (X, L + 1, N) in steps: the agent's patience at rank 0, and 0 at rank L
@@ -149,8 +150,8 @@ QueuePrefix = Callable[[np.ndarray], np.ndarray]
 class Pools:
     """Distributes each group's capacity over its members' work, in priority order.
 
-    If the capacity is enough for only part of the work in a priority rank, each member of the group has the
-    same fraction of its work in that rank served.
+    The remaining capacity may cover only part of a priority rank. In that case, the same fraction of every
+    member's work in that rank is served.
     """
 
     def __init__(self, groups: Groups) -> None:

@@ -33,9 +33,9 @@ def proportional(requests: FloatArray, capacity: FloatArray, groups: Groups, **_
 
 
 def equal(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
-    """Give each agent up to an equal share of its groups' capacity; unused shares are not redistributed.
+    """Grant each request up to the agent's equal share of its groups' capacity.
 
-    Members without access to a resource get no share of it.
+    Unused shares are not redistributed. Group members without access to a resource get no share of it.
     """
     return np.minimum(requests, groups.equal_share(capacity))
 
@@ -154,9 +154,10 @@ def _fill(
     The returned level is infinite for an agent whose request is met in full.
 
     Args:
-        top: level at which the request is met, (B, N, R), or (B, N, 1) with `bundled`.
-        rate: (B, N, R), amount drawn per unit of level; 0 where nothing is drawn.
-        requests: (B, N, R), amount drawn at `top`.
+        top: the water level at which each request is met in full. Its shape is (B, N, R), or (B, N, 1) if
+            `bundled` is true.
+        rate: (B, N, R) how much each grant grows when the level rises by 1; 0 for a grant that stays at 0.
+        requests: (B, N, R) the requested amounts, which the grants reach at the level `top`.
         bundled: whether an agent has one level for all resources. That level stops rising as soon as one of
             the agent's resources runs out.
     """

@@ -107,7 +107,7 @@ class Groups:
         )
 
     def among(self, agents: IndexArray) -> Groups:
-        """Restrict the groups to ``agents``, a non-empty, ascending array of indices."""
+        """Return a new `Groups` that contains only ``agents``, a non-empty, ascending array of indices."""
         new_index = np.full(self.num_agents, -1)  # (N,)
         new_index[agents] = np.arange(len(agents))
         kept = new_index[self.pair_agents] >= 0  # (P,)
@@ -149,7 +149,10 @@ class Groups:
         return least
 
     def min_or_default(self, values: FloatArray, default: float) -> FloatArray:
-        """Return `min_over_groups` of finite ``values``, with ``default`` for an agent in no group."""
+        """Return the minimum of ``values`` over each agent's groups, or ``default`` for an agent in no group.
+
+        ``values`` must be finite. The shapes are the same as in `min_over_groups`.
+        """
         least = self.min_over_groups(values)
         return least if self.covered else np.where(np.isfinite(least), least, default)
 

@@ -45,7 +45,10 @@ def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
 
 
 def demand_at(demand: FloatArray, level: FloatArray) -> FloatArray:
-    """Interpolate demand (..., P, R) at a level from `clearing_level`; the result is (..., R)."""
+    """Return the demand (..., R) at a fractional price index, as returned by `clearing_level`.
+
+    The result is interpolated from the demand at each grid price (..., P, R).
+    """
     if demand.shape[-2] == 1:
         return demand[..., 0, :] * (1.0 - level)
     low = np.minimum(level.astype(np.intp), demand.shape[-2] - 1)  # (..., R)
@@ -172,7 +175,7 @@ def demand_curves(shares: FloatArray, max_request: FloatArray, pending: FloatArr
 
 
 def capacity_per_served_unit(max_request: FloatArray, pending: FloatArray) -> FloatArray:
-    """Return the units of capacity (..., R) needed to serve one unit of demand, at least 1."""
+    """Return the units of capacity (..., R) needed to serve one unit of demand. The result is at least 1."""
     if max_request is pending:
         return np.ones(max_request.shape)
     return np.maximum(max_request / np.maximum(pending, SMALLEST), 1.0)

@@ -106,7 +106,10 @@ class _Programme:
         return matrix * per_capacity[:, :, None] * per_capacity[:, None, :]
 
     def solve(self) -> FloatArray:
-        """Return the optimal shares (P, N) of all problems; entries where ``live`` is False are undefined."""
+        """Return the optimal shares (P, N) of all problems.
+
+        A share is meaningful only if the mask ``live`` marks its agent as taking part in the problem.
+        """
         point = self.start()
         shares = point.share  # (P, N)
         exact = np.zeros(len(self.live), dtype=np.bool_)  # (P,)
@@ -190,7 +193,10 @@ class _Programme:
 
 
 class _Point:
-    """An interior point or a search direction: shares, slacks and their multipliers in one array."""
+    """An iterate or a search direction of the interior-point method.
+
+    The agents' shares, the slack variables and the Lagrange multipliers are stored in one array.
+    """
 
     def __init__(self, problems: int, groups: Groups) -> None:
         sizes = [groups.num_agents] * 3 + [groups.num_groups] * 2

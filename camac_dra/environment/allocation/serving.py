@@ -174,7 +174,10 @@ def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: Fl
 
 
 def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) -> FloatArray:
-    """Serve a single group by comparing all pairs of agents, which is faster than sorting in small groups."""
+    """Serve the agents of a single group in rank order, by comparing the ranks of every pair of agents.
+
+    For a small group, comparing all pairs is faster than sorting.
+    """
     own = ranks[:, :, None]  # (B, N, 1)
     others = ranks[:, None, :]  # (B, 1, N)
     taken = (others < own).astype(np.float64) @ requests  # (B, N, R)

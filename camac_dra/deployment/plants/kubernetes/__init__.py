@@ -1,4 +1,4 @@
-"""The Kubernetes plant: agents are namespaces, and grants become ResourceQuotas.
+"""The Kubernetes plant. Each agent is a namespace, and ResourceQuotas enforce the agent's grant.
 
 A "managed" quota is one that `deploy` writes. All other quotas are "external".
 

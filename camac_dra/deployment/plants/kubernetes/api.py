@@ -107,7 +107,10 @@ class Api:
         raise PlantError(f"{self.url}{path_of(kind)}: the list request timed out after {LIST_SECONDS:g} s")
 
     def version(self, kind: str) -> str:
-        """Return the current resource version of the ``kind`` object list. `watch` can start from it."""
+        """Return the current resource version of the list of all objects of this ``kind``.
+
+        Pass the version to `watch` as ``since`` to receive all later changes.
+        """
         return (self.request("GET", f"{path_of(kind)}?limit=1") or {})["metadata"]["resourceVersion"]
 
     def watch(self, kind: str, fields: str, since: str, on_event: Callable[[str, Object], None]) -> None:
@@ -157,7 +160,7 @@ class Api:
         tolerate: tuple[int, ...] = (),
         on_line: Callable[[bytes], None] | None = None,
     ) -> HttpResponse | None:
-        """Return the raw response on success. Failures are handled as in `request`."""
+        """Send a request and return the unparsed HTTP response. Failures are handled as in `request`."""
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         client = self._login.client
         send = partial(client.request, method, path, body, content_type=content_type, on_line=on_line)

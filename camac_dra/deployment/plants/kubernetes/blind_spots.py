@@ -33,8 +33,8 @@ class BlindSpot(Enum):
         "containers are neither counted nor limited. Remove that field"
     )
     CLAIMS = (
-        "take devices through resource claims (DRA), which are neither counted nor limited. Subtract such "
-        "devices from environment.resource_limits"
+        "take devices through resource claims (DRA). Quotas neither count nor limit these devices, so "
+        "subtract them from environment.resource_limits"
     )
     GATED = "have scheduling gates. They are not running, but their requests still take up capacity"
     UNSCHEDULABLE = "do not fit on any node. They are not running, but their requests still take up capacity"
@@ -44,7 +44,7 @@ class BlindSpot(Enum):
     )
 
     def warning(self, resources: Resources) -> str:
-        """Return the warning text with the problem's resource names filled in."""
+        """Return this blind spot's warning text, with the resource names from ``resources`` filled in."""
         compute = resources.compute
         return self.value.format(
             compute=" or do not request ".join(compute), all_compute=" and ".join(compute)

@@ -39,7 +39,10 @@ class ClusterWarnings:
         self.incidents: Counter[str] = Counter()
 
     def check(self, snapshot: Snapshot) -> None:
-        """Log new warnings. Namespaces with the same blind spot share one warning."""
+        """Log a warning for each new problem in a cluster snapshot.
+
+        If several namespaces have the same kind of `BlindSpot`, one warning lists them together.
+        """
         for spot in BlindSpot:
             self._check_blind_spot(spot, snapshot.namespaces)
         self._check_usage(snapshot.namespaces)
@@ -73,7 +76,10 @@ class ClusterWarnings:
             self.incidents[incident] += 1
 
     def _check_supply(self, supply: Supply) -> None:
-        """Warn if the nodes offer less than a capacity. This is not an error, because a cluster can grow."""
+        """Warn if the nodes offer less of a resource than its configured capacity.
+
+        The shortage is not an error, because the cluster may gain nodes later.
+        """
         shortages = {}
         for column, (name, capacity) in enumerate(self._capacities.items()):
             scale = self._resources.scale[column]
@@ -120,10 +126,10 @@ def check_start(url: str, snapshot: Snapshot) -> None:
 
 
 def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
-    """Check that the managed quotas will not reject pods that omit resource requests.
+    """Check whether the managed quotas would reject pods for omitting resource requests.
 
-    Raise `PlantError` if the new quotas would reject pods like the existing pods of a namespace. Only log a
-    warning if the risk is limited to other kinds of pod, which the namespace might create later.
+    If a namespace already has pods that the new quotas would reject, raise `PlantError`. If the quotas
+    would reject only pods that the namespace might create in the future, log a warning instead.
     """
     required = " and ".join(resources.compute)
     # If an earlier run's quota already rejects such pods, stopping would only leave that quota frozen.
@@ -134,7 +140,8 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
     ]
     if affected := [namespace for namespace in changing if BlindSpot.INCOMPLETE in namespace.blind_spots]:
         raise PlantError(
-            f"{url}: every container must request {required}, or quotas will refuse new pods like those in "
+            f"{url}: every container must request {required}, or the quotas will refuse its pod. "
+            "Some containers lack these requests in "
             f"{_format_with_examples(affected, BlindSpot.INCOMPLETE)}. {ADD_REQUESTS}"
         )
     stricter = [
@@ -154,22 +161,23 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
     ]
     if shared and required:
         warn_once(
-            f"In {_format_namespaces(shared)}, the quota {NAME} has limits that `deploy` did not set, so it "
-            "may also refuse pods without any requests. Move those limits to a separate quota"
+            f"In {_format_namespaces(shared)}, the quota {NAME} has limits that `deploy` did not set. As a "
+            "result, the quota may also refuse pods that request no resources. Move those limits to a "
+            "separate quota"
         )
 
 
 def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stuck: bool) -> None:
-    """Warn if a namespace cannot use its grant.
+    """Warn about conditions that prevent a namespace from using the resources granted to it.
 
-    ``stuck`` is true if Kubernetes is overdue in applying the namespace's quota.
+    ``stuck`` is true if Kubernetes should have applied the namespace's quota by now, but has not.
     """
     subject = f"The namespace {namespace.name!r} of {url}"
     if not namespace.active:
         warn_once(f"{subject} is being deleted or no longer exists, so its agent is treated as absent")
     if namespace.has_kueue:
         warn_once(
-            f"{subject} uses Kueue, which admits workloads that the quotas then refuse. "
+            f"{subject} uses Kueue. Kueue may admit a workload whose pods the quotas then refuse. "
             "Remove the namespace from environment.agent_names"
         )
     if stuck:

@@ -122,9 +122,10 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
 
 
 def _merge_kubeconfigs(paths: list[Path]) -> tuple[str, dict[str, dict[str, Entry]]]:
-    """Merge kubeconfig files, and return the current context and the entries by kind and name.
+    """Merge kubeconfig files; return the name of the current context and, separately, the merged entries.
 
-    As in kubectl, the first file that defines an entry wins.
+    The entries (contexts, clusters and users) are keyed by kind and name. If several files define the same
+    entry, the first definition is used, as in kubectl.
     """
     current = ""
     entries: dict[str, dict[str, Entry]] = {"context": {}, "cluster": {}, "user": {}}

@@ -1,4 +1,4 @@
-"""Evicts pods that Kubernetes admitted although they exceed a quota, if the operator enabled eviction."""
+"""Evicts pods that Kubernetes admitted in violation of a quota. Eviction is off unless it is enabled."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ MAX_EVICTIONS = 5  # per namespace and minute: more would suggest that the plant
 
 
 class Evictor:
-    """Evicts pods through the Eviction API, with limits on pod age and eviction rate as a safeguard."""
+    """Evicts pods through the Eviction API.
+
+    As a safeguard, only recently created pods may be evicted, and the evictions per minute are limited.
+    """
 
     def __init__(self, api: Api, enabled: bool) -> None:
         """Create the evictor without contacting the cluster. It evicts pods only if ``enabled`` is true."""
@@ -63,7 +66,7 @@ class Evictor:
             self._request({"namespace": namespace.name, "name": "none", "uid": "none"}, "?dryRun=All")
         except ForbiddenError as error:
             raise PlantError(
-                f"{error}. To keep eviction off in {namespace.name!r}, give that namespace the label "
+                f"{error}. To exempt {namespace.name!r} from eviction, give that namespace the label "
                 f"{EVICT}=false"
             ) from None
 

@@ -170,12 +170,18 @@ class ExcessMonitor:
         return sizes, held
 
     def _pod_size(self, pod: Object) -> np.ndarray:
-        """Return a pod's requests (R,). An evicted pod counts as 0, so that it causes no further eviction."""
+        """Return a pod's resource requests (R,).
+
+        The result is 0 for an evicted pod, so that its requests do not cause another pod to be evicted.
+        """
         counts = is_charged(pod) and pod["metadata"]["uid"] not in self._evicted
         return self._resources.pod_charge(pod) * counts
 
     def _check(self, row: int, pod: Object) -> None:
-        """Report or evict a new pod that exceeds its quota. A pod within its quota needs no API call."""
+        """Check a new pod against its namespace's quota, and report or evict the pod if it exceeds the quota.
+
+        No API call is made for a pod that fits in the quota.
+        """
         namespace = self._namespaces()[row]
         size = self._pod_size(pod)
         meta = pod["metadata"]
@@ -204,11 +210,12 @@ class ExcessMonitor:
         )
 
     def _is_excess(self, row: int, uid: str, with_pod: np.ndarray) -> bool:
-        """Return whether a namespace exceeds its quota and takes capacity from other namespaces.
+        """Return whether a new pod exceeds its namespace's quota and takes capacity from other namespaces.
 
-        Capacity belongs to another namespace if that namespace uses it or has unused quota for it.
-        ``with_pod`` (R,) is the usage including the new pod, according to the watch. The watch may lag, so
-        the result is true only if a fresh list of pods confirms the excess.
+        Capacity belongs to another namespace if that namespace uses the capacity or has unused quota for it.
+
+        ``with_pod`` (R,) is the namespace's usage including the new pod, as computed from watch events.
+        These events can arrive late, so the method lists the pods again to confirm the excess.
         """
         by_namespace = read_managed_quotas(self._api)
         hard = self._resources.hard

@@ -48,7 +48,7 @@ class QuotaWriter:
     """Writes the quotas of one run. The attribute ``run`` is the run's id."""
 
     def __init__(self, api: Api, resources: Resources) -> None:
-        """Generate the run id. Nothing is written yet."""
+        """Generate a new id for this deployment run. Nothing is written to the cluster yet."""
         self._api = api
         self._resources = resources
         self.run = uuid.uuid4().hex
@@ -103,7 +103,7 @@ class QuotaWriter:
         return self._api.request("PATCH", path_of("resourcequotas", namespace.name, name), body, (404,))
 
     def _quota_body(self, name: str, hard: dict[str, str], existing: Object | None) -> Object:
-        """Return a new ResourceQuota, or the patch for an ``existing`` one."""
+        """Return the request body that creates a ResourceQuota, or that patches the ``existing`` one."""
         metadata = {"name": name, "annotations": self._annotations}
         if existing is None:
             return {"metadata": metadata, "spec": {"hard": hard, "scopeSelector": scope_of(hard)}}
@@ -116,11 +116,13 @@ class QuotaWriter:
 
 
 def wake(api: Api, controller: str, mark: bool) -> None:
-    """Make the controller at this API path retry creating its pods now.
+    """Make a controller retry creating its pods now. ``controller`` is the controller's API path.
 
-    Controllers do not watch quotas, and their retry backoff grows to minutes. They do react to a change
-    of their own object, so this function sets the annotation `WOKEN` (or removes it, if ``mark`` is false).
-    The patch goes to ``/status``, which needs no permission to change the workload itself.
+    Controllers do not watch quotas, and their retry backoff grows to minutes. A controller does react when
+    its own API object changes. This function therefore sets the annotation `WOKEN` on that object. If
+    ``mark`` is false, the function removes the annotation instead.
+
+    The patch is sent to the ``/status`` subresource, so no permission to change the workload is needed.
     """
     body = {"metadata": {"annotations": {WOKEN: "true" if mark else None}}}
     try:

@@ -22,7 +22,10 @@ class Supply:
 
 
 def read_supply(api: Api, resources: Resources) -> Supply | None:
-    """Return the supply, or None if there are no nodes or listing them is forbidden."""
+    """Return the total allocatable resources of the cluster's nodes.
+
+    The result is None if the cluster has no nodes, or if listing the nodes is forbidden.
+    """
     offers = [
         (resources.amounts(node["status"].get("allocatable", {})), _is_schedulable(node, resources))
         for node in api.objects("nodes", tolerate=(403,))

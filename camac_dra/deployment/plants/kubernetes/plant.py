@@ -1,4 +1,6 @@
-"""The Kubernetes plant. It measures namespaces, and updates their quotas in an order that never overcommits.
+"""The Kubernetes plant, which measures each namespace's usage and demand and sets its quota.
+
+The quotas are updated in an order that never overcommits the capacity, even between two writes.
 
 Amounts are in the units of `Resources.to_base_units`. Axes: N agents (namespaces), R resources.
 """
@@ -98,8 +100,8 @@ class KubernetesPlant(MeasuredPlant):
     def measure(self) -> Measurement:
         """Return each namespace's usage and demand.
 
-        Demand includes the pods that controllers have yet to create. It also includes a prediction of new
-        pods that have no controller.
+        Demand includes the pods that controllers have yet to create. Demand also includes the standalone
+        pods (pods without a controller) that the namespace is predicted to create.
         """
         self._take_snapshot()
         namespaces = self._snapshot.namespaces
@@ -111,7 +113,10 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def check_writable(self) -> None:
-        """Send all writes as dry runs, and check that quotas will not refuse the current workloads."""
+        """Check that the plant can set quotas, by sending each write request as a dry run.
+
+        Also check that the quotas would not refuse the pods of the current workloads.
+        """
         namespaces = [namespace for namespace in self._snapshot.namespaces if namespace.active]
         with contextlib.closing(self._api):
             in_parallel(self._writer.dry_run, namespaces)
@@ -156,7 +161,10 @@ class KubernetesPlant(MeasuredPlant):
         return super().incidents() | dict(self._monitor.incidents) | dict(self._warnings.incidents)
 
     def close(self) -> None:
-        """Remove the managed quotas. If that fails, raise `PlantError` and let the guard keep retrying."""
+        """Remove the managed quotas.
+
+        If the removal fails, raise `PlantError`. A separate guard process then keeps retrying the removal.
+        """
         self._closed.set()
         self._monitor.close()
         with self._lock:
@@ -190,11 +198,13 @@ class KubernetesPlant(MeasuredPlant):
         self._expect_bare_pods(namespaces)
 
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
-        """Predict the demand for "bare" pods (pods without a controller), and add it to the namespaces.
+        """Add the predicted demand for "bare" pods (pods without a controller) to each namespace's demand.
 
-        This demand cannot be measured, because a bare pod leaves no trace when a quota refuses it. One pod is
-        added to the demand of every namespace that created a bare pod within `BARE_POD_WINDOW`. Namespaces
-        whose last bare pod is older take turns: in each step, one pod is added for only one such namespace.
+        This demand cannot be measured, because a bare pod leaves no trace when a quota refuses it.
+
+        If a namespace created a bare pod within the last `BARE_POD_WINDOW`, one pod is added to its demand.
+        Namespaces that last created a bare pod before that window take turns: in each step, only one of
+        them has a pod added to its demand.
         """
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
@@ -213,7 +223,10 @@ class KubernetesPlant(MeasuredPlant):
             namespaces[row].waiting.append(WaitingPods(self._bare[namespaces[row].name][1], 1))
 
     def _check_ownership(self, namespaces: list[Namespace]) -> None:
-        """Raise `PlantError` if a later run has taken over, so that two runs never fight over quotas."""
+        """Raise `PlantError` if a later `deploy` run has taken over a namespace's quota.
+
+        This check keeps two runs from overwriting each other's quotas.
+        """
         for namespace in namespaces:
             if namespace.name in self._claimed and namespace.quota.run not in ("", self._writer.run):
                 raise PlantError(
@@ -242,7 +255,8 @@ class KubernetesPlant(MeasuredPlant):
     def _set_or_skip(self, namespace: Namespace, amounts: np.ndarray, recount: bool) -> None:
         """Set a namespace's quota. If creating the quota is forbidden, warn and skip the namespace.
 
-        The plant loses its permissions in a namespace when the namespace is deleted and recreated.
+        This can happen after a namespace is deleted and recreated, which removes the plant's permissions
+        in that namespace.
         """
         try:
             self._writer.set_quota(namespace, amounts, recount)
@@ -322,9 +336,10 @@ class KubernetesPlant(MeasuredPlant):
         return fitting
 
     def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
-        """Call ``write(item)`` for all items in parallel, after making sure that the cleanup guard runs.
+        """Call ``write(item)`` for all items in parallel.
 
-        Nothing is written once `close` has been called.
+        First make sure that the guard process is running. That process removes the quotas if this process is
+        killed. Nothing is written once `close` has been called.
         """
 
         def unless_closed(item: Item) -> None:
@@ -394,9 +409,10 @@ class KubernetesPlant(MeasuredPlant):
     def _needs_recount(self, namespace: Namespace) -> bool:
         """Return whether the usage recorded in the managed quota is wrong and must be recounted.
 
-        Without a forced recount, Kubernetes takes minutes to correct the recorded usage. The recorded usage
-        is often too high for a moment while pods are being created. A value that is too high therefore needs
-        a recount only if two consecutive checks find it.
+        Without a forced recount, Kubernetes takes minutes to correct the recorded usage.
+
+        While pods are being created, the recorded usage is often too high for a moment. An overcount
+        therefore needs a recount only if it appears in two consecutive checks.
         """
         seen_before = self._miscounted.pop(namespace.name, None)
         if not namespace.quota:

@@ -60,11 +60,17 @@ class Quota:
         )
 
     def hard(self, part: str) -> dict[str, str]:
-        """Return the requested (``spec``) or the enforced (``status``) limits."""
+        """Return the quota's hard limits.
+
+        ``part`` is ``"spec"`` for the requested limits, or ``"status"`` for the limits that are enforced.
+        """
         return self._merged(part, "hard")
 
     def with_object(self, name: str, written: Object | None) -> Quota:
-        """Return a copy with one ResourceQuota replaced, or removed if ``written`` is None."""
+        """Return a copy of this `Quota` in which ``written`` replaces the ResourceQuota called ``name``.
+
+        If ``written`` is None, the copy omits that ResourceQuota.
+        """
         others = {key: quota for key, quota in self.objects.items() if key != name}
         return Quota(others if written is None else {**others, name: written})
 
@@ -94,12 +100,16 @@ def split(hard: Mapping[str, str]) -> dict[str, dict[str, str]]:
 
 
 def scope_of(hard: Mapping[str, str]) -> Object | None:
-    """Return the ``scopeSelector`` for one group of limits from `split`, or None to cover all pods."""
+    """Return the ``scopeSelector`` for a ResourceQuota that has the limits ``hard``.
+
+    ``hard`` is one of the groups of limits that `split` returns. The result is None if the ResourceQuota
+    must apply to all pods.
+    """
     return _NOT_BEST_EFFORT if any(key in _COMPUTE for key in hard) else None
 
 
 def managed_keys(quota: Object) -> list[str]:
-    """Return the keys that `deploy` has written to a managed ResourceQuota."""
+    """Return the names of the limits that `deploy` has written to a managed ResourceQuota."""
     keys = quota["spec"].get("hard", {}).keys() - {"requests.storage"}
     return [key for key in keys if key.startswith("requests.") or key == RECOUNT]
 

@@ -227,7 +227,10 @@ class Snapshot:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
     def _newly_required_requests(self, namespace: Namespace) -> list[str]:
-        """Return the resources that containers must request only because of the managed quota."""
+        """Return the resources that the managed quota requires every container to request.
+
+        A resource is left out if an external quota already imposes the same requirement.
+        """
         return [name for name in self._resources.compute if name not in namespace.binding_quotas]
 
 

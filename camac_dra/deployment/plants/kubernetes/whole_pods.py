@@ -18,7 +18,9 @@ from camac_dra.deployment.plants.kubernetes.snapshot import Namespace
 def compute_quotas(
     grants: np.ndarray, namespaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray, turn: int
 ) -> np.ndarray:
-    """Return quotas (N, R) that keep every group within its capacity, no matter which pods start or end.
+    """Return the namespaces' quotas (N, R).
+
+    Under these quotas, every group of namespaces stays within its capacity, whichever pods start or end.
 
     Free capacity is distributed in four stages:
 
@@ -93,9 +95,10 @@ class _Ledger:
             self._remaining[row][index] -= self._admit(row, pod, granted)
 
     def reserve(self, row: int) -> None:
-        """Reserve capacity for a waiting pod that fits in its namespace's grant but not in the free capacity.
+        """Reserve capacity for a waiting pod that fits in its namespace's grant but cannot start yet.
 
-        Without the reservation, smaller pods could keep taking the capacity as it becomes free.
+        Such a pod is larger than the capacity that is currently free. Without the reservation, smaller pods
+        could keep taking capacity as soon as it becomes free, and the large pod would never start.
         """
         room = np.minimum(self._grants[row], self._upper_bounds[row]) - self._taken[row]
         self._reserved[row] = next(
@@ -109,9 +112,9 @@ class _Ledger:
                 return
 
     def distribute_headroom(self, rows: list[int], turn: int) -> None:
-        """Give each namespace headroom for its largest pod, and then give one namespace extra headroom.
+        """Give each namespace enough spare quota (headroom) to start another pod as large as its largest pod.
 
-        Empty namespaces are served first.
+        Empty namespaces get their headroom first. Afterwards, one namespace gets extra headroom.
         """
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
         largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)

@@ -47,7 +47,10 @@ class Resources:
     """
 
     def __init__(self, configured: Sequence[str]) -> None:
-        """Map the configured resources to Kubernetes names; raise `PlantError` if pods cannot request one."""
+        """Map the configured resources to their Kubernetes names.
+
+        Raise `PlantError` if a configured resource is not a resource that pods can request.
+        """
         for name in configured:
             if not _RESOURCE_NAME.fullmatch(name):
                 raise PlantError(
@@ -82,7 +85,10 @@ class Resources:
         )
 
     def hard(self, quota: Quota, part: str) -> np.ndarray:
-        """Return a quota's requested (``spec``) or enforced (``status``) limits (R,)."""
+        """Return a quota's hard limits (R,), read from either its ``spec`` or its ``status``.
+
+        The ``spec`` holds the requested limits, and the ``status`` holds the limits that are enforced.
+        """
         return self.in_quota(quota.hard(part))
 
     def as_quota(self, amounts: np.ndarray) -> dict[str, str]:
@@ -140,7 +146,10 @@ class Resources:
 
 
 def declared_requests(container: Object) -> dict[str, str]:
-    """Return a container's requests by resource. If a resource has only a limit, the limit is its request."""
+    """Return a container's requests, keyed by resource.
+
+    If the container sets a limit but no request for a resource, the limit is used as the request.
+    """
     resources = container.get("resources", {})
     return {**resources.get("limits", {}), **resources.get("requests", {})}
 
@@ -177,9 +186,10 @@ def _is_sidecar(init_container: Object) -> bool:
 
 
 def is_charged(pod: Object) -> bool:
-    """Return whether a pod counts towards quota usage.
+    """Return whether a pod counts towards a quota's usage.
 
-    A pod counts unless it has finished or its deletion is overdue, as happens when its node is lost.
+    A finished pod does not count. A pod whose deletion is overdue does not count either. A deletion can
+    become overdue when the pod's node is lost.
     """
     meta = pod["metadata"]
     if pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
@@ -203,7 +213,7 @@ def controller_of(pod: Object) -> str | None:
 
 
 def wanted_pods(kind: str, controller: Object) -> int:
-    """Return how many unfinished pods a controller would have now without any quota."""
+    """Return the number of unfinished pods that a controller would have now if no quota restricted it."""
     spec = controller["spec"]
     status = controller.get("status", {})
     if "deletionTimestamp" in controller["metadata"]:
