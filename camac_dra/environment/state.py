@@ -118,10 +118,10 @@ class StepOutcome:
 
 
 def repeated(tree: Any, copies: int, num_envs: int) -> Any:
-    """Tile an array, or a dict or dataclass of arrays, ``copies`` times along the batch axis.
+    """Tile an array, or a dict or dataclass of arrays, ``copies`` times along the first axis.
 
-    A batch has ``num_envs`` rows. Arrays that broadcast over the batch (a first axis of size 1) are
-    unchanged.
+    ``num_envs`` is the length of that axis before tiling. An array whose first axis has size 1 is left
+    unchanged if it broadcasts over the environments.
     """
     if copies == 1:
         return tree

@@ -64,7 +64,10 @@ def build_state(
 
 
 def _fair_share(offer: Offer, constraints: Constraints) -> np.ndarray:
-    """Return the current fair share (B or 1, N, R), given the present agents and available capacity."""
+    """Return each agent's equal share (B or 1, N, R) of the capacity that is available in this step.
+
+    The capacity is divided only among the agents that are present.
+    """
     nominal = constraints.fair_share[None]  # (1, N, R)
     if offer.present is None and offer.capacity is None:
         return nominal
@@ -89,7 +92,9 @@ class Step:
     agree: Agree | None  # the agreement, None without one
 
     def simulate(self, requests: np.ndarray, repeats: int = 1) -> StepOutcome:
-        """Simulate the step for stacked batches of requests (repeats * B, N, R), without side effects.
+        """Simulate the step for ``repeats`` alternative batches of requests, without side effects.
+
+        The batches are stacked along the first axis of ``requests`` (repeats * B, N, R).
 
         ``requests`` may instead hold bids (repeats * B, N, P, R), which the market clears. Cleared bids
         always fit the capacities, so the agreement that normally reduces requests is not applied to them.

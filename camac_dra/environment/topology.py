@@ -228,7 +228,10 @@ class Topology:
 
     @property
     def changes(self) -> np.ndarray:
-        """(C, 3) the edges added or changed by `add_edge`: both agent indices and the current weight."""
+        """The C edges that `add_edge` has added or changed, as an array (C, 3).
+
+        Each row holds the indices of the edge's two agents and the edge's current weight.
+        """
         changed = [(a, b, self._explicit_graph().edges[a, b]["weight"]) for a, b in self._original_weights]
         return np.array(changed, float).reshape(-1, 3)
 

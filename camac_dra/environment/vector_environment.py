@@ -98,7 +98,9 @@ class VectorEnvironment:
         if num_envs < 1:
             raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
         if num_envs % alike:
-            raise ConfigurationError(f"num_envs must be a multiple of alike ({alike}), got {num_envs}")
+            raise ConfigurationError(
+                f"num_envs must be a multiple of the argument 'alike' ({alike}), got {num_envs}"
+            )
         self.num_envs = num_envs
         self._tile = partial(repeated, copies=alike, num_envs=num_envs // alike)
         self.num_agents = self.config.num_agents
@@ -153,8 +155,8 @@ class VectorEnvironment:
     def single_action_space(self) -> spaces.Space[Any]:
         """The action space of one agent.
 
-        An action is one discrete request level for all resources, one level per resource, or one continuous
-        share per resource.
+        An action takes one of three forms: a single discrete request level that applies to all resources, a
+        discrete level for each resource, or a continuous fraction of the maximum request for each resource.
         """
         return self._reader.space
 
@@ -190,7 +192,9 @@ class VectorEnvironment:
         return replace(step, agree=None).simulate(clipped).resolution.grants
 
     def agreed(self, requests: np.ndarray) -> np.ndarray:
-        """Return the requests (B, N, R) after the agreement or market clearing, without stepping.
+        """Return the requests (B, N, R) that remain after the agents' agreement or the market reduces them.
+
+        The environment does not advance.
 
         ``requests`` is (B, N, R), or (B, N, P, R) for bids.
         """

@@ -22,9 +22,9 @@ from camac_dra.migrations.settings import REPLACED, migrate
 
 VERSION = 1
 VERSION_2 = (  # the error message for version 2 checkpoints
-    "version 2 cannot be converted, because the observations changed between the commits that wrote it "
-    "(efb2a50 to 81956b8). To use this checkpoint, load it with the commit that wrote it, which is recorded "
-    "in the run's provenance.json"
+    "version 2 cannot be converted, because the observations changed while that version was in use (commits "
+    "efb2a50 to 81956b8). To use this checkpoint, load it with the commit that wrote it. That commit is "
+    "recorded in the run's provenance.json"
 )
 
 Tensors = dict[str, torch.Tensor]  # by name
@@ -61,7 +61,7 @@ def _parse_space(text: str) -> dict[str, Any]:
 
 
 def _parse_integers(text: str) -> list[int]:
-    """Return the integers before the first closing parenthesis."""
+    """Return the integers that appear in ``text`` before its first closing parenthesis."""
     return [int(number) for number in re.findall(r"\d+", text.partition(")")[0])]
 
 
@@ -155,9 +155,13 @@ class LegacyPolicy:
         if result.keeps_positions and set(result.factors) == {1.0}:
             return None
         if by_row and not self._has_scaler:
-            raise InexactError("the observation units have changed, and only built-in layers can be adapted")
+            raise InexactError(
+                "the observation units have changed, and only built-in layers can be adapted to the new units"
+            )
         if by_row and not result.keeps_positions and len(result.source) != result.size:
-            raise InexactError("the observation size has changed, and only built-in layers can be adapted")
+            raise InexactError(
+                "the observation size has changed, and only built-in layers can be adapted to the new size"
+            )
         return result
 
     @property
@@ -274,7 +278,9 @@ def convert_training_state(
         counts = state["trainer"]
         model = convert_model_spec(state["model"])
         if state["learner"].get("critic"):
-            raise InexactError(f"the architecture of the Trainer's critic for {model['class']} has changed")
+            raise InexactError(
+                f"the Trainer's critic for {model['class']} no longer has the architecture that was saved"
+            )
         learner = _convert_learner_state(state["learner"]["moments"], state["learner"]["learner"], layouts[0])
         trainer = {
             "episodes": counts["episodes"],
@@ -329,7 +335,10 @@ def _convert_learner_state(
 
 
 def _convert_history(metrics: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the metrics history, downsampling long runs by a power of two."""
+    """Convert the metrics history to the current format.
+
+    For a long run, only every n-th iteration is kept, where n is a power of two.
+    """
     curves = metrics["curves"]
     iterations = len(curves.get("iteration", ()))
     every = 1 << (max(iterations - 1, 0) // 1000).bit_length()

@@ -82,7 +82,10 @@ def _read(data: bytes, arrays: Iterable[Any] = ()) -> Any:
 
 
 def session_name(sender: str, client: str) -> str:
-    """Return the session name for an old stream; ``client`` identifies the sender's process."""
+    """Return the name that identifies an old message stream's sender in a current journal.
+
+    ``client`` identifies the sender's process.
+    """
     return f"{client}/{sender}"
 
 
@@ -144,7 +147,11 @@ def _stream_age_key(stream: tuple[tuple[str, str], Any]) -> str:
 
 
 def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
-    """Return a dead process's offsets and pending messages, given the rows from a `TABLES` query."""
+    """Convert an old journal's database rows to rows of the current ``marks`` and ``runs`` tables.
+
+    ``rows`` is the result of one of the `TABLES` queries on the journal of a dead process. The ``marks`` rows
+    hold the acknowledged offsets, and the ``runs`` rows hold the pending messages.
+    """
     marks = []
     runs = []
     for recipient, sender, client, settled, last, length, block in rows:

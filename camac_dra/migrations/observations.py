@@ -38,13 +38,13 @@ class Problem:
         dynamics = self.settings["dynamics"]
         if dynamics["kind"] == "sessions":
             raise InexactError(
-                "the policy was trained to observe session times in slots (the whole slot since which a "
-                "session is there), but these times are now observed in minutes"
+                "session times are now observed in minutes, but the policy was trained on times in slots. "
+                "It observed an arrival as the whole slot since which a session is there"
             )
         if dynamics["kind"] == "synthetic" and dynamics["synthetic"]["yield_low"] < 1.0:
             raise InexactError(
-                "with yield_low below 1, agents can now request extra to cover what is lost on the way, but "
-                "the policy was trained without that option"
+                "with yield_low below 1, part of each grant never reaches the agent. Agents can now request "
+                "extra to cover what is lost on the way, but the policy was trained without that option"
             )
 
     @property

@@ -198,7 +198,7 @@ def _limit_all_resources(settings: dict[str, Any]) -> None:
 
 
 def _name_agents_by_station(settings: dict[str, Any]) -> None:
-    """Convert ``sessions.stations`` to ``agent_names``."""
+    """Move the station list from the retired setting ``sessions.stations`` to ``agent_names``."""
     environment, _ = _section_of(settings, "environment.agent_names")
     sessions, _ = _section_of(settings, "environment.dynamics.sessions.stations")
     if environment.get("agent_names") is None and sessions.get("stations") is not None:
@@ -238,9 +238,10 @@ def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
 
 
 def _keep_bids_by_queue(settings: dict[str, Any]) -> None:
-    """Default ``model.bidding`` to ``queue`` for old market runs, so agents still bid by queue length.
+    """Make ``queue`` the default of ``model.bidding`` for old runs whose model type is ``market``.
 
-    An old run is recognised by the explicit action type in its saved configuration.
+    The agents of those runs then still base their bids on their queue lengths. An old run is recognised
+    because its saved configuration sets ``action_type`` explicitly.
     """
     environment, _ = _section_of(settings, "environment.patience")
     model, _ = _section_of(settings, "model.bidding")

@@ -246,7 +246,7 @@ class JointPolicy:
         return self.memory
 
     def remembered(self, copies: int) -> torch.Tensor:
-        """Return the hidden state for ``copies`` environments. This is an alias of `hidden_state`."""
+        """An alias of `hidden_state`, in which ``copies`` is the number of environments."""
         return self.hidden_state(copies)
 
     def reset(self, agent_id: Hashable | None = None) -> None:
@@ -268,7 +268,11 @@ class JointPolicy:
             self.memory[torch.from_numpy(copies)] = 0.0
 
     def to_forget(self, present: np.ndarray) -> np.ndarray:
-        """Return a mask (B, N) of the absent agents whose hidden state must be cleared after a step."""
+        """Return a mask (B, N) of the agents whose hidden state must be cleared after a step.
+
+        These are the agents for which ``present`` (B, N) is False. If ``team.resets_absent_agents`` is not
+        set, the mask selects no agent.
+        """
         return ~present & (self.team is not None and self.team.resets_absent_agents)
 
     # One agent
@@ -412,12 +416,18 @@ class JointPolicy:
 
 
 def action_mode_notes(action_mode: str | None) -> list[str]:
-    """Return a note for the user if actions are sampled (not the default mode), or else an empty list."""
+    """Return a list with one note that tells the user that the agents sample their actions.
+
+    The list is empty if the agents take the most likely action, which is the default.
+    """
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 
 
 def _scatter(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor) -> torch.Tensor:
-    """Scatter per-policy ``(agent selector, tensor (rows, ...))`` pairs into one tensor (B, n, ...)."""
+    """Merge the results of all policies into one tensor (B, n, ...) that covers all n agents.
+
+    ``parts`` has one pair per policy: the positions of the policy's agents, and its results (rows, ...).
+    """
     batch_shape = observations.shape[:2]
     first = parts[0][1]
     if len(parts) == 1:

@@ -194,7 +194,10 @@ def load_model(path: StrPath) -> BaseModel:
 
 
 def find_model_class(path: str) -> type[BaseModel] | None:
-    """Return the model class at a dotted path, or None. Only this package's modules are ever imported."""
+    """Return the model class at a dotted path, or None if there is no such class.
+
+    Only this package's modules are imported, so a custom class is found only if it is already imported.
+    """
     package, _, name = path.rpartition(".")
     if package.startswith("camac_dra.models."):
         getattr(import_module("camac_dra.models"), name, None)

@@ -301,7 +301,11 @@ class DeterministicHead(ActionHead):
 
 
 class DeterministicLevelHead(CategoricalHead):
-    """Deterministic head for ordered levels: one network output per component, rounded to a level."""
+    """Deterministic head for discrete actions that are ordered levels, such as request sizes.
+
+    The network has one output per action component. That output is scaled to the range of the levels, and
+    then rounded to the nearest level.
+    """
 
     def __init__(self, sizes: list[int], *, scalar: bool) -> None:
         super().__init__(sizes, scalar=scalar)
@@ -312,7 +316,7 @@ class DeterministicLevelHead(CategoricalHead):
         return self._from_levels(self._levels(inputs))
 
     def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> DeterministicDistribution:
-        """Return a deterministic distribution at the valid level nearest to the network's chosen level."""
+        """Return a deterministic distribution that picks the valid level nearest to the network's choice."""
         distance = (torch.arange(self.width)[:, None] - self._levels(inputs)[:, None]).abs()  # (D, W, rows)
         impossible = ~masks.unflatten(0, distance.shape[:2]) | self.impossible
         return self._from_levels(distance.masked_fill(impossible, self.width).argmin(1))
@@ -369,7 +373,7 @@ def deterministic_head(space: spaces.Space) -> ActionHead:
 
 
 def bid_head(space: spaces.Space) -> ActionHead:
-    """Return a `BidHead` for a one-element ``Box``; for any other space, call `make_action_head`."""
+    """Return a `BidHead` if ``space`` is a one-element ``Box``, or else the head from `make_action_head`."""
     if isinstance(space, spaces.Box) and space.shape == (1,):
         return BidHead(space.low, space.high)
     return make_action_head(space)

@@ -37,8 +37,9 @@ class EvaluationMode:
     def __call__(self, model: nn.Module, inputs: tuple[Any, ...], forward: Forward | None = None) -> None:
         """Put ``model`` into evaluation mode.
 
-        On the first training pass, the model is also run to test whether a warning is needed. These test
-        runs call ``forward``, which defaults to ``model.forward``.
+        On the first training pass, this hook also runs the model on a few of the inputs, to check whether the
+        model has random or mode-dependent behaviour that needs a warning. These test runs call ``forward``,
+        which defaults to ``model.forward``.
         """
         if model.training:
             model.eval()
@@ -108,7 +109,10 @@ def _is_repeatable(forward: Forward, rows: torch.Tensor) -> bool:
 
 
 def _depends_on_mode(model: nn.Module, forward: Forward, rows: torch.Tensor) -> bool:
-    """Return whether training mode changes outputs or buffers; the model is left unchanged."""
+    """Return whether the model's outputs or buffers differ between training mode and evaluation mode.
+
+    The check leaves the model unchanged.
+    """
     expected = forward(rows.clone())  # first, since a buffer's shape may follow the batch
     buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
     try:

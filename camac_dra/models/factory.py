@@ -66,7 +66,7 @@ def make_actor(config: Config, team: PolicyMapping, generator: Generator = None)
 def make_critic(
     config: Config, team: PolicyMapping, values: int, generator: Generator = None
 ) -> nn.Sequential:
-    """Build a critic with ``values`` outputs for the configured policy (see `assemble_critic`).
+    """Build a critic for the configured policy with `assemble_critic`; ``values`` is its number of outputs.
 
     A centralised critic's input is the features of all agents. If the critic is not centralised and the
     policy is recurrent, the critic's input is the policy's hidden state. Any other critic has the same
@@ -117,7 +117,7 @@ def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
 
 
 def _takes_entity_rows(model: ModelConfig) -> bool:
-    """Return whether the network class takes one row per entity plus a mask, in every environment."""
+    """Return whether the network class needs entity rows and a mask as input, whatever the environment."""
     return issubclass(_network_class(model), EntityModel | ChoiceNetwork)
 
 
@@ -257,8 +257,8 @@ def _build_from_class(
     shapes = " or ".join(str((2, *tried_shape)) for tried_shape in failures)
     reasons = (f"{type(error).__name__}: {error}" for error in failures.values())
     raise ModelError(
-        f"{setting}: {class_path(network_class)} must take the sizes {sizes} and model.options {options}, "
-        f"and map observations of shape {shapes} to {(2, outputs)}, but raised "
+        f"{setting}: {class_path(network_class)} must take the sizes {sizes} and model.options {options}. "
+        f"The class was expected to map observations of shape {shapes} to {(2, outputs)}, but raised "
         f"{'; or '.join(dict.fromkeys(reasons))}"
     ) from first
 

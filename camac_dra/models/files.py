@@ -117,7 +117,7 @@ def _check_pickle(pickled: bytes) -> None:
                 tuples.add(value)
             continue
         if "GET" in operation.name and value in tuples:
-            raise ValueError("the file reuses a tuple, which could make loading hang")
+            raise ValueError("the file reuses a tuple, and such repeated references could make loading hang")
         last_is_tuple = operation.name.startswith("TUPLE")
 
 

@@ -1,4 +1,4 @@
-"""Building blocks of networks: fully connected layers, a recurrent torso and rows of entities."""
+"""Building blocks of networks: fully connected layers, a recurrent torso, and a helper for entity inputs."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ class ResourceTorso(nn.Module):
     def linear(self, outputs: int, gain: float, generator: torch.Generator | None) -> nn.Linear:
         """Return a linear layer that is applied to each resource's features with the same weights.
 
-        The layer's ``outputs`` are divided equally among the resources.
+        ``outputs`` is the layer's total number of outputs. Each resource gets an equal number of them.
         """
         each = linear(self.each.output_size, outputs // self.resources, gain, generator)
         return _LinearByResource(self.resources, each)

@@ -110,7 +110,7 @@ class RunOut(BaseStock):
     """Base-stock policy that stops ordering once goods would arrive too late to be sold."""
 
     name = "run_out"
-    description = "base stock, but without orders that would arrive too late to be sold"
+    description = "a base-stock policy that stops ordering once goods would arrive too late to be sold"
 
     def orders(self, chain: SupplyChain, world: World, levels: np.ndarray) -> np.ndarray:
         """Return the order quantities (B, N)."""
@@ -121,8 +121,10 @@ class RunOut(BaseStock):
 class Newsvendor(BaseStock):
     """Base-stock policy that computes each stage's level from the newsvendor formula.
 
-    The level is the mean of two quantiles of the demand during the stage's risk period, which is the time
-    that an order has to cover. A lost sale is charged the shortage cost plus the sales margin.
+    A stage's risk period is the number of periods of demand that its order has to cover. The formula gives a
+    quantile of the demand during that time. It is applied once with the retailer's holding cost and once
+    with the stage's own holding cost, and the level is the mean of the two results. The cost of a lost sale
+    is the shortage cost plus the sales margin.
 
     See Shang and Song, "Newsvendor bounds and heuristic for optimal policies in serial supply chains",
     Management Science 49, 2003.
@@ -206,7 +208,7 @@ class SupplyChain(Dynamics):
     num_features = 6
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Check that every stage has its parameters and that the objective is profit alone."""
+        """Build the chain. The settings must cover every stage, and profit must be the only objective."""
         super().__init__(problem, constraints, num_envs)
         settings = self.settings
         stages = self.num_agents
@@ -321,7 +323,10 @@ class SupplyChain(Dynamics):
         return np.cumsum(world["stock"] + world["transit"].sum(axis=2), axis=1) - world["owed"][:, None]
 
     def plan(self, weights: np.ndarray, draws: Sequence[np.ndarray]) -> Plan:
-        """Return the optimum given all future demand, by solving one linear programme per environment."""
+        """Return the optimal orders, computed with full knowledge of future demand.
+
+        One linear programme is solved for each environment.
+        """
         start = self.begin(np.random.default_rng(), 0)
         budget = StepBudget(self.num_envs)
         grants = np.zeros((len(draws), *self.cells))
@@ -382,7 +387,7 @@ class SupplyChain(Dynamics):
         return np.concatenate([uses.reshape(gain.size, -1), np.kron(members, np.eye(steps))]), gain.ravel()
 
     def _money_value(self, world: World) -> np.ndarray:
-        """Return the factor (B,) that converts money in this period to objective units, with discounting."""
+        """Return the factor (B,) that discounts this period's money and converts it to objective units."""
         return self._unit * self.settings.discount ** world["period"]
 
     def _features(self, world: World, max_order: np.ndarray) -> np.ndarray:

@@ -1,4 +1,6 @@
-"""Training-period data of a problem with a price trace, used to tune baselines and seed forecasts.
+"""The training-period data of a problem with a price trace.
+
+This data is used to tune the baselines and to initialise their forecasts.
 
 Axes: T steps, N agents, R resources, K capacity groups.
 """
@@ -34,7 +36,7 @@ class History:
 
     @classmethod
     def of(cls, training: EnvironmentConfig) -> History:
-        """Record the full trace from which training episodes are sampled.
+        """Build the history by replaying the whole trace from which training episodes are sampled.
 
         Raises:
             TraceError: a trace file is missing or malformed.
@@ -60,7 +62,7 @@ class History:
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:
-    """Return the rounded number of steps per day, or None if it is undefined or less than two."""
+    """Return the rounded number of steps per day, or None if days are undefined or shorter than two steps."""
     steps = getattr(dynamics, "steps_per_day", None)
     return None if steps is None or steps < 2.0 else round(steps)
 

@@ -102,7 +102,10 @@ class MarketPlanner(Heuristic):
 
     @staticmethod
     def _agent_prices(env: VectorEnvironment, price: np.ndarray) -> np.ndarray:
-        """Map group prices (T, B, K, R) to the highest price among each agent's groups (T, B, N or 1, R)."""
+        """Convert the capacity groups' prices (T, B, K, R) to the agents' prices (T, B, N or 1, R).
+
+        An agent's price is the highest price among the groups that the agent belongs to.
+        """
         return np.stack([env.constraints.groups.highest(period_price) for period_price in price])
 
     def _waiting_values(
@@ -131,9 +134,10 @@ class MarketPlanner(Heuristic):
         return value
 
     def _amount_served(self, queue: np.ndarray, gain: np.ndarray, price: np.ndarray) -> np.ndarray:
-        """Return the amount served from queues (B, N, R) at a price (..., B, N, R).
+        """Return the amount of work that each agent would choose to serve at ``price`` (..., B, N, R).
 
-        ``gain`` (B, N, R, L) is the gain from serving a unit at each queue length.
+        ``queue`` (B, N, R) holds the queue lengths. ``gain`` (B, N, R, L) is the gain from serving one unit
+        at each possible queue length.
         """
         fraction = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _TEMPERATURE, -50.0, 50.0)))
         between = np.concatenate(

@@ -116,7 +116,10 @@ class RecedingHorizon(Heuristic):
         return requests
 
     def _update_periods(self, env: VectorEnvironment) -> None:
-        """Set the period lengths (T,), truncated at the episode's end, and build the planners if needed."""
+        """Set the lengths (T,) of the planning periods, and build the planners if needed.
+
+        The periods are truncated at the end of the episode.
+        """
         starts = np.cumsum(self.periods) - self.periods
         lengths = np.minimum(self.periods, env.episode_length - env.state.time - starts)
         lengths = lengths[lengths > 0]
@@ -180,7 +183,10 @@ class RecedingHorizon(Heuristic):
         )
 
     def _max_backlog(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
-        """Return the maximum unexpired backlog after each period (T, B, N, R), or None without deadlines."""
+        """Return the most work (T, B, N, R) that can still wait after each period without missing a deadline.
+
+        Returns None if the problem has no deadlines.
+        """
         recent = env.state.offer.recent
         patience = env.dynamics.patience  # type: ignore[attr-defined]  # the dynamics are queues
         if recent is None:
@@ -198,7 +204,10 @@ class RecedingHorizon(Heuristic):
         return np.broadcast_to(mean, (len(mean), env.num_envs, env.num_resources))
 
     def _departures(self, env: VectorEnvironment) -> np.ndarray | None:
-        """Return the announced departures at the end of each period (T, B, N), or None without churn."""
+        """Return a mask (T, B, N) that marks the period in which each agent has announced that it will leave.
+
+        Returns None if agents never leave.
+        """
         announced = env.state.draw.announced
         if announced is None:
             return None
@@ -225,6 +234,6 @@ class CentralMyopic(RecedingHorizon):
         return np.broadcast_to(env.state.draw.price, (1, env.num_envs, env.num_resources))
 
     def _departures(self, env: VectorEnvironment) -> np.ndarray | None:
-        """Return the mask (1, B, N) of agents that leave in this step, or None without churn."""
+        """Return the mask (1, B, N) of agents that leave in this step, or None if agents never leave."""
         leaving = env.state.draw.leaving
         return None if leaving is None else leaving[None]

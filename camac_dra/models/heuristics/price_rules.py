@@ -140,9 +140,10 @@ class CheapHours(PriceRule):
     description = "waits for a price below a tuned threshold, unless a deadline is near"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the candidate settings (G, 1 + R), each a slack followed by a price threshold per resource.
+        """Return the candidate settings (G, 1 + R) for the grid search.
 
-        The slacks are fixed fractions of the deadline. The thresholds are quantiles of the training prices.
+        Each row holds a slack limit, followed by one price threshold per resource. The slack limits are fixed
+        fractions of the time allowed until a deadline. The thresholds are quantiles of the training prices.
         """
         thresholds = np.quantile(price, _QUANTILES, axis=0)
         slacks = _slacks_at(num_slacks, (0.0, 1 / 12, 1 / 6, 1 / 3, 2 / 3))
@@ -150,9 +151,10 @@ class CheapHours(PriceRule):
         return np.array([*([slack, *row] for slack, row in product(slacks, thresholds)), serve_immediately])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the largest slack of the work to serve at the current price.
+        """Return the largest slack that work may have and still be served at the current price.
 
-        If the price is at most the threshold, all work is served. At a higher price, only urgent work is.
+        If the price is at most the threshold, all work is served. At a higher price, only urgent work is
+        served.
         """
         return np.where(window[-1] <= settings[:, 1:], num_slacks - 1, settings[:, :1]).astype(int)
 
@@ -171,9 +173,10 @@ class PriceRank(PriceRule):
     description = "waits until the price is low relative to the last two days; urgent work waits less"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the candidate settings (G, 3), each a slack followed by two limits on the price's rank.
+        """Return the candidate settings (G, 3) for the grid search.
 
-        The slacks are fixed fractions of the deadline.
+        Each row holds a slack limit, followed by two limits on the rank of the current price among recent
+        prices. The slack limits are fixed fractions of the time allowed until a deadline.
         """
         rows = product(_slacks_at(num_slacks, (0.0, 1 / 6, 1 / 3)), _RELAXED_RANKS, _URGENT_RANKS)
         return np.array([(slack, relaxed, urgent) for slack, relaxed, urgent in rows if relaxed <= urgent])
@@ -192,12 +195,19 @@ class PriceRank(PriceRule):
 
 
 def _slacks_at(num_slacks: int, parts: tuple[float, ...]) -> list[int]:
-    """Return the distinct integer slacks at the given fractions of the deadline."""
+    """Return the slack at each fraction in ``parts`` of the time allowed until a deadline.
+
+    The slacks are rounded to whole steps and sorted, and duplicates are removed.
+    """
     return sorted({min(round(part * num_slacks), num_slacks - 1) for part in parts})
 
 
 def _price_signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
-    """Return the price signal (..., R): the prices, or their mean if resources are coupled."""
+    """Return the prices (..., R) that a rule bases its decisions on.
+
+    If the resources must be used together (``leontief`` coupling), each price is replaced by the mean price
+    of all resources. Otherwise ``price`` is returned unchanged.
+    """
     if problem.coupling != "leontief":
         return price
     return np.broadcast_to(price.mean(axis=-1, keepdims=True), price.shape)
@@ -206,6 +216,6 @@ def _price_signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
 def _work_within_slack(due: np.ndarray, slack: np.ndarray) -> np.ndarray:
     """Return the amount of work (B, N, R) whose slack is at most ``slack`` (B, R).
 
-    ``due`` (B, N, R, P) holds the cumulative work by slack.
+    Entry p along the last axis of ``due`` (B, N, R, P) is the work with at most p steps of slack.
     """
     return np.take_along_axis(due, slack[:, None, :, None], axis=3)[..., 0]

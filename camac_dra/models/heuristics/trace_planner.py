@@ -1,4 +1,6 @@
-"""A central planner for price traces: model predictive control with last week's daily profile as forecast.
+"""A central planner that applies model predictive control to problems with a price trace.
+
+Its forecast for each time of day is the mean of the values seen at that time during the last week.
 
 Axes: H steps ahead, T periods, B parallel environments, N agents, C classes of agents, R resources,
 K capacity groups, D steps of a day.

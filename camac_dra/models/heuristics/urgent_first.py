@@ -1,4 +1,4 @@
-"""Least-slack-first service of queues, for baselines that defer work to cheaper steps.
+"""Serves queued work in order of urgency, for baselines that defer work to cheaper steps.
 
 Axes: B parallel environments, N agents, R resources, K capacity groups, P steps until the deadline.
 """
@@ -78,9 +78,10 @@ class UrgentFirst:
 
 
 def split_by_slack(due: np.ndarray, amounts: np.ndarray, members: np.ndarray) -> np.ndarray:
-    """Split per-class ``amounts`` (B, C, R) into per-agent amounts (B, N, R), least slack first.
+    """Divide each agent class's amount (B, C, R) among its agents, and return their amounts (B, N, R).
 
-    ``due`` (B, N, R, P) comes from `UrgentFirst.due`, and ``members`` (C, N) is a 0/1 membership matrix.
+    Within a class, the work with the least slack is served first. ``due`` (B, N, R, P) comes from
+    `UrgentFirst.due`. ``members`` (C, N) is 1 where an agent belongs to a class, and 0 elsewhere.
     """
     work = np.diff(due, axis=3, prepend=0.0)
     pooled = np.einsum("cn,bnrp->bcrp", members, work)

@@ -104,7 +104,9 @@ class AttentionNetwork(EntityModel):
         return self._weights
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
-        """Map observations to (rows, output_size), with the agent's own row attending to all visible rows.
+        """Map observations to outputs (rows, output_size).
+
+        The observing agent's features are the query, which attends to all entities that the agent can see.
 
         ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """

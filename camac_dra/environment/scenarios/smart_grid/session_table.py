@@ -103,7 +103,9 @@ def read_sessions(
     days = np.maximum((departure - arrival).dt.total_seconds() / 86_400.0, 1.0)
     for name, capacity in zip(amounts, capacities.values(), strict=True):
         requested = trace.numbers(name)
-        rule = f"must be in unit-hours (such as kWh) and at most {24.0 * capacity:g} per day (site capacity)"
+        rule = (
+            f"must be in unit-hours (such as kWh) and within the site's daily capacity of {24.0 * capacity:g}"
+        )
         trace.refuse(requested > 24.0 * capacity * days, name, rule)
         rows[name] = requested * (60.0 / config.slot_minutes)
     first = pd.Timestamp(config.start or day.min())
@@ -162,7 +164,7 @@ def _check_timezone(timezone: str | None) -> None:
 
 
 def _resolve_overlaps(rows: pd.DataFrame) -> pd.DataFrame:
-    """Make each session start only once its station is free, and record that slot in the column ``first``.
+    """Delay each session until its station is free, and store the starting slot in the column ``first``.
 
     Returns the sessions in sorted order. Sessions that are left without a whole slot are dropped.
     """

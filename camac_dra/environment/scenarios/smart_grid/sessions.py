@@ -234,7 +234,10 @@ class SessionsDynamics(Queues):
         return (pending / self.full_rate).max(axis=2)
 
     def order(self, rule: str, draw: SessionsDraw, need: np.ndarray) -> np.ndarray | None:
-        """Return each station's priority (B, N) under a ``service_order`` rule; lowest is served first."""
+        """Return each station's priority (B, N) under the ``service_order`` named by ``rule``.
+
+        The station with the lowest value is served first. Returns None if ``rule`` is ``index``.
+        """
         if rule == "arrival":
             return draw.arrived
         if rule == "experience":
@@ -253,7 +256,10 @@ class SessionsDynamics(Queues):
         return market_prices @ self._interpolation + self.tariff(draw.time + np.arange(self.episode_length))
 
     def tariff(self, steps: np.ndarray) -> np.ndarray:
-        """Return the daily tariff at the given ``steps`` since midnight, multiplied by ``price_scale``."""
+        """Return the time-of-day tariff for each entry of ``steps``, multiplied by ``price_scale``.
+
+        Each entry of ``steps`` is a time, given as the number of steps since midnight.
+        """
         rates = sorted(self.settings.tariff.items())
         if not rates:
             return np.zeros(len(steps))
