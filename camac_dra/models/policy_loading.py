@@ -84,7 +84,7 @@ def _load_checkpoint_policy(
 ) -> JointPolicy:
     """Load the policy from a checkpoint folder, or from the best checkpoint of a run.
 
-    ``problem`` is passed on to `read_checkpoint`.
+    ``problem`` is the environment that the policy will act in. None means the training environment.
     """
     folder = find_checkpoint(path, prefer_best=True)
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
@@ -115,7 +115,9 @@ _ROW_MODELS = (*ENTITY_MODELS, "choice")
 
 
 def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False) -> JointPolicy:
-    """Load the policy of a checkpoint, or of a run's best checkpoint, for the agents of ``problem``.
+    """Load a trained policy to control the agents of the environment that ``problem`` describes.
+
+    The policy is read from a checkpoint folder, or from the best checkpoint of a run.
 
     ``problem`` may differ from the training environment in these ways:
 

@@ -94,9 +94,10 @@ class PolicyNetwork(BaseModel):
         return outputs.reshape(*state.shape[:-1], self.output_size)
 
     def act_as(self, trained: TrainedPolicy) -> None:
-        """Load a trained MLP policy and its critic. On failure the model is unchanged.
+        """Load the weights of a trained MLP policy and of its critic into this network.
 
-        The policy's scaling and activation are loaded too.
+        The policy's normalisation statistics and activation function are loaded too. If loading fails, this
+        network is left unchanged.
 
         Raises:
             CheckpointError: the policy has a different model type or different sizes.

@@ -109,7 +109,7 @@ class RobustMoments:
 
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
-        """The number of values (K, F) at each magnitude, and the number (K, F) at that magnitude or above.
+        """Two arrays (K, F): the number of values at each magnitude, and the number at or above it.
 
         Values that differ from the pivot only by a rounding error are not counted.
         """
@@ -133,7 +133,10 @@ class RobustMoments:
         return started._add_chunk(sample).add(rows[~is_sampled])
 
     def _add_chunk(self, rows: torch.Tensor) -> RobustMoments:
-        """Add rows (n, F). Potential outliers are binned individually; the rest are summed per feature."""
+        """Return these moments with ``rows`` (n, F) added.
+
+        Values that could be outliers are binned individually. All other values are summed per feature.
+        """
         deviations = rows.to(torch.float64, copy=True).sub_(torch.from_numpy(self.pivot))
         near = _summarize(deviations)  # (4, F)
         _check_finite(near[0])
@@ -151,7 +154,11 @@ class RobustMoments:
     def _add_entries(
         self, rows: float, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
     ) -> RobustMoments:
-        """Return a copy with the entries ``sums`` (3, m) added to their (feature, magnitude) bins."""
+        """Return a copy of these moments with m entries added to the bins.
+
+        ``sums`` (3, m) holds each entry's count, sum and sum of squares. ``features`` (m,) and ``magnitudes``
+        (m,) identify each entry's bin. ``rows`` is the number of observations that the entries come from.
+        """
         size = len(self.pivot)
         added_magnitudes, added = _bin_entries(size, features, magnitudes, sums)
         both = np.union1d(self.magnitudes, added_magnitudes)
@@ -195,17 +202,18 @@ def _magnitude(distances: np.ndarray) -> np.ndarray:
 
 
 def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
-    """Return the magnitude at which outliers can begin, which is `GAP` above each given magnitude.
+    """Return ``magnitudes`` plus `GAP`: for each magnitude, the lowest magnitude that outliers can have.
 
-    The result is infinite where the given magnitude is not finite, which marks an empty bin.
+    A magnitude that is not finite marks an empty bin, and its result is infinity.
     """
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 
 def _robust_median(values: np.ndarray) -> np.ndarray:
-    """Return each feature's median (F,), with the values ranked by absolute size and their signs kept.
+    """Return a median (F,) of each feature that a single outlier cannot determine.
 
-    A row of zeros is added to ``values`` first, so that a single outlier cannot be chosen as the median.
+    A row of zeros is first added to ``values``, so that a lone outlier is never the middle value. Each
+    feature's values are then sorted by absolute value, and the middle one is returned with its original sign.
     """
     _check_finite(np.abs(values).max(0))
     sample = np.concatenate([np.zeros_like(values[:1]), values])

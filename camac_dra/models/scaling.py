@@ -97,7 +97,10 @@ class RunningMoments:
         return np.where(constant, np.where(size > _MAX_EXACT, size, 1.0), deviation)
 
     def check_finite(self, name: str) -> None:
-        """Raise ``TrainingDivergedError`` unless the moments of ``name`` are finite as float32."""
+        """Raise ``TrainingDivergedError`` unless the mean and standard deviation are finite as float32.
+
+        ``name`` is the quantity to mention in the error message, such as "returns".
+        """
         if not (np.abs([self.mean, self.std]) <= np.finfo(np.float32).max).all():
             raise TrainingDivergedError(
                 f"the mean and standard deviation of {name} must be finite, got NaN or infinity. The "
@@ -203,10 +206,11 @@ class ReturnScaler(nn.Module):
 
     @torch.no_grad()
     def set_moments(self, moments: RunningMoments, values: Iterable[Sequence[nn.Linear]]) -> None:
-        """Set new moments (of one feature) and rescale the output layers to match.
+        """Set the moments of the returns, and rescale the output layers to preserve the predicted returns.
 
-        ``values`` holds the output layers of each value network that uses this scaler. If a value is
-        the sum of several layers' outputs, all of those layers must be listed.
+        ``moments`` has a single feature, the return. ``values`` holds one sequence of output layers for each
+        value network that uses this scaler. If a network's prediction is the sum of several layers' outputs,
+        its sequence must contain all of those layers.
 
         Raises:
             TrainingDivergedError: the moments are not finite.

@@ -34,10 +34,10 @@ def describe_space(space: spaces.Space[Any]) -> Description:
 
 
 def describe_observation_space(space: spaces.Space[Any]) -> Description:
-    """Return a description of an observation space with just enough detail to flatten its values.
+    """Describe an observation space as plain data, with just enough detail to flatten its observations.
 
-    Bounds are omitted, since those of an image would take megabytes. A custom space class, or a Dict whose
-    keys JSON cannot represent, is described as its flat vector.
+    The space's bounds are omitted, because the bounds of an image would take megabytes. Two kinds of space
+    are described simply as flat vectors: custom space classes, and Dicts whose keys JSON cannot represent.
     """
     if isinstance(space, spaces.Discrete | spaces.MultiDiscrete):
         return describe_space(space)

@@ -86,9 +86,10 @@ class PolicyMapping:
         return np.flatnonzero(np.asarray(self.assignment) == self.policies.index(policy))
 
     def differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Return a message for each difference from ``other`` in agents, resources, observations or actions.
+        """Return a message for each way in which this mapping differs from ``other``.
 
-        The assignment of agents to policies is not compared.
+        The agents, resources, observations and actions are compared. The assignment of agents to policies is
+        not compared.
         """
         pairs = {
             "agents": (self.agent_ids, other.agent_ids),

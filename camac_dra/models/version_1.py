@@ -39,7 +39,7 @@ def reporting_inexact_migration(name: str) -> Iterator[None]:
     except InexactError as error:
         raise CheckpointError(
             f"{name}: this version cannot reproduce the checkpoint's behaviour: {error}; commit {COMMIT} can "
-            "load it"
+            "load the checkpoint"
         ) from None
 
 
@@ -115,8 +115,9 @@ def _with_policies(team: PolicyMapping, config: Config) -> PolicyMapping:
 def _observation_parameters(
     trained: EnvironmentConfig, target: EnvironmentConfig, settings: dict[str, Any]
 ) -> Problem:
-    """Return the parameters that determine the trained agents' observations in the ``target`` environment.
+    """Return the parameters that determine what the trained agents observe when they act in ``target``.
 
+    ``trained`` is the training environment, and ``target`` is the environment that the policies will act in.
     No code that the checkpoint names is imported.
     """
     constraints = Constraints.from_config(target)

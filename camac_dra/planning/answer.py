@@ -118,7 +118,10 @@ class ResourcePlan:
 
     @property
     def reduced_capacity(self) -> float:
-        """A pool capacity slightly below the required one, used to show which target is missed first."""
+        """A pool capacity slightly below the required capacity.
+
+        The report uses it to show which service-level target a smaller pool would miss first.
+        """
         return _reduce_capacity(self.simulator, self.needs[self.simulator.pool])
 
     @property
@@ -201,7 +204,11 @@ def plan_resource(
 
 
 def _billing_periods_per_year(case: Case, resource: str, question: Question) -> float:
-    """Return the billing periods per year: hours for a reusable resource, steps for a consumable one."""
+    """Return the number of billing periods in a year.
+
+    A reusable resource, such as GPUs, is billed per hour. A consumable resource is billed per step, or per
+    the period that its unit names.
+    """
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
         return _HOURS_A_YEAR

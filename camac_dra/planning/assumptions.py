@@ -23,15 +23,17 @@ def assumptions(case: Case, source: Source, question: Question) -> list[str]:
         sentences.append("Today's waits are simulated, with each team confined to its quota.")
     if case.sessions and source.patience is not None:
         sentences.append(
-            "Energy delivery can be delayed by up to --patience, even past the end of the session."
+            "The energy of a session, such as an EV charge, can be delayed by up to --patience, even past "
+            "the end of the session."
         )
     sentences += _cost_assumptions(case, question)
     if case.jobs:
         return [*sentences, *_job_assumptions(case, source)]
     if source.worth is None and len(case.teams) > 1:
         sentences.append(
-            "All work has the same value (see --worth), so trained agents would also serve urgent work "
-            "first. Training can pay off if the price varies over time: see init --price."
+            "All work has the same value, unless you pass --worth. Trained agents would therefore serve "
+            "urgent work first, as this plan does. Training can pay off if the resource's price varies over "
+            "time: pass the prices with init --price."
         )
     return [*sentences, "Units are interchangeable, and work can be paused for more urgent work."]
 

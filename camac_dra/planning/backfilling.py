@@ -194,7 +194,10 @@ def _schedule(
 
 @compiled
 def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
-    """Record the oldest waiting job that has ``job``'s size and limit, and update the leaf's ancestors."""
+    """Record ``oldest`` as the oldest waiting job that has the same size and time limit as ``job``.
+
+    The value is stored in ``job``'s leaf of the k-d tree ``queue``, and the leaf's ancestors are updated.
+    """
     node = job["leaf"]
     size = _NONE if oldest == _NONE else job["size"]
     limit = np.inf if oldest == _NONE else job["limit"]
@@ -245,9 +248,11 @@ def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window
 
 @compiled
 def _allocate(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
-    """Allocate ``grains`` of capacity until time ``until`` at the latest; a negative amount frees capacity.
+    """Allocate ``grains`` units of capacity to a job that ends at time ``until`` at the latest.
 
-    An entry cannot be removed from a heap, so a finished job pushes a negative entry that cancels its own.
+    The allocation is recorded in one of the heaps ``before`` and ``after``. A negative ``grains`` frees the
+    capacity of a finished job. Its heap entry cancels the job's earlier positive entry, which cannot be
+    removed from the heap.
     """
     state["free"] -= grains
     if not state["changes_left"]:
@@ -288,7 +293,10 @@ def _reserve(
 
 @compiled
 def _move_top(source: np.ndarray, target: np.ndarray) -> int:
-    """Move all entries with the top key to the other heap as one entry, and return that entry's value."""
+    """Remove all entries that have the top key of the heap ``source``, and return the sum of their values.
+
+    If the sum is nonzero, it is pushed onto the heap ``target`` as a single entry, with the key negated.
+    """
     key = source[1]["key"]
     grains = 0
     while source[0]["value"] and source[1]["key"] == key:

@@ -14,9 +14,9 @@ def is_money(case: Case, resource: str) -> bool:
 
 
 def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
-    """Return the report's headline about the budget (one or two lines), and a clause to follow the headline.
+    """Return the headline about the budget and, separately, a clause to append to its last sentence.
 
-    The clause finishes the headline's last sentence, for example with "if all teams share it".
+    The headline is a list of one or two lines. An example of the clause is "if all teams share it".
     """
     single_team = len(case.teams) == 1
     clause = "to cover this spending" if single_team else "if all teams share it"

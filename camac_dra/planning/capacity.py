@@ -21,8 +21,9 @@ _MAX_PEAK_MULTIPLE = 1e4  # multiple of peak demand at which the search gives up
 class Need:
     """The capacities that a sharing rule requires to meet the service level.
 
-    ``needed`` meets the on-time target over the whole period, and ``enough`` meets the targets in every week.
-    A field is None if no capacity meets the corresponding target.
+    ``needed`` is the capacity that meets the on-time target over the whole period. ``enough`` is the capacity
+    that meets both the on-time target and the wait limits in every week. A field is None if no capacity meets
+    the corresponding target.
     """
 
     needed: float | None  # meets the on-time target overall
@@ -31,7 +32,7 @@ class Need:
 
 @dataclass(frozen=True)
 class ServiceLevel:
-    """The service-level target: an on-time share and limits on the mean wait."""
+    """The service-level targets: the share of work that must be on time, and limits on the mean wait."""
 
     in_time: float  # share of the work
     waits: np.ndarray  # (W, K) maximum mean wait per unit of work, in steps

@@ -34,7 +34,9 @@ def derive_schedule(demand: Demand, patience: int) -> Schedule:
 
 
 def derive_costs(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
-    """Return the agents' weights (N,) and the lateness cost, scaled to the training period's prices.
+    """Return the agents' weights (N,) and the cost of late work.
+
+    Both are scaled to match the prices in the part of the demand table that is used for training.
 
     Raises:
         TraceError: the training period has no positive price.

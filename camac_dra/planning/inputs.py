@@ -34,7 +34,7 @@ _UNIT_MISMATCH_RATIO = 30.0  # ratio between quota and peak demand beyond which 
 @keep_old_names(said="to_arguments")
 @dataclass(frozen=True)
 class Source:
-    """A demand table and the user's options for it."""
+    """The location of a demand table, and the user's options for interpreting the table."""
 
     file: str
     columns: Columns = field(default_factory=Columns)
@@ -258,9 +258,10 @@ def _with_default_step(source: Source) -> Source:
 def _patience_notes(
     demand: Demand, text: str | None, deadline: np.ndarray, steps: np.ndarray
 ) -> Iterator[str]:
-    """Yield notes on how the step length affects the deadlines given with ``--patience``.
+    """Yield notes for the user on how the step length affects the deadlines given with ``--patience``.
 
-    ``deadline`` (N,) holds the exact deadlines, and ``steps`` (N,) holds them rounded to whole steps.
+    ``deadline`` (N,) holds each agent's exact deadline, in fractional steps. ``steps`` (N,) holds the same
+    deadlines rounded to whole steps.
     """
     if text is None or not demand.irregular or demand.step_seconds is None:
         return
@@ -268,7 +269,10 @@ def _patience_notes(
     if any(in_seconds(part.rpartition("=")[2].strip()) is None for part in text.split(",")):
         yield f"A --patience without a time unit is a number of steps. There is one step every {step}."
     if (np.abs(deadline - steps) >= 1.0).any() or (deadline < 1.0).any():
-        yield f"For pausable work, --patience is clipped to between one step ({step}) and the table's length."
+        yield (
+            f"For pausable work, --patience is raised to one step ({step}) if it is shorter than a step. It "
+            "is lowered to the table's length if it is longer than the table."
+        )
 
 
 def _reading_notes(demand: Demand) -> Iterator[str]:
@@ -327,9 +331,10 @@ def _build_work(
 def _build_jobs(
     log: JobLog, resource: int, workload: WorkloadOptions, quotas: np.ndarray | None, *, timed: bool
 ) -> Jobs:
-    """Return the jobs that use one resource.
+    """Return the jobs in ``log`` that use the resource with index ``resource``.
 
-    If ``quotas`` is None, each team's quota is its peak usage. ``timed`` is true if times are in seconds.
+    If ``quotas`` is None, each team's quota is its peak usage. ``timed`` is true if the log's times are in
+    seconds, and false if their unit is unknown.
     """
     rows = np.flatnonzero(log.resource == resource)
     rows = rows[np.argsort(log.submit[rows], kind="stable")]
@@ -377,8 +382,8 @@ def _parse_per_agent(
     if missing.any():
         unset = " and ".join(sorted(names[int(missing.argmax())], key=len)[:1])
         raise ConfigurationError(
-            f"{option}: has no value for {unset!r}. Add one, or append a default for all other names, "
-            f"such as {text},1"
+            f"{option}: has no value for {unset!r}. Add a value for this name, or end the list with a "
+            f"default for all unlisted names, as in '{text},1'"
         )
     return parsed
 
@@ -418,7 +423,7 @@ def _parse_steps(demand: Demand, text: str, *, exact: bool) -> float:
 
 
 def _check_units(resource: str, quota: float, peak: float) -> None:
-    """Raise `TraceError` if the quotas seem to be in the wrong unit: their total is far from peak demand."""
+    """Raise `TraceError` if the sum of the quotas is far from peak demand, which suggests a wrong unit."""
     if not peak / _UNIT_MISMATCH_RATIO <= quota <= peak * _UNIT_MISMATCH_RATIO:
         raise TraceError(
             f"--quotas: the quotas add up to {quota:g} {resource}, but peak demand is {peak:g}. Check that "

@@ -58,9 +58,10 @@ def format_amount(case: Case, resource: str, units: float) -> str:
 
 
 def format_rate(case: Case, resource: str, units: float) -> str:
-    """Format an amount per step as the equivalent number of kW or GPUs, such as " (2 kW)".
+    """Format an amount per step as a rate in parentheses, such as " (2 kW)" for an amount in kWh.
 
-    Returns an empty string if the resource's unit has no such equivalent.
+    An amount in GPU-hours likewise becomes a number of GPUs. The result is an empty string if the resource's
+    unit has no corresponding rate.
     """
     unit = case.units[resource]
     seconds = unit.period or case.step_seconds

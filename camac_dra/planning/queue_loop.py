@@ -164,7 +164,7 @@ def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived:
 
 @inlined
 def _load_level(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float) -> int:
-    """Return the index of the current load level."""
+    """Return the index of the current load level. The load is the waiting work divided by the capacity."""
     load = 0
     if len(loads):
         waiting = 0.0
@@ -183,7 +183,7 @@ def _serve_from_quotas(
     ago: np.ndarray,
     cumulative: np.ndarray,
 ) -> float:
-    """Serve each team from its own quota, and return the units spent on work that is not overdue."""
+    """Serve each team from its own quota, and return the capacity used for work that is not yet overdue."""
     used = 0.0
     start = 0
     while start < len(busy):

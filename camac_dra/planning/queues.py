@@ -34,7 +34,10 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True)
 class WorkClasses:
-    """Agents grouped by deadline and value, the only attributes that a service order depends on."""
+    """Agents grouped into classes by the deadline and the value of their work.
+
+    The order in which work is served depends on no other attribute of an agent.
+    """
 
     patience: np.ndarray  # (C,)
     worth: np.ndarray  # (C,)

@@ -133,7 +133,7 @@ def _best_matches(names: Sequence[str], resource: str, demand: Demand) -> set[st
 
 
 def _columns_named_after(sheet: QuotaSheet, resource: str, demand: Demand) -> Fields:
-    """Return the column whose heading names ``resource`` as a one-item list; empty if there is none."""
+    """Return a list with the one column whose heading names ``resource``, or an empty list if none does."""
     best = _best_matches([heading for heading, _ in sheet.fields], resource, demand)
     fields = [field for field in sheet.fields if field[0] in best]
     if len(fields) > 1:  # of "GPU" with models and "GPUs" with counts, only one has numbers
@@ -180,7 +180,7 @@ def _quota_column(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[s
 def _select_rows(
     sheet: QuotaSheet, kinds: list[str], amounts: tuple[str, list[str]], demand: Demand, remarks: list[str]
 ) -> list[_Selection]:
-    """Group the rows by the resource named in ``kinds`` (J,)."""
+    """Return the rows that hold each resource's quotas. ``kinds`` (J,) names the resource in each row."""
     selections = []
     unused = dict.fromkeys(filter(None, kinds))
     for resource in demand.resources:
@@ -235,7 +235,8 @@ def _parse_quotas(
 def _labels(sheet: QuotaSheet, used: Sequence[str]) -> list[tuple[str, ...]]:
     """Return each row's descriptive cells (J,), such as the team's department, in lower case.
 
-    The team's name, the quota columns in ``used`` and dates are omitted.
+    Three kinds of cell are omitted: team names, dates, and cells in the quota columns, whose headings are
+    listed in ``used``.
     """
     columns = [
         cells

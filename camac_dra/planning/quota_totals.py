@@ -28,7 +28,7 @@ _ROUNDING = 2e-3  # relative tolerance of a total
 
 @dataclass(frozen=True, eq=False)
 class QuotaRow:
-    """The quotas listed for one name."""
+    """One row of a quotas file: a name, such as a team's, and its quota for each resource."""
 
     name: str
     units: np.ndarray  # (R,) NaN: not given
@@ -65,7 +65,7 @@ def drop_totals(
         kept = _except(rows, named)
         remarks += [f"{row} counts as a team. If it is a subtotal, remove it." for row in unnamed]
     else:
-        advice = "If it is a team, add a row 'Total' that includes it."
+        advice = "If it is a team, add a row named 'Total' with the sum of all teams' quotas."
         remarks += [f"{row} is ignored, because it equals the sum of other rows. {advice}" for row in unnamed]
     for total in named:
         _check_total(source, total, rows, kept, named)
@@ -112,7 +112,10 @@ def _is_sum_of_adjacent_rows(total: QuotaRow, index: int, units: np.ndarray, min
 
 
 def _have_same_sum(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool:
-    """Whether the subtotal rows and the ``parts`` rows have the same sum, wherever they are in the file."""
+    """Whether the rows in ``totals`` add up to the same quotas as the rows in ``parts``.
+
+    The positions of the rows in the file do not matter.
+    """
     return bool(totals) and _is_sum_of(QuotaRow("", _stack_quotas(totals).sum(axis=0)), parts)
 
 

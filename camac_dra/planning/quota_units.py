@@ -84,7 +84,7 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
             plain_headings[index] = _strip_period(period_match)
             name = quantity
             scale = _period_seconds(period_match) / period
-            notes.append(f"The quotas are read in the unit {headings[index]!r}.")
+            notes.append(f"The unit of the quotas is taken from the heading {headings[index]!r}.")
         elif unit.adds_up and step and (demand.irregular or demand.own_step):
             scale = (demand.own_step or step) / step
             notes.append(
@@ -149,7 +149,7 @@ def _period_seconds(period: re.Match[str]) -> float:
 
 
 def _convert_demand(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
-    """Return the demand with its resources renamed and multiplied by ``scales`` (R,)."""
+    """Return the demand with its resources renamed to ``names`` and its amounts scaled by ``scales`` (R,)."""
     renamed = dict(zip(demand.resources, names, strict=True))
     return replace(
         demand,

@@ -98,7 +98,10 @@ def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
 def _with_notes(
     rows: Sequence[QuotaRow], origins: Sequence[str], remarks: Sequence[str], demand: Demand, teams: list[str]
 ) -> Quotas:
-    """Return the quotas with their notes: one summary line per resource, then the remarks."""
+    """Return the quotas together with notes for the user.
+
+    The notes consist of one summary line per resource, followed by ``remarks``.
+    """
     units = {row.name: np.nan_to_num(row.units) for row in rows}
     active = set(teams)
     lines = []

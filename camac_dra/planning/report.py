@@ -228,7 +228,10 @@ def make_plan(
 
 
 def _override_hint(source: Source) -> list[str]:
-    """Return the hint that lists the options for overriding column detection; empty for built-in examples."""
+    """Return a hint that lists the options for correcting the automatically detected columns.
+
+    The result is an empty list if the table is a built-in example.
+    """
     return [] if source in EXAMPLES.values() else [CORRECTIONS]
 
 

@@ -42,7 +42,7 @@ class PausableWork:
 
     @property
     def extra_wait(self) -> float:
-        """How many steps longer a team may wait on average than it does under the current quotas."""
+        """The allowed increase in a team's mean wait, in steps, compared with the current quotas."""
         return WAIT_TOLERANCE * max(1.0, HOUR / (self.step_seconds or HOUR))
 
     @cached_property
@@ -127,7 +127,7 @@ class WholeJobs:
 
     @property
     def extra_wait(self) -> float:
-        """How many steps longer a team may wait on average than it does under the current quotas."""
+        """The allowed increase in a team's mean wait, in steps, compared with the current quotas."""
         if self.quotas_guessed:
             return math.inf
         return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE

@@ -63,7 +63,7 @@ class Jobs:
 
     @cached_property
     def work(self) -> np.ndarray:
-        """Each job's size times its runtime in steps, (J,)."""
+        """The work of each job (J,): the job's size multiplied by its runtime, with the runtime in steps."""
         return np.asarray(self.size * (self.runtime / self.step))
 
     @cached_property

@@ -41,7 +41,10 @@ TITLES = {
 
 
 def headline(case: Case, result: ResourcePlan, question: Question) -> tuple[list[str], str]:
-    """Return the report's headline (one or two lines), and a clause that ends its last sentence."""
+    """Return the report's headline and, separately, a clause to append to the headline's last sentence.
+
+    The headline is a list of one or two lines.
+    """
     spending = is_money(case, result.resource)
     lines, clause = budget_headline(case, result) if spending else _capacity_headline(case, result)
     when = "With" if question.growth is None else "In a year, with"

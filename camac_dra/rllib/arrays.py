@@ -89,13 +89,16 @@ class _Arrays(AlgorithmConfig):
             )
         if method := _find_ignored_override(self.env):
             yield (
-                f"environment: {self.env.__name__}.{method} is never called with {name}, which runs the "
-                "environment returned by vectorized(config, num_envs, seed). Override vectorized too, or "
-                f"use {base_name}"
+                f"environment: {self.env.__name__}.{method} is never called with {name}. {name} runs only "
+                "the environment that vectorized(config, num_envs, seed) returns. Override the vectorized "
+                f"method too, or use {base_name}"
             )
         for connector in CONNECTORS:
             if getattr(self, connector) is not None:
-                yield f"{connector[1:]}: {name} does not call connectors. Remove it, or use {base_name}"
+                yield (
+                    f"{connector[1:]}: {name} does not call connectors. Remove this setting, or use "
+                    f"{base_name}"
+                )
         callback_classes = [_callback_class(callback) for callback in force_list(self.callbacks_class)]
         for method in NEVER_CALLED:
             default_hook = getattr(RLlibCallback, method)
@@ -110,7 +113,8 @@ class _Arrays(AlgorithmConfig):
     def _sharding_errors(self) -> Iterator[str]:
         """Yield an error message if a learner would receive no data.
 
-        PPO shards by environment; APPO and IMPALA shard by whole fragment.
+        PPO gives each learner the samples of whole environments. APPO and IMPALA give each learner whole
+        rollout fragments.
         """
         learners = self.num_learners
         num_envs = self.num_envs_per_env_runner * max(1, self.num_env_runners)
@@ -279,9 +283,10 @@ class ArraysToBatch(ConnectorV2):
 
 
 class ArraysToSequences(ConnectorV2):
-    """Connector that builds the V-trace train batch.
+    """Connector that builds the V-trace train batch for APPO and IMPALA.
 
-    Each agent's steps are consecutive. An extra row with the final observation ends each episode or fragment.
+    Each agent's steps occupy consecutive rows of the batch. Every episode or rollout fragment is followed by
+    an extra row that holds its final observation.
     """
 
     def __call__(

@@ -139,9 +139,10 @@ def _filter_to_scalers(connector: env_to_module.MeanStdFilter) -> dict[str, Weig
 
 
 def check_filter_is_supported(actor: Actor, scales: bool) -> None:
-    """Check that the actor's observation scaler can replace a `MeanStdFilter`.
+    """Raise `CapabilityError` unless the actor's observation scaler can replace a `MeanStdFilter`.
 
-    ``scales`` is True if the actor already scales its observations, in which case the check fails.
+    ``scales`` is True if the actor already scales its observations. The check then fails, because a
+    checkpoint can scale observations only once.
     """
     if scales:
         raise CapabilityError(
@@ -166,7 +167,7 @@ def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weigh
     if isinstance(actor.head, SquashedGaussianHead) or type(actor.output) is not nn.Linear:
         raise CapabilityError(
             "normalize_actions: must be True to save a checkpoint of SAC or of a custom network class, got "
-            f"False. Train with the default, or {USE_RLLIB}"
+            f"False. Train with normalize_actions=True, or {USE_RLLIB}"
         )
     center = torch.tensor((space.high + space.low) / 2.0)  # (D,)
     half_range = torch.tensor((space.high - space.low) / 2.0)  # (D,)

@@ -75,9 +75,11 @@ class ArrayEnvRunner(ReportingEnvRunner):
     """Env runner that samples `ArrayEpisodes` from a vector environment.
 
     The environment class must provide ``vectorized(config, num_envs, seed)``. Modules, weights, state,
-    callbacks and metrics work as in RLlib's runner, except that no connectors are called and each agent keeps
-    the same policy in every episode. The only episode callback is `on_episode_end`, whose ``episode``
-    argument is a dict of episode metrics.
+    callbacks and metrics work as in RLlib's standard runner, with these exceptions:
+
+    - No connectors are called.
+    - Each agent keeps the same policy in every episode.
+    - The only episode callback is `on_episode_end`. Its ``episode`` argument is a dict of episode metrics.
     """
 
     env: ArrayEnv
@@ -93,8 +95,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         runners = self.config.num_env_runners
         if not hasattr(self.config, "algorithm"):
             raise ConfigurationError(
-                "trainable: the algorithm converted this array configuration into a plain "
-                f"{type(self.config).__name__}. Pass config.algo_class as the trainable, as in "
+                "trainable: the algorithm converted your array configuration (such as PPOArrays) into a "
+                f"plain {type(self.config).__name__}. Pass config.algo_class as the trainable, as in "
                 "Tuner(config.algo_class, param_space=config)"
             )
         # RLlib gives each runner a different seed. If no seed is set, each runner draws a random one.
@@ -141,8 +143,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         force_reset: bool = False,
     ) -> list[ArrayEpisodes]:
         assert not random_actions, (
-            "random_actions is not supported: only off-policy algorithms use it, and they need RLlib's env "
-            "runner"
+            "random_actions is not supported by the array env runner. Only off-policy algorithms use this "
+            "option, and they need RLlib's standard env runner"
         )
         core = self.env.core
         by_episode = num_episodes is not None

@@ -60,9 +60,10 @@ class ArrayEpisodes(MultiAgentEpisode):
     def slice(self, slice_: slice, **kwargs: Any) -> ArrayEpisodes:
         """Return the samples of the environments that ``slice_`` selects.
 
-        The bounds of ``slice_`` count steps, as if the environments' steps were concatenated. Each bound is
-        rounded down to the start of an environment. However, a nonzero bound within the first environment is
-        rounded up, because RLlib keeps slicing until every learner has received its share of the steps.
+        The bounds of ``slice_`` are step indices, as if the environments' steps were concatenated. Each bound
+        is rounded down to the first step of an environment. The exception is a nonzero bound within the first
+        environment, which is rounded up to the start of the second. Rounding that bound down would give an
+        empty slice, and RLlib keeps slicing until every learner has received its share of the steps.
         """
         steps = len(self.done) or 1
         first, last = (bound and max(1, bound // steps) for bound in (slice_.start, slice_.stop))
@@ -76,7 +77,7 @@ class ArrayEpisodes(MultiAgentEpisode):
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:
-        """Do nothing, to stop RLlib 2.61 from deleting inactive agents, whose rows are masked out anyway."""
+        """Ignore RLlib 2.61's request to delete an inactive agent. The agent's rows are masked out anyway."""
 
 
 def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
@@ -112,7 +113,7 @@ def without_mask(observation: Any) -> Any:
 
 @dataclass(frozen=True)
 class _Rows:
-    """Stand-in for a single-agent episode, with only the module id and length that RLlib reads."""
+    """A stand-in for a single-agent episode. RLlib reads only the module id and the length from it."""
 
     module_id: str
     length: int

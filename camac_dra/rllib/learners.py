@@ -18,7 +18,10 @@ from camac_dra.utils.machine import keep_freed_memory
 
 
 class MaskedLoss(TorchLearner):
-    """Learner that returns zero loss for a minibatch without valid rows, where RLlib would divide 0 by 0."""
+    """Learner that returns zero loss if all rows of a minibatch are masked out.
+
+    RLlib's own learners would divide 0 by 0 in that case.
+    """
 
     def compute_loss_for_module(
         self, *, module_id: str, config: Any, batch: dict[str, Any], fwd_out: dict[str, Any]
@@ -40,9 +43,12 @@ class MaskedLoss(TorchLearner):
 class InStep(MaskedLoss):
     """Learner mixin that makes all learners update the same modules the same number of times.
 
-    Every module update averages gradients across learners, so it blocks until all learners reach that update.
-    Without this mixin, a learner would deadlock the others if it had no rows for a module (because the
-    module's agents were inactive), had fewer minibatches, or raised an error.
+    Every module update averages gradients across learners, so an update blocks until all learners reach it.
+    Without this mixin, one learner would block the others forever in any of these cases:
+
+    - The learner has no rows for a module, because the module's agents were inactive.
+    - The learner has fewer minibatches than the others.
+    - The learner raises an error.
     """
 
     def build(self) -> None:

@@ -78,8 +78,8 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     training_settings = ("learning_rate", "gamma", "double", "dueling")
     if kind in ALGORITHMS and kind not in _FULLY_CONNECTED_TYPES:
         raise ConfigurationError(
-            f"model.type: {kind!r} is an algorithm, but network_spec expects a network type, since RLlib "
-            "provides the algorithm. Omit model.type to use fully connected layers"
+            f"model.type: {kind!r} is an algorithm, but network_spec expects a network type. The RLlib "
+            "configuration selects the algorithm. Omit model.type to use fully connected layers"
         )
     for name in (*training_settings, "target_update_freq", "target_update_rate"):
         if getattr(config.model, name) != getattr(defaults, name):
@@ -157,7 +157,10 @@ class _Catalog:
 
 
 def _make_team(module: TorchRLModule) -> PolicyMapping:
-    """Return a single-agent `PolicyMapping`, since all agents of a module have the same spaces."""
+    """Return a `PolicyMapping` with one agent, which has the module's observation and action spaces.
+
+    One agent is enough, because all agents of a module have the same spaces.
+    """
     space = without_mask(module.observation_space)
     rows = module.model_config.get("shows_rows", True)
     return PolicyMapping(("agent",), (SHARED,), (0,), tuple(space.shape), module.action_space, rows=rows)
@@ -176,16 +179,19 @@ def _make_actor(module: TorchRLModule, config: Config) -> Actor:
 
 
 def _split_observations(batch: dict[str, Any]) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return the observations (rows, *shape) and the bool action mask (rows, A), which is None if absent."""
+    """Return the batch's observations (rows, *shape) and, separately, its boolean action mask (rows, A).
+
+    The mask is None if the observations do not include one.
+    """
     observations = batch[Columns.OBS]
     masks = observations[MASK].bool() if isinstance(observations, dict) else batch.get(MASK)
     return without_mask(observations).float(), masks
 
 
 class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, InferenceOnlyAPI):
-    """An actor and its critic, for PPO, APPO and IMPALA.
+    """An RLModule with an actor and a critic, for PPO, APPO and IMPALA.
 
-    With a recurrent network all columns are sequences (rows, T, ...).
+    If the network is recurrent, every column of a batch holds sequences, with shape (rows, T, ...).
     """
 
     def setup(self) -> None:
@@ -218,10 +224,10 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         return outputs | {Columns.STATE_OUT: {MEMORY: embeddings[:, -1]}}
 
     def _embeddings(self, actor: Actor, batch: dict[str, Any]) -> torch.Tensor:
-        """Return the input of the actor and the critic.
+        """Return the tensor that both the actor and the critic take as input.
 
-        The input is the scaled observations (rows, ...), or the hidden states (rows, T, M) if the network is
-        recurrent.
+        For a feedforward network, this is the scaled observations (rows, ...). For a recurrent network, it is
+        the hidden states (rows, T, M).
         """
         observations = _split_observations(batch)[0]
         if not actor.memory_size:
@@ -270,7 +276,10 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
 
 
 class QNetworkModule(DefaultDQNTorchRLModule):
-    """The project's networks for DQN. Outputs are Q-values, or advantages if ``dueling`` is set."""
+    """An RLModule that runs the project's networks in RLlib's DQN.
+
+    The network outputs Q-values. If ``dueling`` is set, it outputs advantages instead.
+    """
 
     def setup(self) -> None:
         """Build the network as RLlib's encoder, and add a state-value head if ``dueling`` is set."""

@@ -102,7 +102,10 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     )
     write_checkpoint(path, checkpoint, replace=True)
     for setting in unimportable_functions(config):
-        remedy = f"Move it to a module, and pass --{setting} MODULE.FUNCTION to evaluate and deploy"
+        remedy = (
+            f"Move the function to an importable module. Then pass --{setting} MODULE.FUNCTION to the "
+            "'evaluate' and 'deploy' commands"
+        )
         logger.warning("%s: the function set as %s cannot be imported. %s", path, setting, remedy)
 
 
@@ -174,7 +177,10 @@ def _with_policies(team: PolicyMapping, mapping: list[str]) -> PolicyMapping:
 
 
 def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) -> Weights:
-    """Return the actor weights for a checkpoint, omitting the scaler if observations are not scaled."""
+    """Return the actor's weights to store in a checkpoint.
+
+    The weights of the observation scaler are omitted if the actor does not scale its observations.
+    """
     actor = module.actor
     scales = actor.observation_scaler.scales
     expected = input_shape(network_config(module.model_config[NETWORK]).model, team)

@@ -1,4 +1,7 @@
-"""The trainer for ``training.trainer: rllib``, which trains RLlib's algorithms in the usual run folder."""
+"""The trainer selected by ``training.trainer: rllib``.
+
+It trains one of RLlib's algorithms, and writes the same kind of run folder as the project's own trainer.
+"""
 
 from __future__ import annotations
 
@@ -212,7 +215,7 @@ class RLlibTraining:
         self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)
 
     def lost_on_resume(self) -> str | None:
-        """Describe the state that is lost on resume, or return None if no iteration has run yet."""
+        """Return a description of the state that resuming would lose, or None before the first iteration."""
         if not self.counters.iterations:
             return None
         replays = self._run.training.algorithm in ("DQN", "SAC")
@@ -332,7 +335,11 @@ def _configure_off_policy(config: AlgorithmConfig, run: Config, rates: Any, step
 
 
 def _schedule(run: Config, steps_done: int, kind: str, start: float, end: float) -> Any:
-    """Return an RLlib schedule for the rest of the run, after ``steps_done`` environment steps."""
+    """Return an RLlib schedule that covers the rest of a run that has done ``steps_done`` environment steps.
+
+    The schedule for the whole run goes from ``start`` to ``end``. If the scheduled value never changes, the
+    result is a plain number.
+    """
     if kind == "constant" or start == end:
         return start
     total = total_env_steps(run)

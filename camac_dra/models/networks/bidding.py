@@ -122,10 +122,10 @@ class BiddingNetwork(nn.Module):
         return torch.cat(parts, 2), torch.cat([past.flatten(1), count], 1)
 
     def waiting(self, features: torch.Tensor) -> torch.Tensor:
-        """Return the marginal value (..., R, L + 1) of leaving a unit of work queued, by queue length.
+        """Return the marginal value (..., R, L + 1) of leaving a unit of work queued, for each queue length.
 
-        The values are relative to the agent's weight and decrease as the queue gets longer. The last entry
-        also applies to all longer queues.
+        The values are expressed as multiples of the agent's weight. They decrease as the queue gets longer.
+        The entry for the longest queue length also applies to all longer queues.
         """
         first, raw_drops = self.output(self.body(self.scaler(features))).split([1, LENGTHS], -1)
         drops = nn.functional.softplus(raw_drops - _SOFTPLUS_OFFSET).cumsum(-1)
@@ -156,7 +156,10 @@ class CrossResourceTorso(nn.Module):
     """Adapts an entity network so that each resource is encoded in the context of all other resources."""
 
     def __init__(self, torso: Any) -> None:
-        """Wrap ``torso``, which maps entity rows (n, R, S + 1), query row first, to features (n, H)."""
+        """Wrap the entity network ``torso``, which maps entity rows (n, R, S + 1) to features (n, H).
+
+        Each row describes one resource. The first row is the resource being encoded.
+        """
         super().__init__()
         self.torso = torso
         self.output_size = torso.output_size
@@ -170,7 +173,10 @@ class CrossResourceTorso(nn.Module):
 
 
 def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> torch.Tensor:
-    """Return the amount of work (...) that is worth serving from each queue at ``price``, in queue units.
+    """Return the amount of work (...) in each queue whose gain from being served now exceeds ``price``.
+
+    The amount is in multiples of `BiddingNetwork.queue_unit`. The comparison with the price is smoothed by a
+    sigmoid.
 
     Args:
         gain: (..., L + 1) gain from serving a unit instead of waiting, at each queue length.

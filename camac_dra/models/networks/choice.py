@@ -16,9 +16,10 @@ from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, linear, make_generat
 
 
 class ChoiceNetwork(BaseModel):
-    """Scores L actions from their features and the mean features of all valid actions.
+    """Scores each of L actions from the action's own features and the mean features of all valid actions.
 
-    With a single output it acts as a critic and estimates the value of the whole action set.
+    If ``output_size`` is 1, the network acts as a critic instead, and estimates a single value for the whole
+    set of actions.
     """
 
     def __init__(
@@ -29,7 +30,11 @@ class ChoiceNetwork(BaseModel):
         activation: str = "tanh",
         seed: Seed = None,
     ) -> None:
-        """Build the layers; ``input_size`` is the feature count per action, and ``output_size`` is L or 1."""
+        """Build the layers.
+
+        ``input_size`` is the number of features per action. ``output_size`` is the number of actions, L, for
+        an actor, and 1 for a critic.
+        """
         super().__init__(input_size, output_size, hidden_sizes=list(hidden_sizes), activation=activation)
         generator = make_generator(seed)
         self.mlp = MLP(2 * input_size, hidden_sizes, activation, generator)

@@ -36,7 +36,10 @@ class MeanLayer(nn.Module):
 
 
 class AttentionLayer(nn.Module):
-    """GATv2 layer: a node's projection plus an attention-weighted sum of neighbours (Brody et al. 2022)."""
+    """A GATv2 layer (Brody et al. 2022).
+
+    The layer adds a linear projection of a node to an attention-weighted sum over the node's neighbours.
+    """
 
     def __init__(
         self, input_size: int, output_size: int, generator: torch.Generator | None, num_heads: int
