@@ -110,7 +110,7 @@ def test_summary_reports_demand_cut_off_at_the_end_of_the_table(tmp_path: Path) 
     hours = np.append(np.full(399, 2), 402)  # 401 of 1,200 hours come after the last step
     table = {"submit": HOURS, "user": "a", "cpus": 2000, "gpus": 4, "duration": 3600 * hours}
     notes = notes_of(demand_of(tmp_path, table, amount="cpus,gpus"))
-    assert "1 of 400 rows runs past the final step, in which the last row starts, so 33.4% of the" in notes
+    assert "1 of 400 rows runs past the final step, so 33.4% of the demand is cut off." in notes
     assert "3,995; 7.99 on average" in notes
 
 
