@@ -1,7 +1,7 @@
 """Train and deploy agents that share a scarce resource, and plan how much capacity they need.
 
 Without arguments, the program trains agents on real GPU demand. It then deploys them as Ray actors that keep
-learning during twelve simulated weeks. If you pass options without a command, the command defaults to
+learning for twelve simulated weeks. If you pass options without a command, the command defaults to
 'train'. Use ``COMMAND --help`` to see a command's options. The exit code is 0 on success, 1 if training
 diverged or a check failed, and 2 for bad input. After a signal, a checkpoint is saved and the exit code is
 130 (Ctrl-C), 143 (SIGTERM) or 129 (SIGHUP).
