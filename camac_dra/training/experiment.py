@@ -161,7 +161,8 @@ class Experiment:
         if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
             raise ConfigurationError(
                 f"--{min(fixed)}: cannot be changed when a run is resumed, because the run stays in its "
-                "folder. To continue in a new folder, copy a checkpoint elsewhere and resume from the copy"
+                "folder. To continue in a new folder, copy a checkpoint out of the run's folder. Then "
+                "resume from the copied checkpoint"
             )
         with ExitStack() as undo:  # lock the folder first, so that no other process changes it meanwhile
             run = None if run_dir is None else RunDirectory.open(run_dir)
@@ -304,8 +305,8 @@ def _resumed_config(
     """Return the configuration of a resumed run, and its mapping from agents to policies."""
     if "online" in checkpoint.state:
         raise CheckpointError(
-            f"{source}: contains agents that learned in a deployment, so it cannot be resumed as a training "
-            f"run. To continue learning, run: deploy --learn --checkpoint {source}"
+            f"{source}: cannot be resumed as a training run, because this checkpoint was saved by online "
+            f"learning in a deployment. To continue learning, run: deploy --learn --checkpoint {source}"
         )
     name = f"{source}/{CONFIG}"
     for setting in changed_overrides(checkpoint.config, name, overrides):
@@ -333,8 +334,8 @@ def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any]) -> 
         options = [word for name, option in overridden.items() for word in (option, overrides[name])]
         raise ConfigurationError(
             f"--{', --'.join(overridden)}: cannot be changed when a run is resumed: the best checkpoint "
-            "and early stopping depend on comparing evaluation scores. All evaluations of a run must "
-            "therefore use the same episodes. "
+            "and early stopping both rely on evaluation scores. Scores are comparable only if every "
+            "evaluation uses the same episodes. "
             "To evaluate the run on other episodes: "
             f"python -m camac_dra.run {shell.join(map(str, [*words, *options]))}"
         )

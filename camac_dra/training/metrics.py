@@ -51,8 +51,8 @@ class MetricsTracker:
     def _check(self, name: str, others: Mapping[str, Any]) -> None:
         if not name or name in others or name.startswith("/") or name.endswith("/") or name.count("/") > 1:
             raise ConfigurationError(
-                "metric_name must be NAME or SECTION/NAME, and each name can be used for only one kind of "
-                f"metric: either a series or a single value, got {name!r}"
+                f"metric_name {name!r} cannot be used. It must be NAME or SECTION/NAME. The same name "
+                "cannot be used for both a series (record) and a single value (set_value)"
             )
 
     def series(self, metric_name: str) -> list[float]:

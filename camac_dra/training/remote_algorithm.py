@@ -98,7 +98,8 @@ class RemoteAlgorithm:
             raise error.cause from error
         except RayError as error:
             raise ClusterError(
-                f"the learner on {self.host} was lost: {in_short(error)} Resume from the latest checkpoint"
+                f"the learner process on {self.host} has exited or is unreachable. Resume from the latest "
+                f"checkpoint. Ray reported: {in_short(error)}"
             ) from error
         vars(self).update(mirrored)
         for record in records:

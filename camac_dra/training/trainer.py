@@ -397,8 +397,8 @@ class Trainer:
             current = (model.actor.observation_scaler, model.return_scaler)
         if any(one is not other for one, other in zip(current, scalers, strict=True)):
             raise ModelError(
-                "model: its normalisation has changed since the model was passed to this Trainer. Loading "
-                "weights can cause this change. Load weights before creating the Trainer"
+                "model: the observation scaler or return scaler was replaced after this Trainer was "
+                "created. This can happen when weights are loaded. Load weights before creating the Trainer"
             )
 
     # Checkpoints
@@ -448,8 +448,8 @@ class Trainer:
         description = self._model_description()
         if state.get("model") != description:
             raise CheckpointError(
-                f"{path}: belongs to another model: it was saved from {state.get('model')}, but this "
-                f"Trainer's model is {description}"
+                f"{path}: the checkpoint belongs to another model. The saved model is {state.get('model')}, "
+                f"but this Trainer's model is {description}"
             )
         self._close()
         with (

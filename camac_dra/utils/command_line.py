@@ -248,7 +248,8 @@ def parse_arguments(
     for name in names:
         if names.count(name) > 1:
             raise ConfigurationError(
-                f"--{name}: is given twice. Give it only once, either by this name or by a shorthand option"
+                f"--{name}: is given twice. Give it only once. A shorthand option for the same setting "
+                "also counts"
             )
     overrides, retired = filter_retired_overrides(dict(pairs))
     for name, reason in retired.ignored.items():

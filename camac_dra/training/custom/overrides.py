@@ -175,9 +175,9 @@ def check_model(model: BaseModel) -> None:
         skipped += ["forward", "outputs"]
     elif base is DQNAgent:
         raise ModelError(
-            f"{name}.forward changes the Q-values, but a Trainer trains only the built-in layers of a "
-            "DQNAgent. Put custom layers into online.torso and target.torso, or subclass BaseModel to train "
-            "a custom forward() with PPO"
+            f"{name}.forward changes the Q-values, which is not supported. A Trainer trains only the "
+            "built-in layers of a DQNAgent. Put custom layers into the agent's online.torso and "
+            "target.torso. Alternatively, subclass BaseModel to train a custom forward() with PPO"
         )
     if methods := overridden_methods(model, base, skipped):
         warn_once(

@@ -249,8 +249,9 @@ def select_heuristics(config: Config, names: str | None = None) -> list[str]:
                 None if heuristic_class is None else heuristic_class().lacks(config.environment.held_out())
             )
             raise ConfigurationError(
-                f"--heuristics: must be all, none, or heuristics that support this problem ({choices}), "
-                f"got {name!r}{f', which {reason}' if reason else ''}.{did_you_mean(name, supported)}"
+                f"--heuristics: cannot use {name!r}{f', which {reason}' if reason else ''}. Pass 'all', "
+                "'none', or the names of heuristics that support this environment "
+                f"({choices}).{did_you_mean(name, supported)}"
             )
     return chosen
 

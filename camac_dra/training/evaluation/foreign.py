@@ -118,8 +118,8 @@ def run_baseline(
             actions = baseline(instance.env, instance.observations, **kwargs)
         except Exception as error:  # user code can raise anything
             raise ConfigurationError(
-                f"baseline {name!r} must take (env, observations) and return actions by agent, but raised "
-                f"{type(error).__name__}: {error}"
+                f"baseline {name!r} raised {type(error).__name__}: {error}. A baseline must take "
+                "(env, observations) and return a mapping from agents to actions"
             ) from error
         try:
             return env.step_own([actions])

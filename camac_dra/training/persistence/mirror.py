@@ -143,7 +143,8 @@ class _Lease:
         lease = self._store.read(LEASE)
         if lease is not None and not lease.startswith(self._owner):
             raise CheckpointError(
-                f"{self._label}: {_lease_holder(lease)} has taken over this run; uploads have stopped"
+                f"{self._label}: {_lease_holder(lease)} has taken over this run. The current process has "
+                "stopped uploading the run's files"
             )
 
     def renew(self) -> None:

@@ -97,7 +97,8 @@ class CheckpointStore:
             return [retry_while_open(path.rename, aside / path.name) for path in later]
         except OSError as error:
             raise OutputError(
-                f"{aside}: cannot move the later checkpoints to this folder: {error.strerror}"
+                f"{aside}: cannot move checkpoints into this folder: {error.strerror}. Checkpoints saved "
+                f"after iteration {iteration} must be moved here before the run resumes from that iteration"
             ) from error
 
 
@@ -258,7 +259,10 @@ def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
                 "with --training.output_dir or --storage"
             ) from error
         return path
-    raise OutputError(f"{parent}: already has {MAX_NAME_ATTEMPTS} runs named {name}")
+    raise OutputError(
+        f"{parent}: no unused folder name is left for this run. The limit of {MAX_NAME_ATTEMPTS} runs named "
+        f"{name} has been reached. Choose another name with --training.name"
+    )
 
 
 def lock_directory(path: Path) -> IO[str]:
@@ -309,6 +313,7 @@ def check_same_settings(folder: Path, before: Mapping[str, Any], now: Mapping[st
     ]
     if differing:
         raise ConfigurationError(
-            f"{folder}: was started with different values for {', '.join(differing)}. Use the original "
+            f"{folder}: the work saved in this folder was started with different values for "
+            f"{', '.join(differing)}. Use the original "
             "values, or choose another folder"
         )

@@ -65,7 +65,7 @@ class StoreProcesses:
     def _acquire(self) -> _Worker:
         with self._lock:
             if self._closed:
-                raise OSError("the store is closed")
+                raise OSError("the connection to the run's storage is already closed")
             while self._idle:
                 worker = self._idle.pop()
                 if worker.alive:
@@ -99,7 +99,7 @@ class _Worker:
             self._requests.flush()
             return pickle.load(self._replies)
         except (OSError, EOFError, ValueError, pickle.UnpicklingError) as error:  # ValueError: a closed pipe
-            raise OSError("the store's worker process has exited") from error
+            raise OSError("the helper process that accesses the run's storage has exited") from error
 
     def close(self) -> None:
         self._process.kill()

@@ -142,7 +142,7 @@ def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:
     if result.rewards_by_resource is None:
         raise ConfigurationError(
             "training.factored_credit: requires per-resource rewards, but the environment returned none. "
-            "See VectorEnvironment.set_rewards_by_resource"
+            "Enable them with VectorEnvironment.set_rewards_by_resource, or turn this setting off"
         )
     return result.rewards_by_resource
 

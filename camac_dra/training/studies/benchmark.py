@@ -139,7 +139,9 @@ def grid(
     if not 1 <= seeds <= MAX_SEEDS:
         raise ConfigurationError(f"--seeds: must be from 1 to {MAX_SEEDS}, got {seeds}")
     for name in _RESERVED_SETTINGS.keys() & overrides.keys():
-        raise ConfigurationError(f"--{name}: is set by the benchmark itself. Use {_RESERVED_SETTINGS[name]}")
+        raise ConfigurationError(
+            f"--{name}: is set by the benchmark itself. Use {_RESERVED_SETTINGS[name]} instead"
+        )
     for algorithm in algorithms:
         build_config({"model": {} if algorithm == OWN else {"type": algorithm}})  # validates the name
     _check_scenario_names([Path(scenario).stem for scenario in scenarios])
@@ -176,8 +178,8 @@ def _check_scenario_names(names: Sequence[str]) -> None:
         raise ConfigurationError("--scenarios: is empty. Name at least one scenario")
     if wrong := [name for name in names if names.count(name) > 1 or not re.fullmatch(r"\w[\w.+=@-]*", name)]:
         raise ConfigurationError(
-            "--scenarios: file names must be distinct and consist of letters, digits and . + = @ -, "
-            f"starting with a letter or digit, got {wrong[0]!r}"
+            f"--scenarios: the file name {wrong[0]!r} is repeated or invalid. Each name must be unique and "
+            "start with a letter or digit. It may contain letters, digits and the characters _ . + = @ -"
         )
 
 

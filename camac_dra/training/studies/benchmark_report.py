@@ -101,7 +101,10 @@ class BenchmarkResults:
         table = [row for run, result in finished for row in _result_rows(run, result, scales[run.scenario])]
         trained = [row for row in table if row["kind"] == TRAINED]
         if not trained:
-            raise OutputError("no scenario of the benchmark has both a finished run and finished baselines")
+            raise OutputError(
+                "there are no benchmark results to report. A report needs at least one scenario for which "
+                "both a training run and the baselines have finished"
+            )
         curves = [row for run, _ in finished if run.algorithm != RULES for row in _curve_rows(run)]
         shared_scores = _shared_scores(trained)
         rng = np.random.default_rng(0)

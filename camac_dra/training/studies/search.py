@@ -132,7 +132,8 @@ class Search:
             before: dict[str, Any] = json.loads((self._folder / SEARCH).read_text(encoding="utf-8"))
         except FileNotFoundError:
             raise ConfigurationError(
-                f"--resume: {self._folder} has no {SEARCH} with the search's settings. Start a new search"
+                f"--resume: cannot resume the search, because its settings file {SEARCH} is missing from "
+                f"{self._folder}. Start a new search"
             ) from None
         return before
 
@@ -322,7 +323,9 @@ def _check_range(head: str, kind: str, values: list[Any]) -> None:
     numbers = all(isinstance(v, kinds) and not isinstance(v, bool) for v in values)
     if len(values) != 2 or not numbers or not values[0] < values[1]:
         noun = "whole numbers" if kind == "randint" else "numbers"
-        raise ConfigurationError(f"{head}: {kind} needs two increasing {noun}, got {values!r}")
+        raise ConfigurationError(
+            f"{head}: {kind} needs two {noun} [low, high] with low < high, got {values!r}"
+        )
     if kind == "loguniform" and values[0] <= 0:
         raise ConfigurationError(f"{head}: loguniform needs numbers above 0, got {values!r}")
 
@@ -344,7 +347,8 @@ def _check_combinations(values: Mapping[str, list[Any]], config: Config, file: s
         except CamacError as error:
             drawn = ", ".join(f"{name} {shown(value)}" for name, value in settings.items())
             raise ConfigurationError(
-                f"{file}: some values conflict with each other or with the configuration. The combination "
+                f"{file}: some values in the search space conflict with each other or with the base "
+                "configuration. The combination "
                 f"{drawn} fails: {error}"
             ) from error
         checked.add(problem)

@@ -125,7 +125,8 @@ def _check_address(address: str) -> None:
     """
     if address.startswith(("http://", "https://")):
         raise ValueError(
-            "this is a dashboard URL, for use with `ray job submit`; the head's port is usually 6379"
+            "this is a Ray dashboard URL, which is meant for `ray job submit`. The head node usually "
+            "listens on port 6379"
         )
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal():
@@ -137,7 +138,8 @@ def _check_address(address: str) -> None:
             connection.sendall(HTTP2_PREFACE)
             if connection.recv(64)[3:4] != HTTP2_SETTINGS:
                 raise ValueError(
-                    "the service on this port is not a Ray head; the head's port is usually 6379"
+                    "the service on this port is not a Ray head node. The head node usually listens on "
+                    "port 6379"
                 )
     if not is_cluster_node():
         raise ValueError(
