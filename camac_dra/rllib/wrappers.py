@@ -48,14 +48,14 @@ def get_environment_config(runner: Any) -> EnvironmentConfig:
         changed = next(_find_modifications(copy.deepcopy(env), arrays), None)
     except Exception as error:  # a custom class can raise anything
         raise CapabilityError(
-            f"environment: cannot verify that {names} leaves observations and actions unchanged, as a "
-            "checkpoint requires. A test run on a copy of the environment raised "
-            f"{type(error).__name__}: {error}. Instead, {USE_RLLIB}"
+            f"environment: cannot verify that {names} leaves observations and actions unchanged. A "
+            "checkpoint cannot store such changes. Copying and testing the environment failed with "
+            f"{type(error).__name__}: {error}. Fix that error, or {USE_RLLIB}"
         ) from error
     if changed is not None:
         raise CapabilityError(
-            f"environment: {names} modifies the {changed}, which a checkpoint cannot reproduce because it "
-            f"stores only the environment's settings. Train without that modification, or {USE_RLLIB}"
+            f"environment: {names} modifies the {changed}. A checkpoint stores only the environment's "
+            f"settings, so this modification would be lost. Train without it, or {USE_RLLIB}"
         )
     return core.config
 

@@ -121,8 +121,8 @@ def _add_truncated_steps(
     if unclear.any() or not steps.any():
         example = str(ids.texts[int(ids.codes[(unclear | copies).argmax()])])
         raise TraceError(
-            f"{name}: {ids.name} is truncated, as in {example!r}, so jobs cannot be distinguished from job "
-            f"steps. {_ADVICE}"
+            f"{name}: column {ids.name} is truncated, for example {example!r}. Without the full IDs, jobs "
+            f"cannot be distinguished from job steps. {_ADVICE}"
         )
     return steps | copies
 

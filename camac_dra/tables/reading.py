@@ -148,7 +148,8 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     if not amounts.any():
         names = abridge(repr(one.name) for one in roles.amounts)
         raise TraceError(
-            f"{path}: no amount in {names} is above 0. Select another column with --amount COLUMN"
+            f"{path}: the table has no demand, because no value in {names} is above 0. Select another column "
+            "with --amount COLUMN"
         )
     gaps = grid.gaps(number.sum(axis=(1, 2)) == 0, amounts.sum(axis=(1, 2)))
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
@@ -232,8 +233,9 @@ def _check_agents(name: str, columns: Sequence[Column]) -> None:
     """Raise `TraceError` if every candidate agent column has too many distinct names."""
     if columns and all(column.distinct > _MAX_AGENTS for column in columns):
         raise TraceError(
-            f"{name}: column {columns[0].name!r} has {columns[0].distinct:,} different names, but the limit "
-            f"is {_MAX_AGENTS:,} agents. Select another column with --agent COLUMN, or pass --agent none"
+            f"{name}: has too many agents. The agent column {columns[0].name!r} has "
+            f"{columns[0].distinct:,} different names, but the limit is {_MAX_AGENTS:,} agents. Select "
+            "another column with --agent COLUMN, or pass --agent none"
         )
 
 
@@ -245,18 +247,20 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
     if shape[0] < MIN_STEPS:
         columns = abridge(map(repr, roles.when.names), " and ")
         advice = (
-            "Select another column with --time COLUMN. If each row is a step, add a column of row numbers"
+            "Select another time column with --time COLUMN. If each row is one time step, add a column of "
+            "row numbers to use as the time"
         )
         advice = "Try a shorter --step" if stepped else advice
         raise TraceError(
-            f"{name}: needs at least {MIN_STEPS} time steps, but has only {shape[0]} in {columns}. {advice}"
+            f"{name}: needs at least {MIN_STEPS} time steps, but has only {shape[0]} (time columns: "
+            f"{columns}). {advice}"
         )
     if math.prod(shape) > _MAX_CELLS:
         size = " x ".join(f"{one:,}" for one in shape)
-        advice = "Select a column with fewer agents with --agent COLUMN, or pass --agent none"
+        advice = "Use --agent COLUMN to select a column with fewer agents, or pass --agent none"
         raise TraceError(
-            f"{name}: the demand has {size} values (steps x agents x resources), but the limit is "
-            f"{_MAX_CELLS:,}. {'Try a longer --step' if stepped else advice}"
+            f"{name}: the demand is too large. It has {size} values (steps x agents x resources), but the "
+            f"limit is {_MAX_CELLS:,}. {'Try a longer --step' if stepped else advice}"
         )
     if stepped and shape[0] > _MAX_STEPS:
         raise TraceError(

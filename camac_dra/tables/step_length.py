@@ -171,14 +171,14 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     steps, rest = divmod(len(demand.times), parts)
     if steps < MIN_STEPS:
         raise TraceError(
-            f"--step: a length of {_format_duration(seconds)} leaves too few steps ({steps}); at least "
-            f"{MIN_STEPS} are needed"
+            f"--step: resampling to {_format_duration(seconds)} leaves too few steps ({steps}); at least "
+            f"{MIN_STEPS} are needed. Choose a shorter step"
         )
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
         raise TraceError(
-            f"--step: cannot merge steps of {unknown[0]!r}, whose unit is unknown. Pass --amount sum:COLUMN "
-            "if the amount is consumed (like kWh), or --amount mean:COLUMN if it is a level (like GPUs in "
-            "use)"
+            f"--step: cannot resample {unknown[0]!r} to a longer step, because its unit is unknown. Pass "
+            "--amount sum:COLUMN to add the values up (as for kWh), or --amount mean:COLUMN to average "
+            "them (as for GPUs in use)"
         )
     if rest:
         notes.append(

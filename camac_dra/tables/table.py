@@ -106,8 +106,8 @@ class Table:
         if unread and (texts := in_both_orders(column.texts)):
             day, month = (f"{text!r} ({self._locate_text(column, text)})" for text in texts)
             raise TraceError(
-                f"{self.name}: {column.name!r} mixes date formats: the day comes first in {day}, but the "
-                f"month in {month}. Rewrite the dates in the form 2024-12-31"
+                f"{self.name}: column {column.name!r} mixes date formats: the day comes first in {day}, but "
+                f"the month comes first in {month}. Rewrite the dates in the form 2024-12-31"
             )
 
     # Aliases kept for backward compatibility.

@@ -188,14 +188,16 @@ def _choose_time(table: Table, overrides: RoleOverrides) -> TimeCandidate:
         return when
     if overrides.time and (unparsed is None or unparsed.name not in overrides.time):
         got = f"{overrides.time[0]!r} ({table.column(overrides.time[0]).kind.value})"
-        rule = "must name a column of varying times or numbers that no other option uses"
-        raise TraceError(f"{table.name}: --time {rule}, got {got}")
+        raise TraceError(
+            f"{table.name}: --time cannot use column {got}. Choose a column of times or numbers whose "
+            "values are not all the same. The column must not be used by another option"
+        )
     if unparsed is not None:
         other = f", or pass --time {shell.quote(when.names[0])}" if when else ""
         rule = "must contain times such as 2024-12-31 23:00"
         raise TraceError(
-            f"{table.name}: {unparsed.name!r} {rule}, got {str(unparsed.texts[0])!r}. Rewrite them in that "
-            f"format{other}"
+            f"{table.name}: column {unparsed.name!r} {rule}, got {str(unparsed.texts[0])!r}. Rewrite the "
+            f"times in that format{other}"
         )
     kinds = ", ".join(f"{column.name} ({column.kind.value})" for column in table.columns[:_MAX_LISTED])
     raise TraceError(f"{table.name}: no time column was found among {kinds}. Select one with --time COLUMN")
@@ -429,8 +431,8 @@ def _subtract_from_capacity(roles: Roles, table: Table, *, required: bool) -> No
         _use_difference(roles, limit, free)
     elif required:
         rule = (
-            "The table needs one column of free units, and a column of larger values with a heading such "
-            "as capacity or total"
+            "Demand is calculated as capacity minus free units. The table needs one column of free units "
+            "and one column with the larger total, named for example 'capacity' or 'total'"
         )
         raise TraceError(
             f"{table.name}: --amount {FREE}: no capacity column was found for {free.name!r}. {rule}"

@@ -252,7 +252,8 @@ def _from_pbs(name: str, text: bytes) -> pa.Table:
     if not any(slots for *_, slots in jobs):
         fields = "total_execution_slots or Resource_List.ncpus"
         raise TraceError(
-            f"{name}: this Torque or PBS accounting file has no finished job (E record) with {fields}"
+            f"{name}: this Torque or PBS accounting file has no finished job (E record) with a CPU count. "
+            f"The count must be in the field {fields}"
         )
     frame = pd.DataFrame(jobs, columns=["user", "submit_time", "run_time", "slots"])
     return _as_texts(pa.Table.from_pandas(frame, preserve_index=False))

@@ -101,9 +101,10 @@ def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps
     if demand.dated and demand.step_seconds is not None:
         if numbered:
             raise TraceError(
-                f"{table.name}: the demand has dates, but the price times in "
+                f"{table.name}: the prices cannot be matched to the demand's dates. The times in "
                 f"{abridge(map(repr, table.time_columns))} are plain numbers "
-                f"({_format_period(table, table.series[0])}). Use dates, or the hours of one day or week"
+                f"({_format_period(table, table.series[0])}). Give each price a date, or list hourly prices "
+                "for one whole day or week"
             )
         return _Steps(seconds_of(pd.DatetimeIndex(demand.times)), demand.step_seconds)
     numbers = np.array(demand.times, float)
@@ -116,9 +117,9 @@ def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps
             table.cycle is not None
         )
         raise TraceError(
-            f"{table.name}: cannot be matched with the demand, which has step numbers "
-            f"({' to '.join(demand.period)}) instead of dates. Add dates to the demand, or number the "
-            f"prices in the same way{hint}"
+            f"{table.name}: the prices cannot be matched to the demand. The demand table has step numbers "
+            f"({' to '.join(demand.period)}) instead of dates. Add dates to the demand table, or use the "
+            f"same step numbers in the price table{hint}"
         )
     notes.append("The demand has no dates: its time 0 is assumed to be a Monday at 00:00.")
     return _Steps(_MONDAY + numbers * demand.step_seconds / length, demand.step_seconds)
@@ -318,11 +319,10 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
     if missing > MAX_MISSING + _TINY or length * (demand.step_seconds or 0.0) > MAX_GAP:
         run = f", including {length:,} consecutive steps from {start}" * (0 < length < len(covered))
         raise TraceError(
-            f"{name}: the prices ({period}) do not cover the demand "
-            f"({' to '.join(map(_format_time, demand.period))}): {missing:.0%} of the time has no "
-            f"price{run}. Gaps are filled only if none is longer than a day and together they make up at "
-            f"most {MAX_MISSING:.0%} of the time. Export prices for the demand's dates, or for one whole "
-            "day or week"
+            f"{name}: {missing:.0%} of the time has no price{run}. The prices cover {period}, and the "
+            f"demand covers {' to '.join(map(_format_time, demand.period))}. Prices may be "
+            f"missing for at most {MAX_MISSING:.0%} of the time, and for at most one day in a row. Export "
+            "prices for the demand's dates, or for one whole day or week"
         )
     if empty := int((covered <= _TINY).sum()):
         notes.append(

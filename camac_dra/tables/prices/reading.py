@@ -282,9 +282,9 @@ def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.nd
     )
     if not times.dated or len(conflicts) > max(1.0, _MAX_REPEATED_SHARE * len(values)):
         raise TraceError(
-            f"{table.name}: has different prices for the same time in "
-            f"{abridge(map(repr, times.names), ' and ')}, such as {example}. Keep only the rows of one "
-            "region, season or product"
+            f"{table.name}: has conflicting prices for the same timestamp, for example {example} (time "
+            f"columns: {abridge(map(repr, times.names), ' and ')}). Keep only the rows of one region, "
+            "season or product"
         )
     table.notes.append(
         f"Different prices for the same time are averaged ({len(conflicts):,} found, such as {example})."

@@ -114,8 +114,8 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
     rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
     if absent := [name for number, name in enumerate(WEEKDAYS) if number not in day]:
         raise TraceError(
-            f"{table.name}: {day_column.name!r} has no row for {', '.join(absent)}. Every day of the week "
-            "needs a price"
+            f"{table.name}: the price table has no row for {', '.join(absent)} (day column: "
+            f"{day_column.name!r}). Every day of the week needs a price"
         )
     names = list(dict.fromkeys(names))
     return Cycle(

@@ -117,8 +117,8 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     rows = rows.only(usable & ~summed)
     if roles.how == "held" and rows.durations is None:
         raise TraceError(
-            f"{table.name}: --amount held: needs an end or duration column, but none was found. Pass --time "
-            "START,END"
+            f"{table.name}: no end time or duration column was found. '--amount held:COLUMN' needs to know "
+            "how long each job runs. Name the start and end columns with --time START,END"
         )
     # The jobs of an array are identical, but are not duplicates.
     jobs = not roles.readings and any(one.has_topic("held") for one in roles.amounts)
@@ -261,8 +261,11 @@ def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, d
     """
     kinds = roles.resource.names() if roles.resource else [one.name for one in roles.amounts]
     if roles.agent is None or column.kind is not Kind.NUMBER or not (roles.resource or len(kinds) == 1):
-        rule = "must be a file, or a column of numbers in a table with an agent and a resource column"
-        raise TraceError(f"{table.name}: --quotas {rule}, got {column.name!r}")
+        raise TraceError(
+            f"{table.name}: --quotas cannot use column {column.name!r}. A quota column must contain "
+            "numbers. The table also needs an agent column, and a resource column if there are several "
+            "resources. Choose another column, or pass a quota file"
+        )
     table.check_unambiguous(column)
     resource = roles.resource.codes if roles.resource else 0
     rows = pd.DataFrame({"who": roles.agent.codes, "what": resource, "has": column.rows()})

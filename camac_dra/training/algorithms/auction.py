@@ -53,8 +53,8 @@ class Auction(PPO):
             )
         if config.environment.max_episode_length < 2:
             raise CapabilityError(
-                "model.type: 'auction' learns from the steps after an auction, so "
-                "environment.max_episode_length must be at least 2, got 1"
+                "model.type: 'auction' cannot train on one-step episodes, because it learns from the steps "
+                "after each auction. Raise environment.max_episode_length from 1 to at least 2"
             )
         # Agents compete only if they draw on the same capacities.
         membership = Constraints.from_config(config.environment).membership  # (K, N)

@@ -99,8 +99,8 @@ class Evolution(Learner[Population]):
         """
         if team.rows and len(team.observation_shape) > 1:
             raise CapabilityError(
-                "model.type: 'evolution' does not support observations with one row per action. Use "
-                "'choice' instead"
+                "model.type: 'evolution' does not support this environment's observations, which are "
+                "matrices with one row per action. Set model.type to 'choice'"
             )
         super().__init__(config, team, policies)
         self._resample_noise()

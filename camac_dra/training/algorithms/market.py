@@ -88,8 +88,9 @@ class Market(Learner[Bidder]):
         self._dynamics = make_dynamics(problem, self._constraints, 1)
         if not isinstance(self._dynamics, Queues):
             raise CapabilityError(
-                "model.type: 'market' learns the value of waiting in a queue, but environment.dynamics.kind "
-                f"{problem.dynamics.kind!r} has no queues. Use 'actor_critic'"
+                "model.type: 'market' needs an environment with queues, because it learns the value of "
+                "waiting in a queue. This environment has no queues (environment.dynamics.kind is "
+                f"{problem.dynamics.kind!r}). Set model.type to 'actor_critic'"
             )
         self._buffers: dict[str, deque[Batch]] = {
             name: deque(maxlen=_BUFFER_ITERATIONS) for name in team.policies

@@ -286,8 +286,8 @@ def compute_targets(
     )
     if not np.isfinite(advantages[active]).all():
         raise TrainingDivergedError(
-            "the advantages contain NaN or infinity, caused by the rewards, observations or value "
-            "estimates. The weights were not changed"
+            "the advantages contain NaN or infinity, so the weights were not changed. Check the rewards, "
+            "observations and value estimates for NaN or infinite values"
         )
     arrays = {
         "actions": fragment.actions[:, :, agents],

@@ -77,18 +77,21 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     checked = build_config(merged)
     if checked.training.critic != "local":
         raise ConfigurationError(
-            f"training.critic: must be 'local' with a Trainer, got {checked.training.critic!r}. A Trainer's "
-            "critic sees only the model's inputs"
+            f"training.critic: must be 'local' with a Trainer, got {checked.training.critic!r}. The Trainer "
+            "class gives the critic only the same inputs as the model"
         )
     if checked.training.trainer != "own":
-        raise ConfigurationError("training.trainer: must be 'own' with a Trainer, got 'rllib'")
+        raise ConfigurationError(
+            "training.trainer: the Trainer class does not support 'rllib'. Set it to 'own', which selects "
+            "the built-in training loop"
+        )
     configured = environment_section(checked)
     ignored = {"agreement"} if problem.agreement is None else set()
     _check_same_environment(problem, configured, type(problem).model_fields.keys() - ignored)
     if env.core.agreement is not None and configured.agreement is None:
         raise ConfigurationError(
-            f"coordination.protocol is 'none', but env uses a {type(env.core.agreement).__name__}. Set "
-            "coordination.protocol to the agreement protocol that env uses"
+            f"coordination.protocol is 'none', but the environment passed as env uses an agreement protocol "
+            f"({type(env.core.agreement).__name__}). Set coordination.protocol to that protocol"
         )
     return sync_config(checked, env)
 
@@ -151,8 +154,8 @@ def _check_same_environment(
         if actual[name] != configured[name]
     ]:
         raise ConfigurationError(
-            f"the environment section does not match env: {'; '.join(differing[:3])}. Remove the section, "
-            "or create env again from the current configuration"
+            "the configuration's 'environment' section does not match the env argument: "
+            f"{'; '.join(differing[:3])}. Remove the section, or recreate env from the current configuration"
         )
 
 
