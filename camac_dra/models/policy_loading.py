@@ -349,7 +349,7 @@ def check_code_is_trusted(config: Config, source: str, trust: Trust, exempt: Ite
         flags = " ".join(f"--{name} {shell.quote(inline_yaml(value))}" for name, value in untrusted.items())
         listing = ", ".join(f"{name} {value!r}" for name, value in untrusted.items())
         raise CheckpointError(
-            f"{source}: the checkpoint names code that would be imported and run, but is not trusted: "
-            f"{listing}. To allow only this code, pass {flags}. To trust the whole checkpoint, pass "
-            "--trust (in Python: trust=True)"
+            f"{source}: the checkpoint is not trusted, so it was not loaded. Its configuration "
+            f"names code that would be imported and run: {listing}. To allow only this code, pass {flags}. "
+            "To trust the whole checkpoint, pass --trust (in Python: trust=True)"
         )

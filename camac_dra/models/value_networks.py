@@ -85,7 +85,8 @@ class QNetwork(_FullyConnected):
         super().__init__(input_size, output_size, **sizes, dueling=dueling, branches=branches, **shared)
         if output_size % branches:
             raise ConfigurationError(
-                f"output_size must be a multiple of the {branches} branches, got {output_size}"
+                f"output_size must be a multiple of branches ({branches}), got {output_size}. Each branch "
+                "(action component) needs the same number of outputs"
             )
         self.branches = branches
         generator = make_generator(seed)

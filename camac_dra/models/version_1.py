@@ -39,7 +39,7 @@ def reporting_inexact_migration(name: str) -> Iterator[None]:
     except InexactError as error:
         raise CheckpointError(
             f"{name}: this version cannot reproduce the checkpoint's behaviour: {error}; commit {COMMIT} can "
-            "load the checkpoint"
+            "load the checkpoint. Check out that commit from this project's git repository"
         ) from None
 
 

@@ -214,15 +214,15 @@ def _billing_periods_per_year(case: Case, resource: str, question: Question) -> 
         return _HOURS_A_YEAR
     if unit.measure is Measure.MONEY:
         raise ConfigurationError(
-            f"--cost: does not apply, because {unit.name!r} is money already. Omit --cost, or plan another "
-            "column with --amount COLUMN"
+            f"--cost: does not apply, because {unit.name!r} is already an amount of money. Omit --cost, or "
+            "select a different demand column with --amount COLUMN"
         )
     if unit.period is not None:
         return YEAR / unit.period
     if case.steps_a_year is None:
         raise ConfigurationError(
-            f"--cost: needs the length of a step, because {unit.name!r} is a consumable resource. Set the "
-            "length with --step, such as --step 1h"
+            f"--cost: needs the length of a step to compute a yearly cost, because {unit.name!r} is consumed "
+            "and billed per time step. Set the length with --step, such as --step 1h"
         )
     return case.steps_a_year
 

@@ -382,8 +382,8 @@ def _parse_per_agent(
     if missing.any():
         unset = " and ".join(sorted(names[int(missing.argmax())], key=len)[:1])
         raise ConfigurationError(
-            f"{option}: has no value for {unset!r}. Add a value for this name, or end the list with a "
-            f"default for all unlisted names, as in '{text},1'"
+            f"{option}: has no value for {unset!r}. Add '{unset}=VALUE' to the list, or end the list with "
+            f"a default value. For example, '{text},1' uses 1 for every name that is not listed"
         )
     return parsed
 

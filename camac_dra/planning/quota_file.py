@@ -119,8 +119,8 @@ def _check_unambiguous(sheet: QuotaSheet, heading: str, numeric: Fields, demand:
     ]
     if alternatives and len(demand.resources) == 1:
         raise TraceError(
-            f"{sheet.path}: both {heading!r} and {alternatives[0]!r} could be the quota. Remove the "
-            f"{sheet.axis} that is not the quota"
+            f"{sheet.path}: it is unclear which {sheet.axis} to read: both {heading!r} and "
+            f"{alternatives[0]!r} could be the quota. Remove one of the two from the file"
         )
 
 
@@ -225,8 +225,9 @@ def _parse_quotas(
         peak = demand.amounts[:, :, resource_index].sum(axis=1).max()
         if peak and not peak / _NEXT_PREFIX <= np.nansum(values) <= peak * _NEXT_PREFIX:
             raise TraceError(
-                f"{sheet.path}: the quota {scaled!r} is far from the demand for {resource}, which "
-                f"peaks at {peak:g}. Write the quotas as plain numbers in the unit of the demand"
+                f"{sheet.path}: the quota {scaled!r} may be in the wrong unit. The total quota is far "
+                f"above or below the peak demand for {resource} ({peak:g}). Convert the quotas to the "
+                "demand table's unit, and write them without a unit suffix"
             )
         remarks.append(f"{scaled!r} is read as {values[texts.index(scaled)]:g} {resource}.")
     return values

@@ -50,7 +50,7 @@ class QuotaSheet:
         if invalid:  # one word among a few numbers makes the whole column parse as text
             n = next((n for n in invalid if not re.fullmatch(r"[\d.,]+", texts[n])), invalid[0])
             got = f"{values[n]:g}" if values[n] < 0.0 else repr(texts[n])
-            raise self.error(rows[n], f"must have 0 units or more, got {got}")
+            raise self.error(rows[n], f"must have a quota of at least 0, got {got}")
         if column.unclear:
             raise self.error(
                 rows[texts.index(column.unclear)],
@@ -86,7 +86,7 @@ def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaShee
     if team_names.count(best[:1]) and team_names.count([best[0], *best[1]]) > team_names.count(best[1]):
         # The first team has no number, so the table reader took its row for the headings.
         got = ", ".join(repr(heading) for heading in headings if heading != best[0])
-        raise TraceError(f"{path}: {best[0]!r} must have 0 units or more, got {got}")
+        raise TraceError(f"{path}: team {best[0]!r} must have a quota of at least 0, got {got}")
     if not team_names.count(best[1]):
         raise TraceError(
             f"{path}: has no column with team names such as {teams[0]!r}. The columns are {abridge(headings)}"

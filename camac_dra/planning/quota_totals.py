@@ -169,8 +169,9 @@ def _check_total(
     expected = _stack_quotas(members or kept).sum(axis=0)
     worst = int(np.nanargmax(np.abs(total.units - expected)))
     raise TraceError(
-        f"{source}: {total} looks like a total, but it is {total.units[worst]:g} and the teams add up to "
-        f"{expected[worst]:g}. Correct or remove the row. List unassigned units in a row named 'spare'"
+        f"{source}: {total} looks like a total row, but does not match the teams' quotas: it is "
+        f"{total.units[worst]:g} and the teams add up to {expected[worst]:g}. Correct or remove this row. "
+        "If some capacity belongs to no team, put that amount in a row named 'spare'"
     )
 
 
@@ -194,6 +195,7 @@ def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]
         return
     if not has_topic(largest.name, "spare"):
         raise TraceError(
-            f"{source}: {largest} has no demand, but its quota exceeds all other rows combined. If the row "
-            "is a total or a parent group, remove it. If it lists unassigned units, rename it to 'spare'"
+            f"{source}: {largest} has no demand, but its quota exceeds all other rows combined, so it may "
+            "not be a team. If this row is a total or a parent group, remove the row. If it is capacity "
+            "that belongs to no team, rename the row to 'spare'"
         )

@@ -78,8 +78,8 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
             index, period_match = named
             if period is None:
                 raise TraceError(
-                    f"{source}: cannot convert {headings[index]!r}, because the demand table's step length "
-                    "is unknown. Set it with --step"
+                    f"{source}: cannot convert {headings[index]!r} to a quota per time step, because the "
+                    "demand table's step length is unknown. Set the step length with --step"
                 )
             plain_headings[index] = _strip_period(period_match)
             name = quantity
@@ -118,8 +118,9 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
             )
         ):
             raise TraceError(
-                f"{source}: periods in a separate column ({heading!r}) are not supported. Put the period in "
-                f"the heading of the quota column, such as '{demand.resources[0]} per week'"
+                f"{source}: the column {heading!r} gives a time period for each quota, but "
+                "periods in a separate column are not supported. Move the period to the heading of the "
+                f"quota column, such as '{demand.resources[0]} per week'"
             )
 
 

@@ -25,7 +25,7 @@ from camac_dra.utils.errors import CapabilityError
 
 Weights = dict[str, torch.Tensor]
 
-USE_RLLIB = "save the policy with RLlib's algorithm.save_to_path"
+USE_RLLIB = "save in RLlib's own format with algorithm.save_to_path"
 SCALER_CLIP = 10.0  # clip range of a checkpoint's observation scaler, in standard deviations
 
 _DEFAULT_ENV_TO_MODULE = (
@@ -74,7 +74,8 @@ def inspect_connectors(runner: Any) -> Connectors:
         setting = f"add_default_connectors_to_{pipeline}_pipeline"
         if not getattr(runner.config, setting):
             raise CapabilityError(
-                f"{setting}: checkpoints need RLlib's default connectors. Set it to True, or {USE_RLLIB}"
+                f"{setting}: must be True to save a checkpoint, because checkpoints require RLlib's default "
+                f"connectors. Train with this setting enabled, or {USE_RLLIB}"
             )
     inputs = _flatten_pipeline(runner._env_to_module)
     outputs = _flatten_pipeline(runner._module_to_env)
@@ -116,7 +117,8 @@ def _check_pipeline(
     rule = f"support only {supported}" if optional else "support no additional connectors"
     names = ", ".join(cls.__name__ for cls in added or classes)
     raise CapabilityError(
-        f"{setting}: checkpoints {rule}, got {names}. Train with supported connectors, or {USE_RLLIB}"
+        f"{setting}: cannot save a checkpoint with these connectors: {names}. In this pipeline, checkpoints "
+        f"{rule}. Train with supported connectors, or {USE_RLLIB}"
     )
 
 
@@ -146,13 +148,14 @@ def check_filter_is_supported(actor: Actor, scales: bool) -> None:
     """
     if scales:
         raise CapabilityError(
-            "MeanStdFilter: cannot be combined with ObservationScaling, because a checkpoint scales "
-            f"observations only once. Train with just one of them, or {USE_RLLIB}"
+            "MeanStdFilter: cannot be combined with ObservationScaling, because a checkpoint can store only "
+            f"one observation scaler. Train with just one of the two, or {USE_RLLIB}"
         )
     if len(actor.input_shape) > 1:
         raise CapabilityError(
-            "MeanStdFilter: cannot be saved for a network with one input row per entity, because the "
-            f"filter also scales the row mask. Train with ObservationScaling instead, or {USE_RLLIB}"
+            "MeanStdFilter: cannot be saved in a checkpoint for a network with one input row per entity "
+            "(such as an attention network). The filter also scales the mask column, which marks the valid "
+            f"rows. Train with ObservationScaling instead, or {USE_RLLIB}"
         )
 
 
@@ -166,8 +169,9 @@ def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weigh
         return weights
     if isinstance(actor.head, SquashedGaussianHead) or type(actor.output) is not nn.Linear:
         raise CapabilityError(
-            "normalize_actions: must be True to save a checkpoint of SAC or of a custom network class, got "
-            f"False. Train with normalize_actions=True, or {USE_RLLIB}"
+            "normalize_actions: is False, so the policy cannot be saved as a checkpoint. A policy that uses "
+            "SAC or a custom network class can be saved only with normalized actions. "
+            f"Train with normalize_actions=True, or {USE_RLLIB}"
         )
     center = torch.tensor((space.high + space.low) / 2.0)  # (D,)
     half_range = torch.tensor((space.high - space.low) / 2.0)  # (D,)

@@ -95,8 +95,9 @@ class ArrayEnvRunner(ReportingEnvRunner):
         runners = self.config.num_env_runners
         if not hasattr(self.config, "algorithm"):
             raise ConfigurationError(
-                "trainable: the algorithm converted your array configuration (such as PPOArrays) into a "
-                f"plain {type(self.config).__name__}. Pass config.algo_class as the trainable, as in "
+                "trainable: the algorithm class does not match your configuration class (such as PPOArrays). "
+                f"RLlib converted the configuration to {type(self.config).__name__}, which lacks settings "
+                "that ArrayEnvRunner needs. Pass config.algo_class as the trainable, as in "
                 "Tuner(config.algo_class, param_space=config)"
             )
         # RLlib gives each runner a different seed. If no seed is set, each runner draws a random one.

@@ -86,8 +86,8 @@ def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
         return [config.policy_mapping_fn(agent, None) for agent in agents]
     except (AttributeError, TypeError) as error:
         raise ConfigurationError(
-            "policy_mapping_fn: must not use its episode argument, which is None in the array env runner "
-            f"and in save_policies. The call failed with: {error}"
+            f"policy_mapping_fn: failed when called with episode=None ({error}). ArrayEnvRunner and "
+            "save_policies call this function without an episode. Select the policy from the agent ID only"
         ) from error
 
 

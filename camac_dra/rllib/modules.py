@@ -78,8 +78,9 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     training_settings = ("learning_rate", "gamma", "double", "dueling")
     if kind in ALGORITHMS and kind not in _FULLY_CONNECTED_TYPES:
         raise ConfigurationError(
-            f"model.type: {kind!r} is an algorithm, but network_spec expects a network type. The RLlib "
-            "configuration selects the algorithm. Omit model.type to use fully connected layers"
+            f"model.type: {kind!r} is an algorithm, but network_spec expects a network type. Choose the "
+            "algorithm through the RLlib configuration class instead. If you omit model.type, the network "
+            "uses fully connected layers"
         )
     for name in (*training_settings, "target_update_freq", "target_update_rate"):
         if getattr(config.model, name) != getattr(defaults, name):

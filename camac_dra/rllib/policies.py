@@ -139,9 +139,10 @@ def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
         for agent, name in zip(agents, mapping, strict=True):
             if (other := config.policy_mapping_fn(agent, episode)) != name:
                 raise ConfigurationError(
-                    "policy_mapping_fn: a checkpoint needs the same policy for an agent in every episode, "
-                    f"but {agent!r} was mapped to both {name!r} and {other!r}. Restore the algorithm with a "
-                    f"fixed mapping, or {USE_RLLIB}"
+                    f"policy_mapping_fn: agent {agent!r} was mapped to both {name!r} and {other!r} in "
+                    "different episodes. A checkpoint can store only one policy per agent. Reload the "
+                    "algorithm with a policy_mapping_fn that always returns the same policy for a given "
+                    f"agent, or {USE_RLLIB}"
                 )
     return mapping
 
@@ -155,8 +156,8 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
     for name, module in modules.items():
         if type(module) not in MODULES.values():
             raise CapabilityError(
-                f"rl_module_spec: checkpoints support only modules from network_spec, but policy {name!r} "
-                f"is a {type(module).__name__}. Instead, {USE_RLLIB}"
+                f"rl_module_spec: policy {name!r} is a {type(module).__name__}, which cannot be saved as a "
+                f"checkpoint. Build the policy with network_spec, or {USE_RLLIB}"
             )
         network = module.model_config[NETWORK]
         first = modules[mapping[0]].model_config[NETWORK]
@@ -186,9 +187,10 @@ def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) ->
     expected = input_shape(network_config(module.model_config[NETWORK]).model, team)
     if actor.input_shape != expected or module.action_space != team.action_space:
         raise CapabilityError(
-            f"rl_module_spec: to be saved as a checkpoint, the network must have input shape {expected} and "
-            f"action space {team.action_space}, got {actor.input_shape} and {module.action_space}. Train "
-            f"without FlattenObservations and custom spaces, or {USE_RLLIB}"
+            "rl_module_spec: cannot save a checkpoint, because the network does not match the environment. "
+            f"The network has input shape {actor.input_shape} and action space {module.action_space}. It "
+            f"must have input shape {expected} and action space {team.action_space}. Train without "
+            f"FlattenObservations and without custom spaces, or {USE_RLLIB}"
         )
     if connectors.scalers:
         check_filter_is_supported(actor, scales)

@@ -259,8 +259,9 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     total_envs = num_envs * max(1, training.num_workers)
     if training.num_learners > total_envs:
         raise ConfigurationError(
-            f"training.num_learners: must be at most the total number of environments, {total_envs} "
-            f"(training.num_envs in each sampling process), got {training.num_learners}"
+            f"training.num_learners: must be at most the total number of environments ({total_envs}), got "
+            f"{training.num_learners}. Lower training.num_learners, or raise training.num_envs (the number "
+            "of environments per sampling process)"
         )
 
     classes = _RECURRENT_CONFIG_CLASSES if model.recurrent_size else _CONFIG_CLASSES

@@ -114,7 +114,10 @@ class PriceRule(Heuristic):
             ConfigurationError: the rule has not been tuned.
         """
         if self.settings is None:
-            raise ConfigurationError(f"{self.name}: has not been tuned. Create it with make_heuristic")
+            raise ConfigurationError(
+                f"{self.name}: this heuristic's parameters have not been tuned. Create the heuristic with "
+                "make_heuristic, which tunes them"
+            )
         self._service = UrgentFirst(env.config, env.constraints, getattr(env.dynamics, "patience", None))
         self._window = np.repeat(self._last_prices[:, None], env.num_envs, axis=1)  # (W, B, R)
 
