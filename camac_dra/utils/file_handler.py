@@ -140,7 +140,9 @@ def _is_table(path: StrPath) -> bool:
 def _suffix(path: StrPath) -> str:
     suffix = Path(path).suffix.lower()
     if suffix not in SUFFIXES:
-        raise ConfigurationError(f"{path}: must end in {', '.join(SUFFIXES)}, got {suffix!r}")
+        raise ConfigurationError(
+            f"{path}: the file extension must be one of {', '.join(SUFFIXES)}, got {suffix!r}"
+        )
     return suffix
 
 
@@ -158,8 +160,8 @@ def _read_arrays(path: StrPath, dataset: str | None) -> Any:
             return {f"/{name}": file[name][()] for name in names}
         if dataset.strip("/") not in names:
             raise TraceError(
-                f"{path}: has no dataset {dataset!r} (datasets in the file: "
-                f"{len(names)}).{did_you_mean(dataset, [f'/{name}' for name in names])}"
+                f"{path}: has no dataset named {dataset!r}. The file contains "
+                f"{len(names)} dataset(s).{did_you_mean(dataset, [f'/{name}' for name in names])}"
             )
         return file[dataset][()]
 
@@ -274,7 +276,9 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
     with output_errors(path):
         recover_directory(target)
         if os.path.lexists(target) and not (replace and target.is_dir()):
-            raise OutputError(f"{path}: already exists, and is not a folder that may be replaced")
+            raise OutputError(
+                f"{path}: already exists and will not be overwritten. Move it, or choose another path"
+            )
         try:
             temporary.mkdir(parents=True)
             yield temporary

@@ -65,7 +65,8 @@ def check_time_left(needed: float = 0.0) -> None:
         raise OutOfTimeError("the time limit was exceeded")
     if needed > left:
         raise OutOfTimeError(
-            f"the remaining work would take about {duration(needed)}, but only {duration(left)} remain"
+            f"the remaining work would take about {duration(needed)}, but the time limit will be reached in "
+            f"{duration(left)}"
         )
 
 

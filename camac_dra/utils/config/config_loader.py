@@ -58,7 +58,7 @@ class ConfigLoader:
             ConfigurationError: lists every setting that is wrong.
         """
         if config is None:
-            raise ConfigurationError("config: must be a mapping of sections, got None")
+            raise ConfigurationError("config: must be a dict of configuration sections, got None")
         build_config(config)
         return True
 
@@ -159,8 +159,8 @@ def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tu
     if not isinstance(sizes.get(size), Mapping):
         known = ", ".join(sizes) or "none are defined"
         raise ConfigurationError(
-            f"--size: must be one of the `sizes` in {origin.name or 'the --config file'} ({known}), got "
-            f"{size!r}"
+            f"--size: must be a name from the `sizes` section of {origin.name or 'the --config file'}, got "
+            f"{size!r}. Available sizes: {known}"
         )
     prefix = f"sizes.{size}."
     size_places = {
@@ -217,7 +217,9 @@ def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
             section[name] = dict(default) if isinstance(default, dict) else {}
         section = section[name]
         if not isinstance(section, dict):
-            raise ConfigurationError(f"--{path}: {walked} must be a mapping, got {section!r}")
+            raise ConfigurationError(
+                f"--{path}: cannot be set, because {walked} is {section!r} rather than a mapping of settings"
+            )
     section[last] = value
 
 
@@ -257,8 +259,9 @@ def _check_plain(value: Any, path: str) -> None:
             _check_plain(entry, f"{path}.{key}".lstrip("."))
     elif not isinstance(value, _SAVED_TYPES):
         raise ConfigurationError(
-            f"{path}: must be a number, string, list or mapping, got {shown(value)}. Other objects cannot be "
-            "saved. Pass a name instead of the object, and have your class look up the object by that name"
+            f"{path}: must be a number, string, list or mapping, got {shown(value)}. Other types cannot be "
+            "saved with the configuration. Pass a string that identifies the object instead, and look the "
+            "object up in your own code"
         )
 
 
@@ -292,7 +295,9 @@ class _Placeholder:
         self.saved = saved  # as `import_path` named the function
 
     def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
-        raise ConfigurationError(f"a function in the saved configuration {not_importable(self.saved)}")
+        raise ConfigurationError(
+            f"cannot call a function from the saved configuration. The function {not_importable(self.saved)}"
+        )
 
 
 def as_yaml(config: Config, *, changed_only: bool = False) -> str:
@@ -348,9 +353,9 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
     except Exception as error:  # importing third-party code can raise anything, even SyntaxError
         if path.startswith(SCRIPT):
             raise ConfigurationError(
-                f"{setting}: {path} belongs to a script or notebook, and is not defined in this process. "
-                f"Either define it in this process first, or move it into a module and set {setting} to its "
-                "new dotted path. Other processes can import code only from modules"
+                f"{setting}: cannot import {path}, because it was defined in a script or notebook. "
+                "Other processes can import code only from modules. Move the definition into a module and "
+                f"set {setting} to the new dotted path, or run the definition in this process first"
             ) from error
         raise ConfigurationError(
             f"{setting}: cannot import {path!r} ({type(error).__name__}: {error}). Pass the dotted path of "
@@ -359,8 +364,8 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
     if isinstance(resolved, ModuleType):
         names = [key for key, value in vars(resolved).items() if callable(value) and key[0] != "_"]
         raise ConfigurationError(
-            f"{setting}: must be the dotted path of a function or class, got the module {path!r}, which "
-            f"defines {', '.join(names[:MAX_LISTED])}"
+            f"{setting}: must be the dotted path of a function or class, got the module {path!r}. "
+            f"Add a name from that module to the path. The module defines: {', '.join(names[:MAX_LISTED])}"
         )
     if not callable(resolved):
         raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(resolved).__name__}")

@@ -72,12 +72,15 @@ class ResourceEstimate:
         if self.excess() > 1.0:
             memory = memory_bytes()
             memory_limit = (
-                "" if memory is None else f"{MEMORY_FRACTION:.0%} of this machine's {gib(memory)} and "
+                ""
+                if memory is None
+                else f"The memory limit is {MEMORY_FRACTION:.0%} of this machine's {gib(memory)}. "
             )
             advice = f". Settings to lower: {', '.join(to_lower)}" if to_lower else ""
             raise ConfigurationError(
-                f"{cause}: would need about {gib(self.memory)} of memory and {duration(self.seconds)} to "
-                f"produce a first result, but the limit is {memory_limit}{duration(MAX_SECONDS)}{advice}"
+                f"{cause}: the run is too large. It would need about {gib(self.memory)} of memory and "
+                f"{duration(self.seconds)} to produce a first result. {memory_limit}The time limit is "
+                f"{duration(MAX_SECONDS)}{advice}"
             )
 
 

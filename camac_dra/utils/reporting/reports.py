@@ -282,5 +282,7 @@ def _save(figure: Figure, path: StrPath) -> None:
     kind = Path(path).suffix.removeprefix(".")
     supported = figure.canvas.get_supported_filetypes()
     if kind not in supported:
-        raise ConfigurationError(f"{path}: must end in .{', .'.join(supported)}, got {kind!r}")
+        raise ConfigurationError(
+            f"{path}: the file extension must be one of .{', .'.join(supported)}, got {kind!r}"
+        )
     atomic_write_bytes(path, image_bytes(figure, kind))

@@ -98,12 +98,15 @@ def in_steps(length: float | str, step_seconds: float | None) -> int:
     steps = float(parsed[1])
     if parsed[2] is not None:
         if step_seconds is None:
-            raise ValueError(f"must be a number of steps, got {length!r}. The length of a step is unknown")
+            raise ValueError(
+                f"must be a number of steps, got {length!r}. A duration cannot be converted to steps, "
+                "because the step length is unknown"
+            )
         steps *= SECONDS[parsed[2]] / step_seconds
     if steps < 1.0:
         unit = next((name for name in ("d", "h", "min") if (step_seconds or 1.0) % SECONDS[name] == 0), "s")
         minimum = "1" if step_seconds is None else f"1 or {step_seconds / SECONDS[unit]:g}{unit}"
-        raise ValueError(f"must be at least one step ({minimum}), got {length!r}")
+        raise ValueError(f"must be at least one step, got {length!r}. The smallest valid value is {minimum}")
     return int(steps + 1e-9)
 
 

@@ -51,7 +51,7 @@ class _Loader(yaml.SafeLoader):
             reason = (
                 str(error)
                 if isinstance(error, ConfigurationError)
-                else f"{value_text} is not a valid !!{kind}"
+                else f"{value_text} is not a valid value for the YAML type !!{kind}"
             )
             raise yaml.constructor.ConstructorError(None, None, reason, node.start_mark) from None
 
@@ -60,7 +60,7 @@ class _Loader(yaml.SafeLoader):
         first: dict[str, int] = {}
         for key, _ in node.value:
             if key.tag != "tag:yaml.org,2002:merge" and key.value in first:
-                problem = f"{key.value!r} is given twice, first in line {first[key.value]}"
+                problem = f"duplicate key {key.value!r}. It first appears on line {first[key.value]}"
                 raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
             first[key.value] = key.start_mark.line + 1
         return super().construct_mapping(node, deep)
@@ -119,7 +119,8 @@ def parse_yaml(
         for count, (path, line) in enumerate(_walk(node, "", 0)):
             if count > MAX_NODES:
                 raise ConfigurationError(
-                    f"{name}: has more than {MAX_NODES} entries after aliases are expanded"
+                    f"{name}: is too large. It has more than {MAX_NODES} entries, including those repeated "
+                    "by YAML aliases (*name)"
                 )
             if places is not None:
                 places.setdefault(path, f"line {line}")

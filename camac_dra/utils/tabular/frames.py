@@ -53,8 +53,11 @@ def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
     for column, sign in zip(numeric, decimals.decimal_signs(shown, header.separator), strict=True):
         unclear = cells[column][cells[column].str.fullmatch(decimals.AMBIGUOUS)]
         if len(unclear) and not sign:
-            place = f"{name}, line {unclear.index[0]}: {header.names[column]}"
-            raise TraceError(f"{place} {decimals.AMBIGUITY}, got {unclear.iloc[0]!r}")
+            place = f"{name}, line {unclear.index[0]}: the number in column {header.names[column]}"
+            raise TraceError(
+                f"{place} is ambiguous: {unclear.iloc[0]!r} could contain a thousands separator or a decimal "
+                "separator. Remove the thousands separator, or add a fourth decimal place"
+            )
         cells[column] = decimals.with_decimal_point(cells[column], sign or ".")
 
 

@@ -85,7 +85,9 @@ def _complete_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterat
         line += rest.count(b"\n", 0, len(rows.text))
         rest = rest[len(rows.text) :]
         if len(rest) > _LONGEST_ROW and b'"' not in rest:
-            raise TraceError(f"{name}, line {line}: is longer than the limit of {_LONGEST_ROW:,} bytes")
+            raise TraceError(
+                f"{name}, line {line}: the line is too long. The limit is {_LONGEST_ROW:,} bytes per line"
+            )
         if len(rest) > _LONGEST_ROW:
             break
     if rest:

@@ -47,7 +47,9 @@ class TextFile:
             raw = b"".join(unpacked(path, max_bytes))
             self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(max_bytes, MAX_BYTES), hint)
         elif sheet is not None:
-            raise TraceError(f"{path}: is not a workbook (.xlsx), so it has no sheet {sheet!r}")
+            raise TraceError(
+                f"{path}: cannot select sheet {sheet!r}. The file is not an Excel workbook (.xlsx)"
+            )
         self._encoding = self._find_encoding()
 
     def chunks(self) -> Iterator[bytes]:

@@ -111,12 +111,18 @@ def _check_archive(name: str, raw: bytes, max_bytes: int) -> None:
             remedy = "Save the sheet as CSV"
             if allowed < _XML_OVERHEAD * max_bytes:
                 remedy = (
-                    f"A workbook that unpacks to over {_MAX_COMPRESSION_RATIO} times its size may be a zip "
-                    f"bomb. {remedy}"
+                    f"The file expands to over {_MAX_COMPRESSION_RATIO} times its size, so it may be a zip "
+                    f"bomb (a file designed to exhaust memory). {remedy}"
                 )
-            raise TraceError(f"{name}: unpacks to {size:,} bytes, but the limit is {allowed:,}. {remedy}")
+            raise TraceError(
+                f"{name}: the decompressed workbook has {size:,} bytes, but the limit is {allowed:,}. "
+                f"{remedy}"
+            )
         if "xl/workbook.xml" not in file.namelist():
-            raise TraceError(f"{name}: is a zip archive, but not a workbook (.xlsx). Unpack it first")
+            raise TraceError(
+                f"{name}: is a zip archive, not an Excel workbook (.xlsx). Unzip it, and pass the extracted "
+                "file"
+            )
         shared = b"".join(file.read(part) for part in file.namelist() if part.endswith("sharedStrings.xml"))
         lengths = np.diff(
             [*(found.start() for found in re.finditer(rb"<(?:\w+:)?si[ >/]", shared)), len(shared)]
