@@ -149,7 +149,7 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
     if not (isinstance(cls, type) and issubclass(cls, Dynamics)):
         raise ConfigurationError(
             f"environment.dynamics.kind: must be one of {', '.join(KINDS)}, or the dotted path of a "
-            f"Dynamics subclass, got {kind!r}, which is {cls!r}"
+            f"Dynamics subclass, got {kind!r}. That path refers to {cls!r}, which is not a Dynamics subclass"
         )
     return cls
 

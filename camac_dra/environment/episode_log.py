@@ -81,6 +81,7 @@ def logged_calls(saved: dict[str, Any]) -> Iterator[tuple[str, np.ndarray]]:
         name = call.rpartition(" ")[2]
         if name not in (*_STEPS, CONNECT):
             raise CheckpointError(
-                f"the saved state may contain only {' and '.join(_STEPS)} calls, got {name!r}"
+                f"the saved environment state cannot be restored: its episode log calls the unknown method "
+                f"{name!r}. Steps can be replayed only with {' and '.join(_STEPS)}"
             )
         yield from ((name, value) for value in values)

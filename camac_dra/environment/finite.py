@@ -47,8 +47,8 @@ def check_finite(
     index = tuple(np.argwhere(~(np.abs(array) <= FLOAT32_MAX))[0])
     agent = repr(agent_ids[index[1]]) if array.ndim > 1 and array.shape[1] == len(agent_ids) else "all agents"
     raise ConfigurationError(
-        f"environment.dynamics: {kind}s must be finite in float32, but {name} of {agent} is {array[index]}, "
-        f"at step {state.time} of the episode in environment {index[0]}"
+        f"environment.dynamics: {name} of {agent} is {array[index]} at step {state.time} of the episode "
+        f"(parallel environment {index[0]}). All {kind}s must be finite and within the float32 range"
     )
 
 

@@ -86,7 +86,9 @@ def solve_oracle(episodes: Episodes) -> OracleSolution:
     plan = dynamics.plan(weights, episodes.draws)
     if plan is None:
         kind = dynamics.problem.dynamics.kind
-        raise OracleError(f"no optimum is available for environment.dynamics.kind {kind!r}")
+        raise OracleError(
+            f"the optimal return cannot be computed for the scenario {kind!r} (environment.dynamics.kind)"
+        )
     objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
     world = episodes.world
     attained = np.zeros(len(weights))

@@ -44,7 +44,8 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
     section = section.with_value("agreement", config.agreement)
     if section.factory is not None:
         raise ConfigurationError(
-            f"environment.factory: must be null for the allocation problem, got {section.factory!r}"
+            f"environment.factory: must be null, got {section.factory!r}. This feature supports only the "
+            "built-in resource allocation environment, not third-party environments"
         )
     return section
 

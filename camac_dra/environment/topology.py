@@ -205,8 +205,9 @@ class Topology:
             width = size - 1 if graph is None else max(degree for _, degree in graph.degree)
         if size * width > _MAX_CELLS:
             raise TopologyError(
-                f"neighbor_arrays: {size} agents with up to {width} neighbours exceed the limit of "
-                f"{_MAX_CELLS:,} cells. Lower max_neighbors, or use a sparser topology, such as grid"
+                f"neighbor_arrays: the neighbour table is too large. Its size, {size} agents x {width} "
+                f"neighbours, exceeds the limit of {_MAX_CELLS:,} cells. Lower max_neighbors, or use a "
+                "sparser topology, such as grid"
             )
         if graph is None:
             agent, offset = np.indices((size, min(width, size - 1))).reshape(2, -1)  # (2E,)
@@ -343,8 +344,8 @@ def _read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, st
         problem = f"the unknown node {unknown!r}" if unknown else f"{len(names)} nodes"
         raise TopologyError(
             f"topology_options.file {file!r} has {problem}. It needs one node for each of the {len(agents)}"
-            f" agents, named after the agent ({agents[0]!r}, ...) or numbered 0 to {len(agents) - 1}."
-            + did_you_mean(unknown, agents)
+            f" agents. Name the nodes after the agents (such as {agents[0]!r}), or number them from 0 to "
+            f"{len(agents) - 1}." + did_you_mean(unknown, agents)
         )
     for a, b, attributes in graph.edges(data=True):
         yield names[a], names[b], attributes.get("weight", 1.0)

@@ -99,7 +99,8 @@ class VectorEnvironment:
             raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
         if num_envs % alike:
             raise ConfigurationError(
-                f"num_envs must be a multiple of the argument 'alike' ({alike}), got {num_envs}"
+                f"num_envs must be a multiple of the argument 'alike' ({alike}), got {num_envs}. "
+                f"The environments are split into {alike} equal batches that run identical episodes"
             )
         self.num_envs = num_envs
         self._tile = partial(repeated, copies=alike, num_envs=num_envs // alike)
@@ -334,7 +335,8 @@ class VectorEnvironment:
         """
         if self.endless:
             raise ActionError(
-                "get_state: an endless environment cannot be saved, as it does not log its steps"
+                "get_state: an environment created with endless=True cannot be saved. Restoring a state "
+                "replays the episode's steps, and an endless environment does not record them"
             )
         if not hasattr(self, "state"):
             raise ActionError("get_state: no episode has started; call reset() first")
@@ -349,7 +351,8 @@ class VectorEnvironment:
         size = tuple(np.asarray(state.get("size", ())).tolist())
         if size != self._size:
             raise CheckpointError(
-                f"the state was saved with (num_envs, agents, resources, groups) = {size}, but this "
+                "the saved state comes from an environment of a different size. It was saved with "
+                f"(num_envs, agents, resources, groups) = {size}, but this "
                 f"environment has {self._size}"
             )
         for name, text in state["rngs"].items():

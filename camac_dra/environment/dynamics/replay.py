@@ -152,7 +152,7 @@ class ReplayDynamics(Queues):
         except (TypeError, ValueError, KeyError) as error:
             raise TraceError(
                 f"environment.dynamics.replay: start and end must have the same format as the timestamps in "
-                f"{config.demand}, got {config.start!r} and {config.end!r}"
+                f"{config.demand} (dates or numbers). Got start={config.start!r} and end={config.end!r}"
             ) from error
         if len(demand) < self.episode_length:
             raise TraceError(

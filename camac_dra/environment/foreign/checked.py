@@ -57,8 +57,8 @@ def possible_agents(env: Any) -> list[Hashable]:
     names = list(getattr(env, "possible_agents", ()))
     if missing or not names:
         raise ConfigurationError(
-            "the environment must be a ParallelEnv that lists all its agents in possible_agents, but "
-            f"{kind} has no {', '.join(missing) or 'possible_agents'}"
+            f"{kind} has no {', '.join(missing) or 'possible_agents'}. The environment must be a ParallelEnv "
+            "(PettingZoo) and must list all its agents in possible_agents"
         )
     texts = [str(name) for name in names]
     if len(set(texts)) < len(texts):
@@ -341,8 +341,8 @@ class CheckedEnvironment:
         for name in acting:
             if name not in self.observations:
                 raise ConfigurationError(
-                    f"there is no observation for {name!r}, which acts next (the observations have the keys "
-                    f"{describe_value(list(self.observations))})"
+                    f"the environment returned no observation for {name!r}, but that agent must act in the "
+                    f"next step. The observation dict has the keys {describe_value(list(self.observations))}"
                 )
         for name in cut:
             if name not in self.observations:
@@ -382,8 +382,8 @@ class CheckedEnvironment:
         """
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
-                f"the {label} have no entry for {self._first_missing(entries)!r}, and their key {key!r} is "
-                f"not in {self._describe_agents()}"
+                f"the {label} have no entry for agent {self._first_missing(entries)!r}. They contain the "
+                f"unknown key {key!r}. Use only keys from {self._describe_agents()}"
             )
         self._warn(
             label,

@@ -397,7 +397,10 @@ class ForeignFactory:
             ConfigurationError: the section has no factory.
         """
         if config.factory is None:
-            raise ConfigurationError(f"{SETTING}: must be a dotted path, got null")
+            raise ConfigurationError(
+                f"{SETTING}: must be a dotted path, got null. Set it to the function or class that creates "
+                "your environment, such as my_package.make_env"
+            )
         return cls(config.factory, dict(config.factory_options), config.max_episode_length)
 
     def __call__(self, num_envs: int, seed: int, *, autoreset: bool = True) -> ForeignVectorEnvironment:

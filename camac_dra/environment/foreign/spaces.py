@@ -214,8 +214,8 @@ class CommonSpaces:
         for name, space in zip(names, agent_spaces, strict=True):
             if not space.is_bounded():
                 raise ConfigurationError(
-                    "if the agents have different action spaces, each space must be a Box with finite "
-                    f"bounds, got {space} for {name!r}"
+                    f"the action space of {name!r} is unbounded: {space}. Agents can have different Box "
+                    "action spaces only if all bounds are finite"
                 )
         longest = max(space.low.size for space in agent_spaces)
         self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)
@@ -255,8 +255,9 @@ def possible_actions(name: Hashable, space: Space, *sources: Any) -> list[np.nda
         shapes = [part.shape for part in parts]
         if not sizes or shapes != [(size,) for size in sizes]:
             raise ConfigurationError(
-                f"the {MASK!r} of {name!r} has shapes {shapes}, which do not match {space}. A Discrete space "
-                "needs one entry per action, and a MultiDiscrete space needs a tuple of such masks"
+                f"the {MASK!r} of {name!r} has shapes {shapes}, which do not match the action space {space}. "
+                "For a Discrete space, use an array with one entry per action. For a MultiDiscrete space, "
+                "use a tuple with one such array per dimension"
             )
         possible = [allowed & part.astype(bool) for allowed, part in zip(possible, parts, strict=True)]
     return [part if part.any() else ~part for part in possible]
@@ -277,8 +278,8 @@ def _strip_masks(
         parts = dict(space.spaces) if isinstance(space, spaces.Dict) else {}
         if set(parts) != {OBSERVATION, MASK}:
             raise ConfigurationError(
-                f"if any agent observes an {MASK!r}, every agent's observation space must be a Dict of "
-                f"{OBSERVATION!r} and {MASK!r}, got {space} for {name!r}"
+                f"the observation space of {name!r} must be a Dict with exactly the keys {OBSERVATION!r} and "
+                f"{MASK!r}, got {space}. All agents need this format when any agent uses an action mask"
             )
         possible_actions(name, action, {MASK: parts[MASK].sample()})  # raises on a mismatch
     return [space[OBSERVATION] for space in agent_spaces]  # type: ignore[index]

@@ -375,9 +375,9 @@ class ScenarioObserver:
         """Set the observation shape; raise `ConfigurationError` if the scenario supplies no features."""
         if not dynamics.num_features:
             raise ConfigurationError(
-                "environment.observation_type: 'field' needs a scenario with its own features, but "
-                f"dynamics.kind {dynamics.problem.dynamics.kind!r} has none. Use 'partial' as the "
-                "observation type"
+                "environment.observation_type: 'field' works only with scenarios that define their own "
+                f"observation features. The scenario {dynamics.problem.dynamics.kind!r} (dynamics.kind) "
+                "defines no such features. Use 'partial' as the observation type"
             )
         choices = () if dynamics.num_choices is None else (dynamics.num_choices,)
         self.shape: tuple[int, ...] = (*choices, dynamics.num_features)
@@ -416,7 +416,8 @@ def make_observer(
     if dynamics.num_choices is not None:
         raise ConfigurationError(
             f"environment.observation_type: must be 'field' with dynamics.kind {config.dynamics.kind!r}, "
-            f"got {config.observation_type!r}. This scenario has one observation row per action"
+            f"got {config.observation_type!r}. This scenario describes each action with a row of features, "
+            "and only 'field' observations include these rows"
         )
     own = OwnRow(
         constraints,

@@ -95,14 +95,14 @@ def call_reward_fn(
             name = getattr(reward_fn, "__qualname__", type(reward_fn).__qualname__)
             raise ConfigurationError(
                 f"environment.reward_fn: {name}(agent_id, allocation, resources) raised "
-                f"{type(error).__name__}: {error}; it was called for {agent_id!r} with the allocation "
-                f"{allocation.tolist()}"
+                f"{type(error).__name__}: {error}. The call had agent_id={agent_id!r} and "
+                f"allocation={allocation.tolist()}"
             ) from error
         rewards[row] = _mean(returned)
         if not math.isfinite(rewards[row]):
             raise ConfigurationError(
-                f"environment.reward_fn: must return a finite number or an array of them,"
-                f" got {returned!r} for {agent_id!r} with the allocation {allocation.tolist()}"
+                "environment.reward_fn: must return a finite number or an array of finite numbers, got "
+                f"{returned!r}. The call had agent_id={agent_id!r} and allocation={allocation.tolist()}"
             )
     return rewards
 
@@ -169,8 +169,9 @@ class Preferences:
         """
         if not self.shown:
             raise ConfigurationError(
-                "preference: requires environment.objective_weights='sampled', so that agents observe the "
-                "preference. Train with that setting, or put fixed weights in environment.objective_weights"
+                "preference: requires environment.objective_weights='sampled'. Otherwise, agents do not "
+                "observe the objective weights and cannot adapt to a preference. Train with 'sampled', or "
+                "set environment.objective_weights to the weights you want instead of passing a preference"
             )
         if weights is None:
             self.fixed = None
@@ -209,7 +210,10 @@ def check_objective_weights(
     """
     if not isinstance(weights, Mapping):
         if len(weights) != len(OBJECTIVES):
-            raise ConfigurationError(f"{name}: must be {len(OBJECTIVES)} numbers, got {len(weights)}")
+            raise ConfigurationError(
+                f"{name}: must be {len(OBJECTIVES)} numbers, got {len(weights)}. Give one weight per "
+                f"objective, in this order: {', '.join(OBJECTIVES)}"
+            )
         weights = dict(zip(OBJECTIVES, weights, strict=True))
     validated = checked(ObjectiveWeights, weights, name)
     return [getattr(validated, objective) for objective in OBJECTIVES]

@@ -198,7 +198,9 @@ class Cloud(Dynamics):
         self._workload = Workload.read(options.hosts, options.pods)
         if options.stay == "trace" and self._workload.stay is None:
             raise TraceError(
-                f"{options.pods}: stay='trace' needs the columns creation_time and deletion_time"
+                f"{options.pods}: stay='trace' needs the columns creation_time and deletion_time "
+                "to determine how long each pod runs. Add them to this file, or change "
+                "environment.dynamics.options.stay"
             )
         self._typical = TypicalPods(self._workload)
         self._default_tables = self._typical.tables(np.ones((1, len(self._workload.pods))))

@@ -157,8 +157,8 @@ class Edge(Dynamics):
         self.num_choices = problem.action_size
         if self.num_choices > self.num_resources:
             raise ConfigurationError(
-                f"environment.action_size: must be at most the number of servers, num_resources "
-                f"({self.num_resources}), got {self.num_choices}"
+                f"environment.action_size: must be at most {self.num_resources}, got {self.num_choices}. "
+                "A user cannot choose among more servers than exist (environment.num_resources)"
             )
         if np.ptp(constraints.unit) > 0.0:
             raise ConfigurationError(
@@ -174,9 +174,11 @@ class Edge(Dynamics):
             self._size = np.max([positions.max(axis=0) for positions in self._map.values()], axis=0)
             for name, count in (("sites", self.num_resources), ("users", self.num_agents)):
                 if len(self._map.get(name, range(count))) != count:
+                    setting = "num_resources" if name == "sites" else "num_agents"
                     raise ConfigurationError(
                         f"environment.dynamics.options.{name}: the file has {len(self._map[name])} "
-                        f"positions, but the problem has {count} {name}"
+                        f"positions, but {count} {name} are configured (environment.{setting}). "
+                        "The two numbers must be equal"
                     )
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:

@@ -101,9 +101,9 @@ class GpuCarbon(Queues):
         self.trace_length = len(self._carbon)
         if self.episode_length > self.trace_length:
             raise ConfigurationError(
-                "environment.dynamics.options: first_day and days select only "
-                f"{self.trace_length} hours, but an episode needs {self.episode_length}. The carbon data end "
-                "on 31 August"
+                "environment.dynamics.options: the period set by 'first_day' and 'days' covers only "
+                f"{self.trace_length} hours, but an episode needs {self.episode_length} hours. Lower "
+                "'first_day' or raise 'days'. The carbon intensity data end on 31 August"
             )
         self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR, "kg/kWh")
         self.assumptions = (self._describe_data(), self._describe_assumptions())

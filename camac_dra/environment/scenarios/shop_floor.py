@@ -70,8 +70,9 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
         too_large = instance_index[excess.argmax()]
         num_orders = order_index[instance_index == too_large].max() + 1
         raise ConfigurationError(
-            f"environment.num_agents: must be at least {num_orders}, the number of orders in instance "
-            f"{(names or available)[too_large]!r} of {path}, got {problem.num_agents}"
+            f"environment.num_agents: must be at least {num_orders}, got {problem.num_agents}. Each order "
+            f"needs its own agent, and instance {(names or available)[too_large]!r} in {path} has "
+            f"{num_orders} orders"
         )
     tables = {}
     for name, column in values.items():

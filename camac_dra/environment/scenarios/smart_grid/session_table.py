@@ -114,8 +114,9 @@ def read_sessions(
     rows = _resolve_overlaps(rows)
     if rows.empty:
         raise TraceError(
-            f"{config.sessions}: no session from {config.start or 'the first day'} to "
-            f"{config.end or 'the last day'} covers a whole slot ({config.slot_minutes:g} minutes)"
+            f"{config.sessions}: has no usable charging sessions from {config.start or 'the first day'} to "
+            f"{config.end or 'the last day'}. A session must span at least one full time slot "
+            f"({config.slot_minutes:g} minutes). Check the settings start, end and slot_minutes"
         )
     episode, midnights = pd.factorize(rows["midnight"])
     arrays = {name: rows[name].to_numpy() for name in ("agent", "arrival", "first", "last", "announced")}
