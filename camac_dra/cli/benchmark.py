@@ -40,7 +40,8 @@ OPTIONS = {
     ),
     "--loggers": option(
         "NAMES",
-        "Also send the training curves to these services, separated by commas: wandb, mlflow.",
+        "Also send the training curves to these services, separated by commas. The choices are 'wandb' and "
+        "'mlflow'.",
         default="",
     ),
 }

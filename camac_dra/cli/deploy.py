@@ -68,8 +68,8 @@ OPTIONS = {
         "of a function that returns a custom plant. By default, the plant is simulated.",
     ),
     "--evict": flag(
-        "Evict new pods that exceed their team's quota. Kubernetes can admit such pods while it is "
-        "recounting the quota's usage."
+        "Evict new pods that exceed their team's quota. Kubernetes sometimes admits such pods before it "
+        "has recalculated quota usage."
     ),
     "--price": path_option(
         "FILE",

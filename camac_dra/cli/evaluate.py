@@ -31,7 +31,7 @@ OPTIONS = {
     "--heuristics": option(
         "NAMES",
         "Compare with these comma-separated heuristics. You can also pass 'all' or 'none'. By default, the "
-        "heuristics that suit the problem are used.",
+        "heuristics that suit the environment are used.",
     ),
     "--record": path_option(
         "FILE.hdf5",

@@ -139,8 +139,9 @@ def _derive(
             else (f" (the table has one step every {format_step(demand.step_seconds)})")
         )
         raise ConfigurationError(
-            f"--patience: {source.patience!r} does not allow any work to wait longer than one step{step}, so "
-            "nothing can move to a cheaper time. Allow at least two steps, or use a table with shorter steps"
+            f"--patience: {source.patience!r} is too short to postpone work until prices are lower. No work "
+            f"may wait longer than one step{step}. Set --patience to at least two steps, or use a table "
+            "with shorter steps"
         )
     reading = PriceOptions(
         options["price"], options["price_column"], options["price_time"], options["decimal"]

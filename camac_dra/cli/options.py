@@ -11,7 +11,7 @@ CONFIG = {
     "--config": path_option(
         "FILE",
         "Load this YAML or JSON configuration. By default, a command that loads a checkpoint uses the "
-        "checkpoint's configuration. Other commands default to the built-in problem.",
+        "checkpoint's configuration. Other commands use the default configuration.",
     ),
     "--scenario": path_option(
         "NAME",
@@ -32,8 +32,8 @@ POLICY = {
     ),
     "--policy": option(
         "NAME",
-        "Use this heuristic, such as 'greedy', instead of trained agents. The problem comes from --config "
-        "or --checkpoint.",
+        "Use this heuristic, such as 'greedy', instead of trained agents. The environment is defined by "
+        "--config or --checkpoint.",
     ),
     "--action_mode": option(
         "MODE",

@@ -70,7 +70,10 @@ def resolve_checkpoint_and_config(
         )
     if args.checkpoint is None:
         if args.policy is None:
-            raise ConfigurationError("--checkpoint: is required unless --policy names a heuristic")
+            raise ConfigurationError(
+                "--checkpoint: is required unless --policy is given. Pass --checkpoint to use trained "
+                "agents, or --policy to use a heuristic"
+            )
         return None, build_config(args.config, overrides, args.size)
     folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
     text = read_config_text(read_manifest(folder))

@@ -344,6 +344,6 @@ def _make_policy(model: Any, space: spaces.Space[Any], seed: int | None) -> Poli
     if isinstance(model, Policy):
         return model
     raise AgentError(
-        f"model: {type(model).__name__} has no act(observation) method, which the action space {space} "
-        "requires"
+        f"model: {type(model).__name__} has no act(observation) method. The model needs this method "
+        f"because the action space is {space}, not Discrete"
     )

@@ -75,8 +75,8 @@ class ConflictResolver:
         agents, resources, requests, weights = zip(*claims, strict=True)
         if len(set(resources)) > 1 or len(set(agents)) < len(agents):
             raise AllocationError(
-                f"conflicts must all be for one resource, with at most one claim per agent, got {conflicts}. "
-                "Use resolve_all for several resources"
+                "conflicts must all name the same resource, and each agent may appear only once, got "
+                f"{conflicts}. Use resolve_all for several resources"
             )
         amounts = np.array(requests)[:, None]  # (N, 1)
         capacity = [self._capacity_of(resources[0], max(requests))]
@@ -123,8 +123,8 @@ def _parse_claim(conflict: Conflict) -> Conflict:
     except (TypeError, ValueError):
         valid = False
     if not valid:
-        raise AllocationError(f"a conflict must be {_CLAIM}, got {conflict!r}")
+        raise AllocationError(f"each conflict must be a tuple {_CLAIM}, got {conflict!r}")
     if not (0.0 <= requested <= 1e100 and 1e-100 <= weight <= 1e100):
-        rule = "a finite, non-negative request and a finite, positive weight"
-        raise AllocationError(f"a conflict must have {rule}, got {conflict!r}")
+        rule = "the requested amount must be from 0 to 1e100, and the weight from 1e-100 to 1e100"
+        raise AllocationError(f"invalid conflict {conflict!r}: {rule}")
     return agent, resource, requested, weight

@@ -169,7 +169,8 @@ class MessageBus(OpenBus):
                 self._client.check_open()
                 if time.monotonic() > deadline:
                     raise MessageDeliveryTimeout(
-                        f"register({inbox.agent_id!r}): the bus did not respond in time"
+                        f"register({inbox.agent_id!r}): timed out waiting for the message bus to register "
+                        "this agent"
                     )
                 time.sleep(RETRY_SECONDS)
         except BaseException:

@@ -178,8 +178,8 @@ class Plant(ABC):
             ConfigurationError: the subclass does not override this method.
         """
         raise ConfigurationError(
-            f"--shadow: {type(self).__name__} must define watch(), which waits for the end of the step, "
-            "changes nothing, and returns the observed Effect"
+            f"--shadow: {type(self).__name__} must define watch() to support shadow mode. This method must "
+            "wait until the step ends and return the measurements as an Effect. It must not change the system"
         )
 
     def check_writable(self) -> None:  # noqa: B027 - most plants have nothing to check

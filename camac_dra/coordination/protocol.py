@@ -80,7 +80,8 @@ class Protocol:
         """
         if str(strategy) == "none":  # valid in a configuration file, so give a specific hint
             raise ProtocolError(
-                "strategy: 'none' means that agents do not coordinate. Step the environment directly instead"
+                "strategy: 'none' cannot be used with a Protocol. To run agents without coordination, call "
+                "the environment's step() method directly"
             )
         self.strategy: Strategy = check_one_of("strategy", strategy, STRATEGIES, ProtocolError)
         settings = {"protocol": strategy, "objective": objective, "message_timeout": timeout}
@@ -115,9 +116,10 @@ class Protocol:
         core = env.core
         if core.config.action_type == "bids":
             raise ProtocolError(
-                "environment.action_type: 'bids' cannot be used with a Protocol, because the environment "
-                "computes the clearing price itself. Step the environment with the bids. Alternatively, use "
-                "`python -m camac_dra.run deploy` to let the agents compute the price by exchanging messages"
+                "environment.action_type: 'bids' cannot be used with a Protocol. With bids, the environment "
+                "computes the clearing price itself. Pass the bids directly to the environment's step() "
+                "method. To have the agents compute the price by exchanging messages instead, use "
+                "`python -m camac_dra.run deploy`"
             )
         names = {agent.id for agent in team}
         self._indices = {name: index for index, name in enumerate(core.agent_ids) if name in names}
@@ -225,7 +227,8 @@ class Protocol:
                 if time.monotonic() > deadline:
                     late += 1
                     raise TimeoutError(
-                        f"the agent did not get a turn within {self._settings.message_timeout:g} s"
+                        f"the {self._settings.message_timeout:g} s timeout expired before this agent's turn "
+                        "to act"
                     )
                 action = np.asarray(by_id[name].act(observations[name]))[None]
                 intended[index] = reader.from_agent_actions(

@@ -56,7 +56,10 @@ class Scheduler:
                 combined with `simultaneous`.
         """
         if slots is not None and order == "simultaneous":
-            raise ConfigurationError(f"slots={slots} cannot be combined with order='simultaneous'")
+            raise ConfigurationError(
+                f"slots={slots} cannot be combined with order='simultaneous', in which all agents act at "
+                "once. Remove slots, or choose another order"
+            )
         self.order: Order = check_one_of("order", order, ORDERS, ConfigurationError)
         self._slots: int | None = check_integer("slots", slots, 1, ConfigurationError, optional="for all")
         check_integer("seed", seed, 0, ConfigurationError, optional="for a random seed")

@@ -66,6 +66,6 @@ def _by_value(definition: Any) -> bytes:
         return cloudpickle.dumps(definition, 5)
     except Exception as error:
         raise pickle.PicklingError(
-            f"{definition.__qualname__} cannot be imported by the recipient, and pickling it by value "
-            f"failed ({error}). Define it in an importable module"
+            f"{definition.__qualname__} cannot be sent: the recipient cannot import it, and its definition "
+            f"could not be pickled ({error}). Define it in an importable module"
         ) from error

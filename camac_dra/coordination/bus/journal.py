@@ -76,9 +76,13 @@ class _DataOnlyUnpickler(pickle.Unpickler):
         if (module, name) == ("torch.storage", "_load_from_bytes"):
             return _load_tensor_storage
         if module == definitions.__name__:
-            raise pickle.UnpicklingError("a local class or function is not plain data")
+            raise pickle.UnpicklingError(
+                "a class or function defined in a script, notebook or function is not allowed in a journal"
+            )
         if (module, name) not in _ALLOWED_GLOBALS:
-            raise pickle.UnpicklingError(f"{module}.{name} is not plain data")
+            raise pickle.UnpicklingError(
+                f"{module}.{name} is not allowed in a journal, because loading it could run code"
+            )
         return super().find_class(module, name)
 
 
@@ -169,9 +173,9 @@ class Journal:
             _DataOnlyUnpickler(BytesIO(payload)).load()
         except Exception as error:
             raise MessageError(
-                "message: a bus with a journal accepts only plain data (numbers, text, containers, arrays, "
-                f"tensors). The message with keys {sorted(map(str, message))} was rejected: {error}. Convert "
-                "the object to plain values first, for example with dataclasses.asdict"
+                "message: a bus with a journal accepts only numbers, text, containers, arrays and tensors. "
+                f"The message with keys {sorted(map(str, message))} was rejected: {error}. Convert the "
+                "object to these types before sending it, for example with dataclasses.asdict"
             ) from error
 
     def add(self, recipient: str, sender_session: str, first: int, envelopes: Sequence[RawEnvelope]) -> None:
@@ -198,7 +202,8 @@ class Journal:
         ticket = next(self._order)
         if not self._write_lock.acquire(timeout=SYNC_SECONDS):
             raise JournalError(
-                f"journal: {self.folder} cannot be written: no response within {SYNC_SECONDS:g} s"
+                f"journal: {self.folder} cannot be written: an earlier write is still unfinished after "
+                f"{SYNC_SECONDS:g} s. Check that the disk is responding"
             )
         try:
             if self._written < ticket:
@@ -369,7 +374,8 @@ def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if tables <= {"marks", "streams"}:  # no runs table: unused, or already taken over
             return []
-        raise ValueError(f"the database has tables from another version: {', '.join(sorted(tables))}")
+        names = ", ".join(sorted(tables))
+        raise ValueError(f"the database was written by another version of camac-dra (tables found: {names})")
     except Exception as error:
         raise _invalid_file_error(f"{path}: {error}") from error
 

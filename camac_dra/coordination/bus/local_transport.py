@@ -102,7 +102,8 @@ class LocalTransport:
     def kill(self, index: int) -> None:
         """Raise `BusArgumentError`, because a local bus has no actors."""
         raise BusArgumentError(
-            f"number: cannot select shard actor {index!r}, because a local bus has no shard actors"
+            f"number: cannot kill shard {index!r}, because a local bus has no shard actors. "
+            "kill_shard() requires a bus with backend='ray'"
         )
 
     def handle(self) -> int:

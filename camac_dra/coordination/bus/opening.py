@@ -75,9 +75,9 @@ class BusSettings:
         """
         if self.backend == "local":
             raise BusClosedError(
-                f"a local bus works only in the process that created it (PID {handle}), and only until the "
-                f"bus is closed. This process has PID {os.getpid()}. To share a bus between processes, "
-                "create the bus with backend='ray'"
+                "cannot connect to the local bus: it is closed or belongs to another process (the bus was "
+                f"created by PID {handle}, and this is PID {os.getpid()}). To share a bus between "
+                "processes, create the bus with backend='ray'"
             )
         from camac_dra.coordination.bus.ray_transport import RayTransport
 
@@ -112,7 +112,8 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
         )
         if missing:
             raise BusPlacementError(
-                f"message bus: only {len(ready)} of {count} actors started within {seconds:g} s"
+                f"message bus: only {len(ready)} of {count} Ray actors started within {seconds:g} s. "
+                "Check whether this machine is overloaded"
             )
     except BaseException:
         transport.close()
@@ -171,9 +172,9 @@ class OpenBus:
             if time.monotonic() > deadline:
                 raise MessageDeliveryTimeout(
                     f"flush: timed out after {seconds:g} s with "
-                    f"{sum(queue.outstanding for queue in pending.values())} unacknowledged messages. The "
-                    f"largest backlog is for {queue.recipient!r} ({queue.outstanding}). Check that this "
-                    "agent is receiving, or increase the timeout"
+                    f"{sum(queue.outstanding for queue in pending.values())} unacknowledged messages. Agent "
+                    f"{queue.recipient!r} is the recipient of {queue.outstanding} of them, the largest "
+                    "share. Check that this agent is reading its messages, or increase the timeout"
                 )
             with queue.lock:
                 if queue.outstanding:

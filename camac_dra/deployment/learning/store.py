@@ -127,9 +127,9 @@ class LearningStore:
             inside = checkpoint.resolve().parent == latest.resolve().parent
             if not inside and stored.state.get("origin") != self._origin:
                 raise CheckpointError(
-                    f"{self.folder}: contains online learning state that did not start from the checkpoint "
-                    f"{checkpoint}. Choose a different --log, or resume that state with --checkpoint "
-                    f"{self.folder}"
+                    f"{self.folder}: contains an earlier online learning run that did not start from the "
+                    f"checkpoint {checkpoint}. To start a new run, choose a different --log. To continue the "
+                    f"earlier run, pass --checkpoint {self.folder}"
                 )
             self._origin = stored.state.get("origin", self._origin)
             self.resumed_from = latest

@@ -108,13 +108,16 @@ class CgroupPlant(MeasuredPlant):
         """Raise `PlantError` if this user may not set a limit."""
         for path in (group / file for group in self._groups for file in self._files):
             if path.exists() and not os.access(path, os.W_OK):
-                raise PlantError(f"{path}: is not writable. Run as root, or delegate the groups to this user")
+                raise PlantError(
+                    f"{path}: is not writable. Run as root, or give this user write access to the control "
+                    "groups (cgroup delegation)"
+                )
 
     def actuate(self, grants: np.ndarray) -> None:
         """Apply the grants: lower the limits that must shrink, then raise the rest as capacity allows."""
         with self._lock:
             if self._closed:
-                raise PlantError("the plant is closed")
+                raise PlantError("cannot set control group limits, because the plant is closed")
             self._take_ownership()
             present = np.array([[group.exists()] for group in self._groups])
             targets = np.minimum(np.maximum(grants, self._min_limits), self._upper_bounds) * present
@@ -164,8 +167,8 @@ class CgroupPlant(MeasuredPlant):
             run = _read_saved_limits(group)[0]
             if run and run != self._run and not first:
                 raise PlantError(
-                    f"{group}: another `deploy` has taken over this group. Only one deployment may set "
-                    "limits at a time"
+                    f"{group}: another `deploy` command now manages this control group. Only one deployment "
+                    "at a time may set the group's limits"
                 )
             if run != self._run:
                 _save_limits(group, self._run, self._original[str(group)])
@@ -258,8 +261,8 @@ def _check_arguments(groups: list[Path], resources: list[str], interval: float) 
         for name in resources:
             if not (group / FILES[name]).exists():
                 raise ConfigurationError(
-                    f"--plant: {group / FILES[name]} does not exist. Create the group, and enable {name} "
-                    f"in {group.parent / 'cgroup.subtree_control'}"
+                    f"--plant: {group / FILES[name]} does not exist. Create the control group, and enable "
+                    f"the {name} controller in {group.parent / 'cgroup.subtree_control'}"
                 )
     if interval <= 0.0:
         raise ConfigurationError(

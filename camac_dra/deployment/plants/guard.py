@@ -47,7 +47,8 @@ class Guard:
             self._send([undo.__module__, undo.__name__, arguments])
         except OSError as error:
             raise PlantError(
-                f"could not start the guard process that removes limits after a crash: {error}"
+                f"could not start the background process that removes the resource limits if the deployment "
+                f"crashes: {error}"
             ) from None
 
     def finish(self) -> None:
@@ -61,8 +62,9 @@ class Guard:
         except PlantError as error:
             threading.Thread(target=self._process.communicate, daemon=True).start()  # closes the pipe
             raise PlantError(
-                f"{error}. Limits are still set: a background process keeps trying to remove them for "
-                f"{RETRY_SECONDS / 60:g} minutes. After that, run `clean` with the same --plant"
+                f"{error}. The resource limits are still in place. A background process will keep trying to "
+                f"remove them for {RETRY_SECONDS / 60:g} minutes. If the limits remain after that, run the "
+                "`clean` command with the same --plant option"
             ) from None
         self._stop()
 
@@ -80,7 +82,10 @@ class Guard:
             watchdog.cancel()
         if not ready:
             self._stop()
-            raise OSError(f"{sys.executable} exited, or did not respond within {_TIMEOUT:g} s")
+            raise OSError(
+                f"the Python process ({sys.executable}) exited during startup or was not ready within "
+                f"{_TIMEOUT:g} s"
+            )
 
     def _send(self, job: list[Any]) -> None:
         assert self._process.stdin is not None

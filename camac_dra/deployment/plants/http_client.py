@@ -85,7 +85,8 @@ class HttpClient:
         self._target = _parse_url(self.url, "the address")
         if self._target.username is not None:
             raise PlantError(
-                f"{self._target.hostname}: the URL must not include a user name. Set PLANT_TOKEN instead"
+                f"{self._target.hostname}: the URL must not include a user name. To authenticate, set the "
+                "environment variable PLANT_TOKEN to a bearer token"
             )
         self._tls = (tls or ssl.create_default_context()) if self._target.scheme == "https" else None
         self._server_name = server_name or self._target.hostname
@@ -94,7 +95,10 @@ class HttpClient:
             _parse_url(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
         )
         if self._proxy is not None and self._proxy.scheme != "http":
-            raise PlantError(f"the proxy for {self.url} must start with http://, got {self._proxy.scheme}://")
+            raise PlantError(
+                f"cannot use the proxy configured for {self.url}: the proxy's URL must start with http://, "
+                f"not {self._proxy.scheme}://"
+            )
         self._pool: HTTPConnectionPool | None = None  # created on first use
         self._pool_lock = threading.Lock()
         self._backoff: tuple[float, HttpResponse] | None = None  # the last Retry-After: end time, response
@@ -125,7 +129,7 @@ class HttpClient:
         """
         headers = {"Content-Type": content_type, "Accept": "application/json", "User-Agent": "camac-dra"}
         if not (token.isascii() and token.isprintable()):  # http.client would quote it in its error
-            raise PlantError(f"{self.url}: the token must be one line of ASCII characters")
+            raise PlantError(f"{self.url}: the authentication token must be one line of ASCII characters")
         if token:
             headers["Authorization"] = f"Bearer {token}"
         data = None if body is None else json.dumps(body).encode()
