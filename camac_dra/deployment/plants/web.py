@@ -45,7 +45,8 @@ class WebPlant(MeasuredPlant):
         state = self._request("GET", "/state")
         if not isinstance(state, Mapping) or not isinstance(state.get("demand"), Mapping):
             raise PlantError(
-                f"{self._url}/state: expected an object with 'demand' by agent and resource, "
+                f"{self._url}/state: the response must be a JSON object whose 'demand' field has the form "
+                "{agent: {resource: amount}}, "
                 f"got {state!r:.80}"
             )
         used = state.get("used")
@@ -99,7 +100,7 @@ class WebPlant(MeasuredPlant):
         if self._started:
             return np.full(len(self._resources), np.nan)
         raise PlantError(
-            f"{self._url}/state: price must be a number, or an object of numbers keyed by resource "
+            f"{self._url}/state: price must be a number, or a JSON object with a number for each resource "
             f"({', '.join(self._resources[:5])}), got {value!r:.80}"
         )
 

@@ -61,7 +61,8 @@ def open_plant(
                 _match_training_step(plant, interval)
         elif prices is not None:
             raise ConfigurationError(
-                f"--price: needs a MeasuredPlant, got {type(plant).__name__} from {path}"
+                f"--price: needs a MeasuredPlant, but --plant {path} returned a plant of type "
+                f"{type(plant).__name__}. Return a MeasuredPlant, or omit --price"
             )
         if is_builtin and not shadow:
             try:
@@ -75,7 +76,9 @@ def open_plant(
 def _check_eviction(plant: str | None, shadow: bool) -> None:
     """Raise `ConfigurationError` if ``--evict`` would have no effect."""
     if not (plant or "").startswith("kubernetes:"):
-        raise ConfigurationError("--evict: needs --plant kubernetes:CONTEXT, the only plant that has pods")
+        raise ConfigurationError(
+            "--evict: needs --plant kubernetes:CONTEXT, because only Kubernetes has pods to evict"
+        )
     if shadow:
         raise ConfigurationError(
             "--evict: has no effect with --shadow, which never writes to the plant. Remove one of the two "
@@ -87,13 +90,13 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
     """Open the ``--price`` file; raise `ConfigurationError` if it is unreadable or would be unused."""
     if plant is None:
         raise ConfigurationError(
-            "--price: needs --plant. Without a plant, deploy simulates the held-out period at its recorded "
-            "prices"
+            "--price: needs --plant. Without --plant, deploy runs a simulation on the held-out data and uses "
+            "the prices recorded in that data. Add --plant, or omit --price"
         )
     if not environment.dynamics.has_price_trace:
         raise ConfigurationError(
-            "--price: the agents were trained on a problem with no price trace, so they cannot respond to "
-            "a price. Omit --price, or train on a problem created with `init --price FILE`"
+            "--price: the agents were trained with no price trace, so they cannot respond to prices. "
+            "Omit --price, or retrain with a configuration created by `init --price FILE`"
         )
     return PriceFile(price_file, environment, TrainingClock.of(environment))
 
@@ -147,7 +150,10 @@ def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: flo
     kind, _, address = path.partition(":")
     if kind not in PLANTS:
         prefixes = ", ".join(f"{name}:..." for name in PLANTS)
-        raise ConfigurationError(f"--plant: must be {prefixes}, or a dotted path, got {path!r}")
+        raise ConfigurationError(
+            f"--plant: must be an address ({prefixes}) or the dotted path of a Python function that creates "
+            f"a plant, got {path!r}"
+        )
     if interval == 0.0 and environment.observation_type == "slack":  # the cgroup plant rejects 0
         interval = TrainingClock.of(environment).step_seconds or 0.0
     try:

@@ -203,9 +203,10 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
         kind = policy.config.model.type
         reason = "bid based on queue length" if kind == "market" else f"use model.type {kind!r}"
         raise CapabilityError(
-            f"--learn: these agents {reason}, so they can learn only from whole episodes in a simulator. "
-            "Online learning needs agents whose bids depend on the time left until a deadline (the slack). "
-            "Such agents can learn from prices alone. "
+            f"--learn: these agents {reason}, so they cannot learn during deployment. "
+            "They can learn only from whole episodes in a simulator. "
+            "Only agents that bid based on slack (the time left until a deadline) can learn online, "
+            "because they learn from prices alone. "
             "Train with model.type market and environment.patience (`init --patience` sets both), or omit "
             "--learn"
         )
@@ -260,7 +261,8 @@ def _plant_lock(plant: str | None) -> Iterator[None]:
         owner = named.options(name=name, namespace="camac-dra").remote()
     except ValueError:
         raise ConfigurationError(
-            "--plant: another deploy on this cluster is writing to it. Stop that deployment, or add --shadow"
+            "--plant: another deployment on this Ray cluster is already writing to the same plant. "
+            "Stop that deployment, or add --shadow to run without writing"
         ) from None
     try:
         yield

@@ -245,9 +245,8 @@ class Environment:
         missing = [repr(agent) for agent in compress(self.agent_ids, present) if agent not in actions]
         if missing:
             raise ActionError(
-                f"every present agent needs an action ({present.sum()} present), but there is no action for "
-                + ", ".join(missing[:5])
-                + ", ..." * (len(missing) > 5)
+                f"every agent present in this step needs an action ({present.sum()} present), "
+                "but there is no action for " + ", ".join(missing[:5]) + ", ..." * (len(missing) > 5)
             )
         return self._keep(self.core.step(rows.astype(space.dtype)[None]))
 
@@ -266,7 +265,7 @@ class Environment:
             ConfigurationError: the mode is not `human`.
         """
         if mode != "human":
-            raise ConfigurationError(f"mode must be human, got {mode!r}")
+            raise ConfigurationError(f"the render mode must be 'human', got {mode!r}")
         sys.stdout.write(
             "no step has been taken yet\n"
             if self._last_result is None

@@ -49,7 +49,7 @@ class ParallelEnvironment(ParallelEnv):
             ConfigurationError: a setting or the render mode is invalid.
         """
         if render_mode is not None and render_mode not in self.metadata["render_modes"]:
-            raise ConfigurationError(f"render_mode must be human or None, got {render_mode!r}")
+            raise ConfigurationError(f"render_mode must be 'human' or None, got {render_mode!r}")
         self._env = Environment(config, agreement)
         self._env.core.rewarder.credit = self._env.core.config.credit or "marginal"  # training default
         self.render_mode = render_mode

@@ -220,7 +220,9 @@ class SequentialEnvironment:
 
     def _index_of(self, agent: str, label: str) -> int:
         if agent not in self._index:
-            raise self._contract_error(f"{label} only for env.agent_ids", f"the key {agent!r}")
+            raise self._contract_error(
+                f"{label} only for the agents listed in env.agent_ids", f"the key {agent!r}"
+            )
         return self._index[agent]
 
     def _contract_error(self, rule: str, actual: str) -> ConfigurationError:

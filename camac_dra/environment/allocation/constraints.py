@@ -72,8 +72,9 @@ class Constraints:
         binding = [group for group in section.groups or () if not group.lent]
         if binding and section.num_groups > 1:
             raise ConfigurationError(
-                "environment.constraints: set either num_groups (equal racks) or groups (explicit), not both."
-                f" Here num_groups is {section.num_groups} and groups lists {len(binding)}"
+                "environment.constraints: num_groups and groups cannot be used together "
+                f"(num_groups is {section.num_groups}, and groups defines {len(binding)} group(s)). "
+                "Use num_groups to split the agents into equal racks, or groups to define each group yourself"
             )
         membership, capacity, names = _rack_groups(config, pool)
         if binding:

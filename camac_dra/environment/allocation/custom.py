@@ -58,9 +58,10 @@ class CustomMechanism:
             if excess.any():
                 first = tuple(np.argwhere(excess)[0])
                 raise ConfigurationError(
-                    f"{_SETTING}: {self.name} must grant at most {label}, got {amounts[first]:g} for a limit "
-                    f"of {np.broadcast_to(limit, amounts.shape)[first]:g}. "
-                    "Use get_mechanism('proportional')(grants, capacity, groups) to make the grants fit"
+                    f"{_SETTING}: {self.name} must grant at most {label}, but it granted {amounts[first]:g} "
+                    f"where the limit is {np.broadcast_to(limit, amounts.shape)[first]:g}. "
+                    "To scale the grants down to the capacity, return "
+                    "get_mechanism('proportional')(grants, capacity, groups)"
                 )
 
     def _call(
@@ -81,8 +82,8 @@ class CustomMechanism:
             ) from error
         if granted.shape != requests.shape:
             raise ConfigurationError(
-                f"{_SETTING}: {self.name} must return grants shaped like the requests, {requests.shape}, "
-                f"got {granted.shape}"
+                f"{_SETTING}: {self.name} must return grants with the same shape as the requests. "
+                f"Expected shape {requests.shape}, got {granted.shape}"
             )
         if not (granted >= 0.0).all() or np.isinf(granted).any():  # NaN fails the first test
             invalid = granted[~(granted >= 0.0) | np.isinf(granted)][0]

@@ -69,8 +69,8 @@ class Groups:
             )
             if len(access) != num_agents:
                 raise AllocationError(
-                    f"access must have one row per agent: membership has {num_agents} columns,"
-                    f" so (N, R) must be ({num_agents}, R), got shape {access.shape}"
+                    f"access must have one row per agent, got shape {access.shape}. "
+                    f"It needs {num_agents} rows, because membership has {num_agents} columns (one per agent)"
                 )
         pair_groups, pair_agents = np.nonzero(matrix)  # (P,), (P,)
         return cls._from_pairs(pair_groups, pair_agents, num_groups, num_agents, access)
@@ -201,7 +201,7 @@ def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
     """Validate that `value` is a non-empty 0/1 matrix, and return a float copy."""
     matrix = check_array(name, value, AllocationError).copy()
     if matrix.ndim != 2 or 0 in matrix.shape:
-        raise AllocationError(f"{name} must be a non-empty matrix {shape}, got shape {matrix.shape}")
+        raise AllocationError(f"{name} must be a non-empty matrix of shape {shape}, got shape {matrix.shape}")
     rule = "0 or 1 in every entry (use weights for fractional shares)"
     check_each(name, matrix, (matrix == 0.0) | (matrix == 1.0), rule, AllocationError)
     return matrix

@@ -149,7 +149,10 @@ def allocate(
     mechanism = get_mechanism(strategy)
     shape = check_array("requests", requests, AllocationError).shape
     if len(shape) not in (2, 3) or 0 in shape:
-        raise AllocationError(f"requests must be (N, R) or (B, N, R) and not empty, got shape {shape}")
+        raise AllocationError(
+            "requests must be a non-empty array of shape (agents, resources) or (batch, agents, resources), "
+            f"got shape {shape}"
+        )
     requested = _check_numbers("requests", requests, 0.0, LARGEST, [shape])
     num_envs, num_agents, num_resources = cells = (1, *shape)[-3:]
     groups = Groups.from_membership(np.ones((1, num_agents)) if membership is None else membership, access)

@@ -135,8 +135,8 @@ def weighted_random(
     """
     if not isinstance(rng, np.random.Generator):
         raise AllocationError(
-            f"rng must be a numpy.random.Generator for weighted_random, got {rng!r}: "
-            "pass np.random.default_rng(seed)"
+            f"rng must be a numpy.random.Generator for the weighted_random strategy, got {rng!r}. "
+            "Pass rng=np.random.default_rng(seed)"
         )
     return _serve(requests, capacity, groups, lottery(rng, requests.shape[:2], weights))
 

@@ -237,8 +237,9 @@ def _check_fixed_proportions(config: EnvironmentConfig, arrivals: np.ndarray) ->
     """
     if config.backlog_limit is not None:
         raise OracleError(
-            "environment.backlog_limit: must be null to compute the optimum with 'leontief' coupling, got "
-            f"{config.backlog_limit:g}. A backlog limit makes the problem nonlinear"
+            "environment.backlog_limit: the optimum cannot be computed with both 'leontief' coupling and "
+            f"a backlog limit (currently {config.backlog_limit:g}). "
+            "That combination makes the optimisation nonlinear. Set backlog_limit to null"
         )
     size = arrivals.sum(axis=3, keepdims=True)  # (T, B, N, 1)
     total = arrivals.sum(axis=0)  # (B, N, R)
@@ -247,8 +248,8 @@ def _check_fixed_proportions(config: EnvironmentConfig, arrivals: np.ndarray) ->
     if len(mismatches):
         step, env, agent, _ = (int(index) for index in mismatches[0])
         raise OracleError(
-            "environment.coupling: the optimum for 'leontief' can be computed only if every agent demands "
-            f"its resources in fixed proportions. The proportions vary for agent {agent}: it demands "
-            f"{arrivals[step, env, agent].tolist()} at step {step}, but a total of "
-            f"{total[env, agent].tolist()} over the whole episode"
+            "environment.coupling: cannot compute the optimum. With 'leontief' coupling, each agent must "
+            f"demand its resources in fixed proportions, but agent {agent} does not. "
+            f"Its demand per resource at step {step} is {arrivals[step, env, agent].tolist()}, which is not "
+            f"proportional to its total demand over the episode, {total[env, agent].tolist()}"
         )

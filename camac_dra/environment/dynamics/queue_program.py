@@ -166,8 +166,9 @@ def _minimise(
     scale = max(1.0, abs(solution.fun), float(np.abs(cost[free]) @ solution.x))
     if abs(solution.fun - bound) > CERTIFICATE_TOLERANCE * scale:
         raise OracleError(
-            f"the optimum could not be certified: the solver's objective {solution.fun} and the dual bound "
-            f"{bound} differ by more than the relative tolerance {CERTIFICATE_TOLERANCE:g}"
+            f"the solver's result could not be certified as optimal. Its objective value ({solution.fun}) "
+            f"and the dual bound ({bound}) differ by more than the relative tolerance "
+            f"{CERTIFICATE_TOLERANCE:g}"
         )
     x[free] = np.clip(solution.x, 0.0, upper[free])
     return x, bound

@@ -140,7 +140,8 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
     ]
     if affected := [namespace for namespace in changing if BlindSpot.INCOMPLETE in namespace.blind_spots]:
         raise PlantError(
-            f"{url}: every container must request {required}, or the quotas will refuse its pod. "
+            f"{url}: every container must request {required}. "
+            "Otherwise, Kubernetes will reject the container's pod once the quotas are set. "
             "Some containers lack these requests in "
             f"{_format_with_examples(affected, BlindSpot.INCOMPLETE)}. {ADD_REQUESTS}"
         )

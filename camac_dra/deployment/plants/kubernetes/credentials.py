@@ -242,7 +242,10 @@ class _Plugin:
                 raise PlantError(f"{plugin} failed with exit code {process.returncode}: {output}")
             status = json.loads(process.stdout)["status"]
             if "token" not in status:
-                raise PlantError(f"{plugin} returned no token, only {', '.join(status)}. {_PROXY_HINT}")
+                raise PlantError(
+                    f"{plugin} returned no token (fields returned: {', '.join(status)}). "
+                    f"Only plugins that return a token are supported. {_PROXY_HINT}"
+                )
             stamp = status.get("expirationTimestamp")
             expiry = datetime.fromisoformat(stamp).timestamp() if stamp else math.inf
             return status["token"], expiry - _RENEWAL_MARGIN

@@ -70,7 +70,8 @@ class QuotaWriter:
         if needed > max(namespace.quota_slots, 0):  # each dry run is checked in isolation
             raise PlantError(
                 f"{self._api.url}: namespace {namespace.name!r} needs {needed} more ResourceQuotas, but its "
-                f"existing quotas allow only {namespace.quota_slots:g}. Raise the limit on resourcequotas"
+                f"existing quotas allow only {namespace.quota_slots:g} more. "
+                "Raise the 'resourcequotas' limit in that namespace's quotas"
             )
         if namespace.has_old_limit_range:
             _remove_limit_range(self._api, namespace.name, "?dryRun=All")

@@ -230,8 +230,8 @@ class KubernetesPlant(MeasuredPlant):
         for namespace in namespaces:
             if namespace.name in self._claimed and namespace.quota.run not in ("", self._writer.run):
                 raise PlantError(
-                    f"{self._api.url}: another `deploy` has taken over the namespace {namespace.name!r}; "
-                    "only one may set limits at a time"
+                    f"{self._api.url}: another `deploy` has taken over the namespace {namespace.name!r}. "
+                    "Only one deployment may set a namespace's limits at a time"
                 )
 
     def _lower_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
@@ -348,7 +348,9 @@ class KubernetesPlant(MeasuredPlant):
 
         with self._lock:
             if self._closed.is_set():
-                raise PlantError("the plant is closed")
+                raise PlantError(
+                    "the plant is closed, so it can no longer make changes to the Kubernetes cluster"
+                )
             self._guard = self._guard or Guard(clean, self._api.target, self._names, self._writer.run)
             in_parallel(unless_closed, items)
 
