@@ -120,7 +120,8 @@ def split_policies(
     }
     if agents_changed and len(result) > 1:
         raise InexactError(
-            "one shared policy cannot control the new agents, because their observation units differ"
+            "the agents have changed since training, and the new agents' observations use different units "
+            "from each other. The checkpoint's single shared policy cannot control them all"
         )
     return result
 
@@ -156,11 +157,13 @@ class LegacyPolicy:
             return None
         if by_row and not self._has_scaler:
             raise InexactError(
-                "the observation units have changed, and only built-in layers can be adapted to the new units"
+                "the observation units have changed since the checkpoint was saved. Its custom network "
+                "cannot be converted to the new units, because conversion supports only built-in layers"
             )
         if by_row and not result.keeps_positions and len(result.source) != result.size:
             raise InexactError(
-                "the observation size has changed, and only built-in layers can be adapted to the new size"
+                "the observation size has changed since the checkpoint was saved. Its custom network "
+                "cannot be converted to the new size, because conversion supports only built-in layers"
             )
         return result
 
@@ -234,7 +237,10 @@ def _split_vector(vector: torch.Tensor, weights: Tensors) -> Tensors:
         result[name] = vector[start : start + weight.numel()].reshape(weight.shape)
         start += (weight.numel() + 15) // 16 * 16
     if start != len(vector):
-        raise InexactError("the network has untrained tensors, which are missing from the optimiser's state")
+        raise InexactError(
+            "the saved optimiser state cannot be matched to the network's weights. The network has "
+            "tensors that were not trained, so the optimiser saved no state for them"
+        )
     return result
 
 
@@ -259,14 +265,16 @@ def convert_training_state(
     layouts = [policy.layout for policy in policies.values()]
     if any(layout != layouts[0] for layout in layouts):
         raise InexactError(
-            "the checkpoint has one normaliser for all agents, but the agents' observations are in units "
-            "that differ today"
+            "the checkpoint stores a single observation normaliser for all agents. Each agent now needs a "
+            "normaliser for its own units, because the observations are in units that differ today from "
+            "agent to agent"
         )
     heads = first.model["num_heads"] or 4
     width = first.model["attention_width"] or 64
     if first.model["type"] == "communication" and (heads, width) != (4, 64):
         raise InexactError(
-            "the saved communication critic has 4 heads and a width of 64, which does not match the settings"
+            "the critic of the saved communication model has 4 heads and a width of 64 in its attention "
+            "layer, but model.num_heads or model.attention_width specifies a different size"
         )
     parts: dict[str, Any] = {
         "optimizers": {
@@ -279,7 +287,8 @@ def convert_training_state(
         model = convert_model_spec(state["model"])
         if state["learner"].get("critic"):
             raise InexactError(
-                f"the Trainer's critic for {model['class']} no longer has the architecture that was saved"
+                "the saved critic weights cannot be restored. Trainer now uses a different critic "
+                f"architecture for {model['class']}"
             )
         learner = _convert_learner_state(state["learner"]["moments"], state["learner"]["learner"], layouts[0])
         trainer = {

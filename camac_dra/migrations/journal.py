@@ -70,7 +70,11 @@ class _DataOnlyUnpickler(pickle.Unpickler):
         if module == _BUS and name in _BUS_TYPES:
             return _BUS_TYPES[name]
         if (module, name) not in _DATA:
-            raise pickle.UnpicklingError(f"refusing to load {module}.{name}, which is no plain data type")
+            raise pickle.UnpicklingError(
+                f"refusing to load {module}.{name}, because unpickling it could run code. A journal may "
+                "contain only basic values such as numbers, strings and arrays, and this is no plain data "
+                "type of that kind"
+            )
         return super().find_class(module, name)
 
 
@@ -175,7 +179,10 @@ def _read_records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
         if len(record) == length and zlib.crc32(record) == checksum:
             yield _read(record)
         elif position < len(data) or not record.startswith(_PICKLE[: len(record)]):
-            raise ValueError(f"the file is damaged or is not a journal (byte {start} begins no record)")
+            raise ValueError(
+                "the file is damaged or is not a journal. A record failed its length or checksum check "
+                f"(byte {start} begins no record that is valid)"
+            )
 
 
 def _pending_envelopes(

@@ -40,7 +40,8 @@ def convert_model_spec(model: Mapping[str, Any]) -> dict[str, Any]:
     for argument, default in _REMOVED_ARGUMENTS.items():
         if config.pop(argument, default) != default:
             raise InexactError(
-                f"the model uses a removed option: a {name} has no {argument} any more, "
+                f"the model was saved with the option {argument}, which has since been removed: "
+                f"a {name} has no {argument} any more, "
                 f"got {model['config'][argument]}"
             )
     return {"class": f"camac_dra.models.{_MOVED_MODULES.get(module, module)}.{name}", "config": config}

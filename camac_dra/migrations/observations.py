@@ -38,13 +38,15 @@ class Problem:
         dynamics = self.settings["dynamics"]
         if dynamics["kind"] == "sessions":
             raise InexactError(
-                "session times are now observed in minutes, but the policy was trained on times in slots. "
-                "It observed an arrival as the whole slot since which a session is there"
+                "the policy was trained on charging-session times measured in slots (time steps), but "
+                "observations now give these times in minutes. In training, each arrival time was rounded "
+                "to a slot (the whole slot since which a session is there)"
             )
         if dynamics["kind"] == "synthetic" and dynamics["synthetic"]["yield_low"] < 1.0:
             raise InexactError(
-                "with yield_low below 1, part of each grant never reaches the agent. Agents can now request "
-                "extra to cover what is lost on the way, but the policy was trained without that option"
+                "yield_low is below 1, so agents receive only part of the resources allocated to them. "
+                "Agents can now request extra resources to cover what is lost on the way. The policy was "
+                "trained before such requests were possible"
             )
 
     @property
@@ -85,7 +87,10 @@ class Problem:
         for feature, resource, owner in new_labels:
             scale = units.get((feature, resource), np.ones(len(self.neighbours)))
             if self.observation_type == "graph" and np.ptp(scale) > 1e-9:
-                raise InexactError(f"the feature {feature!r} would need a different unit for each agent")
+                raise InexactError(
+                    f"the observation feature {feature!r} cannot be converted to its current unit. The "
+                    "conversion factor differs between agents, but graph observations need a single factor"
+                )
             factors.append(
                 float(scale[owner if owner is not None and self.observation_type == "full" else agents[0]])
             )

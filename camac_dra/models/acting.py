@@ -241,7 +241,8 @@ class JointPolicy:
         if self.memory.shape[:2] != shape:
             raise ModelError(
                 f"the batch shape (environments, agents) changed from {tuple(self.memory.shape[:2])} to "
-                f"{shape} while the policy has a hidden state. Call reset() first"
+                f"{shape}, but the policy's hidden state still has the old shape. Call reset() first to "
+                "clear the hidden state"
             )
         return self.memory
 

@@ -88,7 +88,8 @@ class BaseModel(nn.Module, ABC):
             inspect.signature(type(self)).bind(**config)
         except TypeError as error:
             raise ModelError(
-                f"{name}.get_config must return the arguments of its constructor, got {config} ({error})"
+                f"{name}.get_config must return the arguments of its constructor. It returned {config}, "
+                f"which does not match the signature of {name}.__init__: {error}"
             ) from None
         header = {"class": class_path(type(self)), "config": config}
         write_model_file(path, {**header, "weights": self.state_dict(), "training": self.training_state()})
@@ -136,7 +137,8 @@ class BaseModel(nn.Module, ABC):
         if trained.scales_observations or "torso.places" in trained.weights:
             raise CheckpointError(
                 f"{trained.path}: the policy was trained on normalised observations "
-                f"(training.normalize_observations), but {name} takes raw ones. Use load_policy instead"
+                f"(training.normalize_observations), but {name} does not normalise its input. "
+                "Use load_policy instead"
             )
         parts = {key.removeprefix("torso.model."): value for key, value in trained.weights.items()}
         parameter_names = self.state_dict().keys()

@@ -166,9 +166,10 @@ def read_manifest(path: StrPath) -> Manifest:
         if record["format"] != FORMAT or record["version"] not in SUPPORTED_VERSIONS:
             hint = f"; {legacy.VERSION_2}" if record["version"] == 2 else ""
             raise CheckpointError(
-                f"{path}: must be a checkpoint of version {legacy.VERSION}, 3 or {VERSION}, got "
-                f"{record['format']} {record['version']!r} (written by {record.get('made_by')}; you are "
-                f"running {made_by()}){hint}"
+                f"{path}: unsupported checkpoint format or version. Expected format {FORMAT!r}, version "
+                f"{legacy.VERSION}, 3 or {VERSION}. Found format {record['format']!r}, version "
+                f"{record['version']!r} (written by {record.get('made_by')}; you are running "
+                f"{made_by()}){hint}"
             )
         if record["version"] == legacy.VERSION:
             record = legacy.convert_manifest(record)
@@ -186,7 +187,8 @@ def read_manifest(path: StrPath) -> Manifest:
         )
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
         raise CheckpointError(
-            f"{path}: invalid checkpoint; {MANIFEST} is foreign or damaged: {error!r}"
+            f"{path}: invalid checkpoint. Its {MANIFEST} was written by another program or is corrupt "
+            f"({MANIFEST} is foreign or damaged). Reading the file raised {error!r}"
         ) from None
 
 
@@ -199,8 +201,8 @@ def read_part(manifest: Manifest, name: str) -> bytes:
     data = _read(manifest.path / name, memory_bytes() or sys.maxsize - 1)
     if hashlib.sha256(data).hexdigest() != manifest.hashes.get(name):
         raise CheckpointError(
-            f"{manifest.path / name}: is damaged: its SHA-256 is not that of the manifest. Delete this "
-            "checkpoint's folder to fall back to another checkpoint"
+            f"{manifest.path / name}: is damaged: its SHA-256 is not that of the manifest entry for this "
+            "file. Delete this checkpoint's folder, so that another checkpoint of the run is loaded instead"
         )
     return data
 
@@ -293,7 +295,10 @@ def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
         raise CheckpointError(f"{name}: {CONFIG} must be at most {MAX_CONFIG_BYTES} bytes, got {len(text)}")
     data = parse_yaml(text, name)
     if not isinstance(data, dict):
-        raise CheckpointError(f"{name}: {CONFIG} must contain a mapping of sections")
+        raise CheckpointError(
+            f"{name}: {CONFIG} must contain a mapping of sections, with top-level keys such as "
+            "'environment' and 'model'"
+        )
     return data
 
 
@@ -325,8 +330,8 @@ class TrainedPolicy:
         """
         if (kind := self.settings["model"]["type"]) not in types:
             raise CheckpointError(
-                f"{self.path}: {model} can only load weights of model.type {' or '.join(types)}, got "
-                f"{kind!r}. Use load_policy instead"
+                f"{self.path}: the checkpoint was trained with model.type {kind!r}, but {model} can only "
+                f"load weights of model.type {' or '.join(types)}. Load it with load_policy instead"
             )
         if mismatches := [
             f"{name}={saved!r}" for name, (expected, saved) in sizes.items() if expected != saved

@@ -164,7 +164,8 @@ class CategoricalHead(ActionHead):
         lengths = [part.size if part.ndim == 1 else 0 for part in parts]
         if len(parts) != len(mask) or not 1 <= min(lengths) <= max(lengths) <= self.width:
             raise ActionError(
-                f"action_mask must have one entry per action (lengths {self.sizes}), got lengths {lengths}"
+                "action_mask has the wrong size. The mask for each action component needs one entry per "
+                f"action (lengths {self.sizes}), got lengths {lengths}"
             )
         for row, part in zip(mask, parts, strict=True):
             row[: len(part)] = part

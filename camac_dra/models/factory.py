@@ -257,8 +257,9 @@ def _build_from_class(
     shapes = " or ".join(str((2, *tried_shape)) for tried_shape in failures)
     reasons = (f"{type(error).__name__}: {error}" for error in failures.values())
     raise ModelError(
-        f"{setting}: {class_path(network_class)} must take the sizes {sizes} and model.options {options}. "
-        f"The class was expected to map observations of shape {shapes} to {(2, outputs)}, but raised "
+        f"{setting}: {class_path(network_class)} could not be built or run. Its constructor must accept "
+        f"the sizes {sizes} and model.options {options}. The network must map observations of shape "
+        f"{shapes} to outputs of shape {(2, outputs)}. Building and testing the network raised "
         f"{'; or '.join(dict.fromkeys(reasons))}"
     ) from first
 
@@ -300,7 +301,7 @@ def _network_class(model: ModelConfig, setting: str = "model.type") -> type[Base
     network_class = import_callable(path, setting)
     if not (isinstance(network_class, type) and issubclass(network_class, BaseModel)):
         raise ConfigurationError(
-            f"{setting} must be a subclass of BaseModel, got {path!r}: {network_class!r}"
+            f"{setting} must be a subclass of BaseModel, got {path!r}, which refers to {network_class!r}"
         )
     return network_class
 

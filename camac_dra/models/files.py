@@ -81,12 +81,14 @@ def load_tensors(data: bytes, name: str) -> Any:
         with zipfile.ZipFile(io.BytesIO(data)) as parts:  # torch stores them uncompressed
             _check_size(sum(part.file_size for part in parts.infolist()), len(data))
             if not data.startswith(b"PK"):
-                raise ValueError("the file has no leading zip header")  # torch would parse the other bytes
+                # torch would parse the other bytes
+                raise ValueError("the file does not start with a zip header, as a PyTorch file should")
             if (damaged := parts.testzip()) is not None:
                 raise ValueError(f"checksum mismatch in {damaged}")
             if any(name.endswith("/archive_format") for name in parts.namelist()):
                 raise ValueError(
-                    "the file is a program that export_model wrote, which torch.export.load runs"
+                    "the file is an exported model, not a weights file. It is a program that export_model "
+                    "wrote, which torch.export.load runs. Open it with torch.export.load instead"
                 )
             for part in parts.infolist():
                 if part.filename.lower().endswith(".pkl"):
@@ -111,13 +113,19 @@ def _check_pickle(pickled: bytes) -> None:
     last_is_tuple = False
     for operation, value, _ in pickletools.genops(pickled):
         if operation.name == "GLOBAL" and not _is_allowed_callable(str(value)):
-            raise ValueError(f"loading the file would call {str(value).replace(' ', '.')}")
+            raise ValueError(
+                f"the file is unsafe to load: unpickling the file would call {str(value).replace(' ', '.')}, "
+                "which is not an allowed function"
+            )
         if "PUT" in operation.name:
             if last_is_tuple:
                 tuples.add(value)
             continue
         if "GET" in operation.name and value in tuples:
-            raise ValueError("the file reuses a tuple, and such repeated references could make loading hang")
+            raise ValueError(
+                "the file is unsafe to load: its pickle data refers to the same tuple more than once, "
+                "which could make loading hang"
+            )
         last_is_tuple = operation.name.startswith("TUPLE")
 
 
@@ -161,8 +169,8 @@ def reporting_corruption(path: StrPath) -> Iterator[None]:
     except (LookupError, TypeError, ValueError, AttributeError, RuntimeError, ArithmeticError) as error:
         reason = (str(error).strip() or "no message").splitlines()[0]
         raise CheckpointError(
-            f"{path}: is damaged or was not written by a run: its state does not fit the expected format "
-            f"({type(error).__name__}: {reason})"
+            f"{path}: is damaged or was not written by a training run. The saved data has an "
+            f"unexpected format ({type(error).__name__}: {reason})"
         ) from error
 
 
@@ -215,8 +223,8 @@ def read_model_file(path: StrPath) -> dict[str, Any]:
     record = load_tensors(data, str(path))
     if not isinstance(record, dict) or record.get("format") != FORMAT or not record.keys() >= set(PARTS):
         raise CheckpointError(
-            f"{path}: is not a model file. Pass a file written by BaseModel.save, or a weights file inside "
-            "its checkpoint folder"
+            f"{path}: is not a model file. Pass a file written by BaseModel.save. To load a checkpoint's "
+            "weights file, keep that file in its original checkpoint folder"
         )
     if record["version"] == models.VERSION:
         logger.warning(
