@@ -244,7 +244,7 @@ def test_charging_heuristics_can_be_selected_by_name(
     assert [row["name"] for row in rows] == ["trained", "least_laxity", "greedy"]
     assert rows[1]["measures"]["lost_share"] == pytest.approx(0.0)
     assert main([*arguments, "--heuristics", "market_planner"]) == 2
-    assert "got 'market_planner', which needs the daily cycle" in capsys.readouterr().err
+    assert "cannot use 'market_planner', which needs the daily cycle" in capsys.readouterr().err
 
 
 @pytest.mark.slow
@@ -253,8 +253,8 @@ def test_charging_heuristics_are_rejected_without_charging_sessions(
 ) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "greedy,least_laxity"]) == 2
     message = capsys.readouterr().err
-    assert "heuristics that support this problem (random, greedy" in message
-    assert "got 'least_laxity'" in message
+    assert "heuristics that support this environment (random, greedy" in message
+    assert "cannot use 'least_laxity'" in message
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "gredy"]) == 2
     assert "Did you mean 'greedy'?" in capsys.readouterr().err
 
@@ -307,7 +307,7 @@ def corrupted(finished: Path, folder: Path, name: str, change: Callable[[bytes],
         (
             "manifest.json",
             lambda data: data.replace(b'"version": 4', b'"version": 5'),
-            "must be a checkpoint of version 1, 3 or 4",
+            "Expected format 'camac-dra checkpoint', version 1, 3 or 4",
         ),
         ("manifest.json", lambda data: data.replace(b'"cpu"', b'"oil"'), "belongs to another environment"),
         ("manifest.json", lambda data: b"{}", "manifest.json is foreign or damaged"),
@@ -348,7 +348,7 @@ def test_episode_count_that_exceeds_memory_is_rejected(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--episodes", "1000000000"]) == 2
-    assert "training.evaluation_episodes 1000000000: would need about" in capsys.readouterr().err
+    assert "training.evaluation_episodes 1000000000: the run is too large" in capsys.readouterr().err
 
 
 @pytest.mark.slow

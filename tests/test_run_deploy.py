@@ -190,7 +190,10 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
             r"returns_none\(environment, seed\) must return a Plant, .* got None",
         ),
         (["--plant", f"{PLANTS}.unreachable"], r"seed\) raised ConnectionRefusedError: the plant is offline"),
-        (["--plant", "ftp://there"], r"--plant: must be http:\.\.\., .* or a dotted path, got 'ftp://there'"),
+        (
+            ["--plant", "ftp://there"],
+            r"--plant: must be an address \(http:\.\.\., .* or the dotted path .*, got 'ftp://there'",
+        ),
         (
             ["--plant", "http://127.0.0.1:9"],
             "http://127.0.0.1:9/state: the request failed with ConnectionRefused",
@@ -201,7 +204,7 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
         ),
         (
             ["--plant", "cgroups:/nowhere"],
-            r"--plant: /nowhere/agent_0/cpu\.max does not exist\. Create the group",
+            r"--plant: /nowhere/agent_0/cpu\.max does not exist\. Create the control group",
         ),
         (["--environment.num_resources", "7"], "belongs to another environment: resources: "),
         (["--policy", "greed"], "--policy: must be one of .* got 'greed'. Did you mean 'greedy'?"),

@@ -151,7 +151,9 @@ def test_deployed_agents_restart_elsewhere_when_their_node_is_lost(cluster):
         assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))
         with Deploy(cluster, options) as second:
             assert second.wait() == 2
-        assert "another deploy on this cluster is writing to it" in second.output()
+        assert (
+            "another deployment on this Ray cluster is already writing to the same plant" in second.output()
+        )
         cluster.do("cut", 2)
         deploy.expect("on n2 is lost")
         deploy.undisturbed()

@@ -321,7 +321,7 @@ def test_local_bus_cannot_be_unpickled_once_closed() -> None:
     ):
         pickle.dumps(bus)
     with pytest.raises(
-        BusClosedError, match=r"a local bus works only in the process that created it .* backend='ray'"
+        BusClosedError, match=r"local bus: it is closed or belongs to another process .* backend='ray'"
     ):
         pickle.loads(passed)
 

@@ -263,7 +263,9 @@ def test_journal_from_a_later_version_is_rejected_and_left_intact(tmp_path: Path
     database.close()
     content = (tmp_path / "later.sqlite").read_bytes()
     with pytest.raises(
-        JournalError, match=r"later\.sqlite: the database has tables from another version: \w+; have"
+        JournalError,
+        match=r"later\.sqlite: the database was written by another version of camac-dra "
+        r"\(tables found: \w+\); have",
     ):
         MessageBus(backend="local", journal=tmp_path)
     assert [path.read_bytes() for path in tmp_path.iterdir()] == [content]
@@ -314,7 +316,9 @@ def test_reading_a_journal_executes_no_code(tmp_path: Path, wrap: Any) -> None:
     journal.add("b", SENDER_SESSION, 1, [("a", wrap(bad))])
     journal.sync()
     journal.close()
-    with pytest.raises(JournalError, match=r"expected valid journal files, got .*system is not plain data; "):
+    with pytest.raises(
+        JournalError, match=r"expected valid journal files, got .*system is not allowed in a journal, .*; "
+    ):
         MessageBus(backend="local", journal=tmp_path / "journal")
     assert not (tmp_path / "ran").exists()
 
@@ -324,10 +328,10 @@ def test_bus_with_a_journal_accepts_only_plain_data(tmp_path: Path) -> None:
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus.send("a", "b", message)
         with pytest.raises(
-            MessageError, match=r"only plain data .* keys \['at'\] was rejected: pathlib\..* is not"
+            MessageError, match=r"only numbers, text, .* keys \['at'\] was rejected: pathlib\..* is not"
         ):
             bus.send("a", "b", {"at": tmp_path})
-        with pytest.raises(MessageError, match=r"only plain data .* collections\.Counter is not"):
+        with pytest.raises(MessageError, match=r"only numbers, text, .* collections\.Counter is not"):
             bus.send("a", "b", Counter("aab"))
     with MessageBus(backend="local", journal=tmp_path) as bus:
         received = bus.receive("b")

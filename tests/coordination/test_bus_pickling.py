@@ -185,6 +185,6 @@ def test_unpicklable_class_is_rejected_only_on_a_cross_process_bus(
 def test_journal_rejects_a_local_class(tmp_path: Path) -> None:
     kind = dataclasses.make_dataclass("Offer", ["units"])
     with MessageBus(backend="local", journal=tmp_path) as bus:
-        with pytest.raises(MessageError, match=r"local class .* dataclasses.asdict"):
+        with pytest.raises(MessageError, match=r"class or function defined in .* dataclasses.asdict"):
             bus.send("a", "b", {"offer": kind(5)})
         assert bus.stats()["outstanding"] == 0

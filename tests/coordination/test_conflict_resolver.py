@@ -57,7 +57,7 @@ def test_resolve_all_divides_each_resource_independently():
     claims = [("a", "cpu", 8.0, 1.0), ("a", "memory", 3.0, 1.0), ("b", "cpu", 8.0, 1.0)]
     resolver = ConflictResolver("proportional", {"cpu": 10, "memory": 4})
     assert resolver.resolve_all(claims) == {"cpu": {"a": 5.0, "b": 5.0}, "memory": {"a": 3.0}}
-    with pytest.raises(AllocationError, match=r"one resource, .* Use resolve_all for several resources"):
+    with pytest.raises(AllocationError, match=r"the same resource, .* Use resolve_all for several resources"):
         resolver.resolve(claims)
 
 
@@ -82,14 +82,14 @@ def test_grants_never_exceed_requests_or_capacity(amounts, capacity, strategy):
 @pytest.mark.parametrize(
     ("claims", "message"),
     [
-        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "all be for one resource, .*, got .*disk"),
-        ([("a", "cpu", 1.0, 1.0), ("a", "cpu", 2.0, 1.0)], "at most one claim per agent, got"),
-        ([("a", "cpu", np.nan, 1.0)], "non-negative request and a finite, positive weight, got .*nan"),
-        ([("a", "cpu", -1.0, 1.0)], "non-negative request and a finite, positive weight, got .*-1.0"),
-        ([("a", "cpu", 1.0, 0.0)], "non-negative request and a finite, positive weight, got .*0.0"),
-        ([("a", "cpu", 1.0)], "must be .agent_id, resource_id, requested, weight., got"),
-        ([("a", "cpu", "much", 1.0)], "must be .agent_id, resource_id, requested, weight., got"),
-        ([(1, "cpu", 1.0, 1.0)], "must be .agent_id, resource_id, requested, weight., got"),
+        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "all name the same resource, .*, got .*disk"),
+        ([("a", "cpu", 1.0, 1.0), ("a", "cpu", 2.0, 1.0)], "each agent may appear only once, got"),
+        ([("a", "cpu", np.nan, 1.0)], "nan.*: the requested amount must be from 0 .* weight from 1e-100"),
+        ([("a", "cpu", -1.0, 1.0)], "-1.0.*: the requested amount must be from 0 .* weight from 1e-100"),
+        ([("a", "cpu", 1.0, 0.0)], "0.0.*: the requested amount must be from 0 .* weight from 1e-100"),
+        ([("a", "cpu", 1.0)], "must be a tuple .agent_id, resource_id, requested, weight., got"),
+        ([("a", "cpu", "much", 1.0)], "must be a tuple .agent_id, resource_id, requested, weight., got"),
+        ([(1, "cpu", 1.0, 1.0)], "must be a tuple .agent_id, resource_id, requested, weight., got"),
     ],
 )
 def test_malformed_conflicts_are_rejected(claims, message):

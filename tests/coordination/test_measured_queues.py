@@ -89,7 +89,7 @@ def test_real_plant_runs_without_episodes_or_an_episode_log(tmp_path: Path) -> N
         assert plant.observe().observations[0, PARTIAL_PER_RESOURCE + ELAPSED] == 0.5
     assert plant.env.state.time == 10
     assert plant.env._log.to_dict()["calls"] == {}
-    with pytest.raises(ActionError, match="get_state: an endless"):
+    with pytest.raises(ActionError, match="get_state: an environment created with endless=True"):
         plant.env.get_state()
 
 

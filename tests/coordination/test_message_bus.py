@@ -606,5 +606,5 @@ def test_journaled_messages_survive_closing_the_bus(make_bus: MakeBus, tmp_path:
 def test_local_bus_has_no_shard_actor_to_kill() -> None:
     with MessageBus(backend="local") as bus:
         assert "shards" not in bus.stats(shards=False)
-        with pytest.raises(BusArgumentError, match=r"select shard actor 0, because a local bus has no"):
+        with pytest.raises(BusArgumentError, match=r"kill shard 0, because a local bus has no"):
             bus.kill_shard(0)

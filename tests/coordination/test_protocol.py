@@ -187,7 +187,10 @@ def test_agents_that_get_no_turn_before_the_timeout_are_reported_as_faults(
         outcome = protocol.coordinate(agents)
         assert clock.now == 2.0 * decision  # the second agent was still acting at the timeout
         assert list(outcome["faults"]) == env.agent_ids[2:]
-        assert outcome["faults"]["agent_4"] == "TimeoutError: the agent did not get a turn within 1.5 s"
+        assert (
+            outcome["faults"]["agent_4"]
+            == "TimeoutError: the 1.5 s timeout expired before this agent's turn to act"
+        )
         assert outcome["residual"] == 0.6
         for resource, capacity in env.resources.capacities.items():
             assert outcome["intended"]["agent_4"][resource] <= capacity / 5 * (1 + 1e-9)

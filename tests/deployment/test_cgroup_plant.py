@@ -79,7 +79,9 @@ def test_limits_are_written_in_the_kernel_format(groups: Path) -> None:
     assert (limits(groups), limits(groups, "memory.high")) == (["max 100000"] * 2, ["max"] * 2)
     with pytest.raises(PlantError, match="the plant is closed"):
         plant.actuate(np.ones((2, 2)))
-    with pytest.raises(ConfigurationError, match=r"search/search/cpu\.max does not exist\. Create the group"):
+    with pytest.raises(
+        ConfigurationError, match=r"search/search/cpu\.max does not exist\. Create the control group"
+    ):
         CgroupPlant(str(groups / "search"), problem(cpu=2.0), 1.0)
 
 

@@ -115,7 +115,9 @@ def test_credential_plugin_is_rerun_when_its_token_expires(
             assert list(api.objects("namespaces"))
     with pytest.raises(PlantError, match=r"plugin .* failed with exit code 1: please log in"):
         lists_namespaces()
-    with pytest.raises(PlantError, match=r"no token, only clientKeyData\. Run `kubectl proxy`"):
+    with pytest.raises(
+        PlantError, match=r"no token \(fields returned: clientKeyData\)\. .* Run `kubectl proxy`"
+    ):
         lists_namespaces()
 
 
@@ -272,7 +274,8 @@ def test_plant_retries_transient_errors_and_cleans_up_after_an_outage(
         assert not any(error_statuses.values())
         lost.append(True)
         with pytest.raises(
-            PlantError, match=r"RemoteDisconnected.* Limits are still set: a background process"
+            PlantError,
+            match=r"RemoteDisconnected.* The resource limits are still in place\. A background process",
         ):
             plant.close()
         assert team.limits()

@@ -77,7 +77,10 @@ def test_state_is_fetched_and_grants_are_posted() -> None:
         ),
         ({"demand": {}, "capacity": 3}, r"capacity must be an object keyed by resources, got 3"),
         ({"demand": {}, "used": ["search"]}, r"used must be an object keyed by agents, got \['search'\]"),
-        (None, "expected an object with 'demand' by agent and resource, got None"),
+        (
+            None,
+            "must be a JSON object whose 'demand' field has the form .agent: .resource: amount.., got None",
+        ),
         (b"<html>Please log in</html>", r"/state: expected a JSON response, got '<html>Please log in"),
     ],
 )
@@ -279,7 +282,9 @@ def test_loopback_requests_carry_the_token_and_bypass_the_proxy(monkeypatch: pyt
         WebPlant(url, problem(cpu=8.0), 0.0).actuate(np.ones((2, 1)))
         assert (proxied, tokens) == ([], ["Bearer secret"] * 2)
         monkeypatch.setenv("PLANT_TOKEN", "sec\nret")
-        with pytest.raises(PlantError, match=r"the token must be one line of ASCII characters$"):
+        with pytest.raises(
+            PlantError, match=r"the authentication token must be one line of ASCII characters$"
+        ):
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 

@@ -282,8 +282,11 @@ ONES = np.ones((3, 2))  # (N, R)
         ),
         ({"requests": -ONES}, r"requests must be from 0 .* got -1.0 at \[0, 0\]"),
         ({"requests": ONES * np.inf}, r"requests must be from 0 to 1e\+150, got inf at \[0, 0\]"),
-        ({"requests": [1, 2]}, r"requests must be \(N, R\) or \(B, N, R\) and not empty, got shape \(2,\)"),
-        ({"requests": np.ones((0, 2))}, r"requests must be .* not empty, got shape \(0, 2\)"),
+        (
+            {"requests": [1, 2]},
+            r"requests must be .* \(agents, resources\) or \(batch, agents, resources\), got shape \(2,\)",
+        ),
+        ({"requests": np.ones((0, 2))}, r"requests must be a non-empty array .*, got shape \(0, 2\)"),
         ({"requests": [["a", "b"]]}, r"requests must be an array of numbers, got \[\['a', 'b'\]\]"),
         ({"requests": [[1, 2], [3]]}, r"requests must be an array of numbers"),
         ({"capacity": [1, np.nan]}, r"capacity must be from 0 .* or infinite where .* got nan at \[1\]"),
@@ -321,7 +324,7 @@ ONES = np.ones((3, 2))  # (N, R)
         ({"strategy": None}, r"strategy must be one of .* got None"),
         (
             {"strategy": "weighted_random"},
-            r"rng must be a numpy.random.Generator .* got None: pass np.random.default",
+            r"rng must be a numpy.random.Generator .* got None\. Pass rng=np.random.default",
         ),
         ({"strategy": "weighted_random", "rng": 3}, r"rng must be a numpy.random.Generator .* got 3"),
     ],
@@ -333,7 +336,7 @@ def test_invalid_arguments_are_rejected(arguments: dict[str, object], message: s
 
 
 def test_lottery_mechanism_requires_a_random_generator() -> None:
-    with pytest.raises(AllocationError, match=r"rng must be .* for weighted_random, got None"):
+    with pytest.raises(AllocationError, match=r"rng must be .* for the weighted_random strategy, got None"):
         get_mechanism("weighted_random")(
             np.ones((1, 2, 1)), np.ones((1, 1, 1)), Groups.from_membership(np.ones((1, 2)))
         )

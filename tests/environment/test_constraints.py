@@ -71,6 +71,6 @@ def test_fair_share_is_the_agent_limit_if_capacity_is_unlimited() -> None:
 
 
 def test_racks_and_explicit_groups_are_mutually_exclusive() -> None:
-    message = r"num_groups \(equal racks\) or groups \(explicit\), not both.* is 2 and groups lists 1"
+    message = r"num_groups and groups cannot be used together.* is 2, and groups defines 1 group"
     with pytest.raises(ConfigurationError, match=message):
         build_constraints(num_groups=2, groups=[{"name": "a", "agents": [0], "limits": {}}])

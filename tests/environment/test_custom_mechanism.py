@@ -87,11 +87,17 @@ def test_mechanism_may_modify_its_arguments() -> None:
 @pytest.mark.parametrize(
     ("mechanism", "message"),
     [
-        (lambda requests, *_: requests, r"must grant at most the capacity, got 2000 for a limit of 1000"),
+        (
+            lambda requests, *_: requests,
+            r"must grant at most the capacity, but it granted 2000 where the limit is 1000",
+        ),
         (lambda requests, *_: requests + 1.0, r"must grant at most each agent's request"),
         (lambda requests, *_: requests * np.nan, r"must return finite grants of 0 or more, got nan"),
         (lambda requests, *_: -requests, r"must return finite grants of 0 or more, got -"),
-        (lambda requests, *_: requests[0], r"shaped like the requests, \(1, 3, 5\), got \(3, 5\)"),
+        (
+            lambda requests, *_: requests[0],
+            r"same shape as the requests\. Expected shape \(1, 3, 5\), got \(3, 5\)",
+        ),
         (lambda requests: requests, r"\(requests, capacity, groups\) raised TypeError"),
         ("builtins.min", r"min\(requests, capacity, groups\) raised "),  # it has no signature
         ("camac_dra.no_such_rule", r"cannot import .* Pass the dotted path of an importable function"),

@@ -72,7 +72,7 @@ def run_baseline(problem: dict[str, Any], rule: str) -> tuple[VectorEnvironment,
 def test_each_baseline_matches_the_planning_simulator(rule: str, tmp_path: Path) -> None:
     for seed in range(3):
         work = work_of(seed, steps=30)
-        units = 0.8 * work.wanted
+        units = 0.8 * work.mean_demand
         _, metrics = run_baseline(problem_of(work, units, tmp_path), rule)
         expected = simulate_queues(work, SHARING_RULES[rule].rule(work), np.array([units])).total_in_time[0]
         assert 1.0 - metrics["lost_share"] == pytest.approx(expected)
@@ -84,7 +84,7 @@ def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> Non
     for seed in range(3):
         work = work_of(seed, steps=30)
         work.worth[:] = 1.0
-        problem = problem_of(work, 0.8 * work.wanted, tmp_path)
+        problem = problem_of(work, 0.8 * work.mean_demand, tmp_path)
         best = solve_oracle(record_episodes(problem, 1, 0))
         assert best.gap < 1e-9
         earned = {rule: run_baseline(problem, rule)[1]["efficiency"] for rule in RULES}
@@ -149,7 +149,7 @@ def test_deadline_durations_are_converted_to_steps(tmp_path: Path) -> None:
     dynamics: Any = VectorEnvironment({**problem, "patience": "12h"}).dynamics
     assert dynamics.patience.tolist() == [12]
     with pytest.raises(
-        ConfigurationError, match=r"patience: must be at least one step \(1 or 1h\), got '30min'"
+        ConfigurationError, match=r"patience: must be at least one step, got '30min'\. .* is 1 or 1h"
     ):
         VectorEnvironment({**problem, "patience": "30min"}).reset()
 
@@ -159,7 +159,7 @@ def test_deadline_durations_are_converted_to_steps(tmp_path: Path) -> None:
     [
         (
             {"patience": "12h"},
-            "patience: must be a number of steps, got '12h'. The length of a step is unknown",
+            "patience: must be a number of steps, got '12h'. .* the step length is unknown",
         ),
         ({"patience": "soon"}, "patience.*steps or a duration such as 30min, 12h or 2d, got 'soon'"),
         (

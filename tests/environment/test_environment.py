@@ -279,7 +279,7 @@ def test_render_shortens_long_tables_and_marks_absent_agents(
 
 
 def test_unsupported_render_mode_is_rejected() -> None:
-    with pytest.raises(ConfigurationError, match="must be human, got 'ansi'"):
+    with pytest.raises(ConfigurationError, match="must be 'human', got 'ansi'"):
         Environment(SMALL).render("ansi")
 
 

@@ -27,9 +27,9 @@ def test_finiteness_check_fails_for_values_beyond_the_float32_range(
 @pytest.mark.parametrize(
     ("array", "step", "message"),
     [
-        ("features", 0, "observations .* Offer.features"),
-        ("features", 3, "observations .* Offer.features"),  # the final observation
-        ("served", 1, "rewards .* Outcome.served"),  # marginal credit spreads it to all agents
+        ("features", 0, "Offer.features {} observations"),
+        ("features", 3, "Offer.features {} observations"),  # the final observation
+        ("served", 1, "Outcome.served {} rewards"),  # marginal credit spreads it to all agents
     ],
 )
 def test_non_finite_value_error_names_the_agent_and_the_step(
@@ -46,7 +46,7 @@ def test_non_finite_value_error_names_the_agent_and_the_step(
 
     with (
         np.errstate(all="ignore"),
-        pytest.raises(ConfigurationError, match=f"{message} of 'agent_2' .* step {step}"),
+        pytest.raises(ConfigurationError, match=message.format(f"of 'agent_2' .* step {step} .* All")),
     ):
         rollout()
 

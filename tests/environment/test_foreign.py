@@ -401,12 +401,12 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
             self.possible_agents = []
 
     for factory, message in [
-        (Masked, r"of 'red' has shapes \[\(4,\)\], which do not match Discrete.* one entry per action"),
+        (Masked, r"of 'red' has shapes \[\(4,\)\], .* the action space Discrete.* one entry per action"),
         (VariableLength, r"observation space of 'red' must have a fixed size, got Tuple"),
         (Mixed, r"same type, got Discrete\(3\) for 'red' and Box\(.*\) for 'green'"),
-        (Unbounded, "finite bounds, got Box.* for 'red'"),
+        (Unbounded, "of 'red' is unbounded: Box.* all bounds are finite"),
         (lambda: Walk(spaces.Text(3)), "'red' must be Discrete, MultiDiscrete or Box, got Text"),
-        (object, "ParallelEnv that lists all its agents in possible_agents, but object has no reset, step"),
+        (object, "object has no reset, step.* ParallelEnv .* list all its agents in possible_agents"),
         (Nameless, "Nameless has no possible_agents"),
         (
             lambda: parallel_to_aec(Walk()),
@@ -437,7 +437,7 @@ def test_observations_must_include_an_action_mask_for_all_agents_or_for_none() -
             mask = {"observation": self._view, "action_mask": spaces.MultiBinary(3)}
             return spaces.Dict(mask) if agent == "blue" else self._view
 
-    with pytest.raises(ConfigurationError, match=r"'observation' and 'action_mask', got Box.* for 'red'"):
+    with pytest.raises(ConfigurationError, match=r"of 'red' .* 'observation' and 'action_mask', got Box"):
         ForeignVectorEnvironment(SomeMasked)
     assert ForeignVectorEnvironment(lambda: Walk(SPACES[2]())).action_masks is None
 

@@ -116,7 +116,7 @@ def test_groups_can_be_pickled() -> None:
 @pytest.mark.parametrize(
     ("membership", "access", "message"),
     [
-        ([1, 1], None, r"membership must be a non-empty matrix \(K, N\).*got shape \(2,\)"),
+        ([1, 1], None, r"membership must be a non-empty matrix of shape \(K, N\).*got shape \(2,\)"),
         (np.ones((0, 3)), None, r"membership must be a non-empty matrix.*got shape \(0, 3\)"),
         ([[1, 2]], None, r"membership must be 0 or 1 in every entry \(use weights .*\), got 2.0 at \[0, 1\]"),
         ([[1, np.nan]], None, r"membership must be 0 or 1 .* got nan at \[0, 1\]"),
@@ -125,7 +125,7 @@ def test_groups_can_be_pickled() -> None:
         (
             [[1, 1]],
             [[1]],
-            r"access must have one row per agent: membership has 2 columns.*got shape \(1, 1\)",
+            r"access must have one row per agent, got shape \(1, 1\).*membership has 2 columns",
         ),
     ],
 )

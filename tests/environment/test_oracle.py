@@ -285,7 +285,9 @@ def test_recorded_episodes_match_the_environment() -> None:
 
 def test_oracle_rejects_resource_bundles_combined_with_a_backlog_limit() -> None:
     config = problem(coupling="leontief")
-    with pytest.raises(OracleError, match=r"environment\.backlog_limit: must be null .* got 8"):
+    with pytest.raises(
+        OracleError, match=r"environment\.backlog_limit: .*\(currently 8\).* Set backlog_limit to null"
+    ):
         solve_oracle(record_episodes(config, 1, SEED))
 
 

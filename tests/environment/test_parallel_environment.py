@@ -167,7 +167,7 @@ def test_invalid_calls_are_rejected() -> None:
         env.step({**dict.fromkeys(env.agents, 0), "agent_9": 0})
     with pytest.raises(ActionError, match="'agent_0' must be a level from 0 to 9, got 99"):
         env.step({**dict.fromkeys(env.agents, 0), "agent_0": 99})
-    with pytest.raises(ConfigurationError, match="human or None, got 'ansi'"):
+    with pytest.raises(ConfigurationError, match="'human' or None, got 'ansi'"):
         parallel_env(SMALL, render_mode="ansi")
 
 

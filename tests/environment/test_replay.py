@@ -224,7 +224,7 @@ def test_date_ranges_are_applied_and_validated(tmp_path: Path) -> None:
         replay_of(problem(path, 3, {"start": "2019-07-01T19:00Z"}))
     for wrong in (3.0, "soon"):
         with pytest.raises(
-            TraceError, match=rf"same format as the timestamps in .*d\.csv, got {wrong!r} and"
+            TraceError, match=rf"same format as the timestamps in .*d\.csv .* Got start={wrong!r} and"
         ):
             replay_of(problem(path, 2, {"start": wrong}))
 

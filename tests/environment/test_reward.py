@@ -50,7 +50,7 @@ def test_custom_reward_supports_team_credit() -> None:
 @pytest.mark.parametrize("returned", [np.nan, np.inf, None, "much", [], [1.0, np.nan], {}, WEIGHT])
 def test_custom_reward_must_be_finite(returned: Any) -> None:
     with pytest.raises(
-        ConfigurationError, match=r"reward_fn: must return a finite number .* for 'agent_0' with"
+        ConfigurationError, match=r"reward_fn: must return a finite number .* agent_id='agent_0' and"
     ):
         stepped(reward_fn=lambda *_: returned)
 

@@ -575,7 +575,7 @@ def test_agent_count_must_match_station_count(sessions: str) -> None:
 
 
 def test_date_range_without_sessions_is_rejected(sessions: str) -> None:
-    message = r"no session from 2020-01-01 to the last day covers a whole slot"
+    message = r"no usable charging sessions from 2020-01-01 to the last day\. .* one full time slot"
     with pytest.raises(TraceError, match=message):
         dynamics_of(problem(sessions, start="2020-01-01"))
 

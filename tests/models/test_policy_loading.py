@@ -170,7 +170,7 @@ def test_loaded_model_outputs_unscaled_values(save: Saver) -> None:
             {"model__type": "dqn"},
             r"were trained with hidden_sizes=\[16\], action_size=4",
         ),
-        (DQNAgent(64, 4), {}, "DQNAgent can only load weights of model.type dqn, got 'actor_critic'"),
+        (DQNAgent(64, 4), {}, "'actor_critic', but DQNAgent can only load weights of model.type dqn"),
         (
             DQNAgent(64, 4),
             {"model__type": "dqn", "training__policies": "per_agent"},
@@ -213,7 +213,7 @@ def test_incompatible_weights_are_rejected(
 def test_weights_file_requires_its_checkpoint_folder(save: Saver, tmp_path: Path) -> None:
     weights = save(model__type="dqn") / "model_weights.pt"
     shutil.copy(weights, tmp_path)
-    with pytest.raises(CheckpointError, match="or a weights file inside its checkpoint folder"):
+    with pytest.raises(CheckpointError, match="keep that file in its original checkpoint folder"):
         DQNAgent(64, 4, hidden_sizes=(16,)).load(tmp_path / weights.name)
     observation = observe(load_policy(weights))[0]
     assert load_policy(weights).act(observation) == load_policy(weights.parent).act(observation)

@@ -265,7 +265,7 @@ def test_suggested_commands_run_with_special_characters_in_the_resource_name(
         (
             {"maps": 8, "search": 8},
             ["--patience", "30min"],
-            r"must be at least one step \(1 or 1h\)",
+            r"must be at least one step, got .*\. The smallest valid value is 1 or 1h",
         ),
         ({"maps": 8, "search": 8}, ["--patience", "soon"], "or a duration such as 30min, 12h or 2d"),
         ({"maps": 8, "search": 8}, ["--patience", "maps=1h"], "has no value for 'search'"),
@@ -376,7 +376,7 @@ def test_longer_deadlines_do_not_reduce_the_capacity_for_constant_demand(tmp_pat
 @pytest.mark.parametrize(
     ("row", "message"),
     [
-        ("search,-4", "'search' must have 0 units or more, got -4"),
+        ("search,-4", "'search' must have a quota of at least 0, got -4"),
         ("search,n/a", "'search' has no quota. Enter 0 or more"),
     ],
 )

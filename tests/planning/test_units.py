@@ -130,7 +130,7 @@ def test_plan_recommends_a_budget_if_the_demand_is_money(tmp_path):
     for plan in (make_plan(path), make_plan(path, quotas=quotas)):
         page = plan.write(str(tmp_path / "plan"), None, "again").read_text().partition("<body")[2]
         assert not re.search("queue|wait|urgent|on time|paused", plan.text() + page)
-    with pytest.raises(ConfigurationError, match="is money already"):
+    with pytest.raises(ConfigurationError, match="is already an amount of money"):
         make_plan(path, cost=2.0)
 
 
@@ -272,7 +272,7 @@ def test_quotas_are_scaled_when_steps_are_merged(tmp_path):
 
 
 def test_merging_steps_is_rejected_if_the_demand_unit_is_unknown(tmp_path):
-    with pytest.raises(TraceError, match="cannot merge steps of 'demand'"):
+    with pytest.raises(TraceError, match="cannot resample 'demand' to a longer step"):
         make_plan(alternating_demand(tmp_path, "demand", "D"), step="2d")
 
 

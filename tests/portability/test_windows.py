@@ -168,7 +168,7 @@ def test_guard_process_starts_without_a_shell_and_has_its_own_process_name(
 @pytest.mark.slow
 def test_guard_process_that_exits_immediately_raises_plant_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "false")
-    with pytest.raises(PlantError, match=r"could not start the guard process .*: false exited"):
+    with pytest.raises(PlantError, match=r"could not start the background process .*\(false\) exited"):
         Guard(print)
 
 

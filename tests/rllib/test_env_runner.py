@@ -217,7 +217,7 @@ def test_batch_with_fewer_fragments_than_learners_is_rejected() -> None:
 
 def test_episode_dependent_policy_mapping_is_rejected() -> None:
     config = small("PPOArrays").multi_agent(policy_mapping_fn=lambda agent, episode: episode.id_)
-    with pytest.raises(ConfigurationError, match="policy_mapping_fn: must not use its episode"):
+    with pytest.raises(ConfigurationError, match="policy_mapping_fn: failed when called with episode=None"):
         ArrayEnvRunner(config=config)
 
 

@@ -192,13 +192,13 @@ def test_saved_policy_rescales_the_standard_deviation_of_unnormalised_actions(
 
 
 REJECTED: dict[str, Callable[[], AlgorithmConfig]] = {
-    r"env_to_module_connector: .* got CustomConnector\.": lambda: unscaled().env_runners(
+    r"env_to_module_connector: .* connectors: CustomConnector\.": lambda: unscaled().env_runners(
         env_to_module_connector=lambda *_: CustomConnector()
     ),
-    r"module_to_env_connector: .* got CustomConnector\.": lambda: unscaled().env_runners(
+    r"module_to_env_connector: .* connectors: CustomConnector\.": lambda: unscaled().env_runners(
         module_to_env_connector=lambda *_: CustomConnector()
     ),
-    r"env_to_module_connector: .* got CustomFilter\.": lambda: filtered(unscaled(), CustomFilter),
+    r"env_to_module_connector: .* connectors: CustomFilter\.": lambda: filtered(unscaled(), CustomFilter),
     "add_default_connectors_to_module_to_env_pipeline": lambda: unscaled().env_runners(
         add_default_connectors_to_module_to_env_pipeline=False
     ),
@@ -248,7 +248,9 @@ def test_network_defined_in_a_script_is_saved_from_a_remote_runner(
         algorithm = build(filtered(continuous(type=kind)).env_runners(num_env_runners=1))
         algorithm.train()
         assert_checkpoint_matches(algorithm, tmp_path / "saved")
-    with pytest.raises(ConfigurationError, match=r"model\.type: __main__\.InScript belongs to a script"):
+    with pytest.raises(
+        ConfigurationError, match=r"model\.type: cannot import __main__\.InScript, .* in a script"
+    ):
         load_policy(tmp_path / "saved", trust=True)
 
 

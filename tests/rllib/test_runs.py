@@ -86,7 +86,7 @@ def test_resumed_run_samples_different_episodes(root: Path) -> None:
 def test_more_learners_than_environments_are_rejected() -> None:
     settings = {"trainer": "rllib", "num_learners": 2, "num_envs": 1}
     config = build_config({"training": settings, "model": {"recurrent_size": 4}})
-    with pytest.raises(ConfigurationError, match=r"training\.num_learners: must be at most .* 1 .* got 2"):
+    with pytest.raises(ConfigurationError, match=r"training\.num_learners: must be at most .* \(1\), got 2"):
         algorithm_config(config, check_training_setup(config))
 
 

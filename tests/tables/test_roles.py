@@ -181,9 +181,12 @@ def test_prefix_of_the_time_option_selects_day_first_or_month_first_dates(
 @pytest.mark.parametrize(
     ("columns", "message"),
     [
-        ({"time": "team"}, r"--time must name a column of varying times or numbers .* got 'team' \(names\)"),
-        ({"time": "time", "agent": "time"}, r"--time must name .* that no other option uses, got 'time'"),
-        ({"amount": "held:cpus"}, "--amount held: needs an end or duration column, but none was found"),
+        ({"time": "team"}, r"--time cannot use column 'team' \(names\).* numbers .* not all the same"),
+        (
+            {"time": "time", "agent": "time"},
+            r"--time cannot use column 'time'.* not be used by another option",
+        ),
+        ({"amount": "held:cpus"}, "no end time or duration column was found. '--amount held:COLUMN' needs"),
     ],
 )
 def test_inapplicable_option_is_rejected(tmp_path: Path, columns: dict[str, str], message: str) -> None:

@@ -122,7 +122,7 @@ def test_workbook_over_the_unpacked_size_limit_is_rejected(
 ) -> None:
     monkeypatch.setattr("camac_dra.tables.io.files.MAX_BYTES", 350_000)
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": hours(1.0) * 200}))
-    with pytest.raises(TraceError, match=r"unpacks to .* bytes, but the limit is 700,000"):
+    with pytest.raises(TraceError, match=r"decompressed workbook has .* bytes, but the limit is 700,000"):
         read_demand(tmp_path / "book.xlsx")
 
 
@@ -147,7 +147,8 @@ def test_workbook_with_an_excessive_compression_ratio_is_rejected(tmp_path: Path
     with zipfile.ZipFile(tmp_path / "book.xlsx", "w", zipfile.ZIP_DEFLATED) as file:
         file.writestr("xl/worksheets/sheet1.xml", "<row>" * 4_000_000)
     with pytest.raises(
-        TraceError, match=r"unpacks to 20,000,000 bytes, but the limit is 16,777,216\. .* 100 times its size"
+        TraceError,
+        match=r"workbook has 20,000,000 bytes, but the limit is 16,777,216\. .* 100 times its size",
     ):
         read_demand(tmp_path / "book.xlsx")
 

@@ -188,7 +188,7 @@ def test_dqn_has_no_sampled_mode(small, capsys):
     _, run = train(small(model__type="dqn", training__num_episodes=8))
     assert "score_sampled" not in metrics_of(run)["evaluations"][-1]
     assert main(["evaluate", "--checkpoint", str(run), "--action_mode", "sampled"]) == 2
-    assert "trained by dqn" in capsys.readouterr().err
+    assert "trained with dqn" in capsys.readouterr().err
 
 
 def test_trainer_evaluates_with_sampled_actions_on_request():

@@ -145,5 +145,5 @@ def test_auction_rejects_one_step_episodes_and_any_mechanism_other_than_highest_
     ):
         Auction(config, PolicyMapping.of(VectorEnvironment(config.environment, 1)))
     config = problem(max_episode_length=1)
-    with pytest.raises(CapabilityError, match="max_episode_length must be at least 2"):
+    with pytest.raises(CapabilityError, match="max_episode_length from 1 to at least 2"):
         Auction(config, PolicyMapping.of(VectorEnvironment(config.environment, 1)))

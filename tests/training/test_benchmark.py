@@ -74,7 +74,7 @@ def test_switching_the_algorithm_changes_its_settings_but_not_the_test_episodes(
 @pytest.mark.parametrize(
     ("scenarios", "algorithms", "overrides", "message"),
     [
-        ("tset", OWN, {}, r"tset: .* must .* be a name listed by .* Did you mean 'test'\?"),
+        ("tset", OWN, {}, r"tset: .* must .* pass a name listed by .* Did you mean 'test'\?"),
         (
             "test",
             "actor_critc",
@@ -128,7 +128,7 @@ def test_invalid_options_are_reported_and_create_no_files(
 
 @pytest.mark.parametrize("scenarios", [["a/x.yaml", "b/x.yaml"], ["demand (2).yaml"]])
 def test_duplicate_or_invalid_scenario_names_are_rejected(scenarios: list[str], tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationError, match="--scenarios: file names must be distinct"):
+    with pytest.raises(ConfigurationError, match=r"--scenarios: the file name .* is repeated or invalid"):
         grid(scenarios, [OWN], 1, tmp_path, {})
 
 
@@ -288,7 +288,7 @@ def test_report_requires_a_scenario_with_both_baseline_results_and_a_finished_ru
     finished_runs: list[Run],
 ) -> None:
     for left in ([run for run in finished_runs if run.algorithm == RULES], finished_runs[1:2]):
-        with pytest.raises(OutputError, match="no scenario of the benchmark has both a finished run"):
+        with pytest.raises(OutputError, match="both a training run and the baselines have finished"):
             BenchmarkResults.of(left)
 
 

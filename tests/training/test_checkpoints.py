@@ -130,8 +130,8 @@ def rewrite_manifest(saved: Path, **changes: Any) -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"version": 99}, r"must be a checkpoint of version 1, 3 or 4, got .* 99 \(written by camac-dra 0"),
-        ({"format": "other"}, "must be a checkpoint of version 1, 3 or 4, got other"),
+        ({"version": 99}, r"version 1, 3 or 4\. Found format .* version 99 \(written by camac-dra 0"),
+        ({"format": "other"}, r"'camac-dra checkpoint', version 1, 3 or 4\. Found format 'other'"),
         ({"files": {}}, r"optimizer_state.pt: is damaged: its SHA-256 is not that of the manifest"),
         ({"team": {}}, "manifest.json is foreign or damaged"),
         ({"iteration": "many"}, "manifest.json is foreign or damaged"),

@@ -218,7 +218,7 @@ def test_reward_failure_during_training_keeps_the_last_good_checkpoint(small: An
     with (
         pytest.raises(
             ConfigurationError,
-            match=r"reward_fn: .*got nan .*failed in iteration 2; the last good checkpoint is .*_000001\. "
+            match=r"reward_fn: .*got nan\. .*failed in iteration 2; the last good checkpoint is .*_000001\. "
             "Fix the error, then resume: python -m camac_dra.run resume ",
         ),
         Experiment.start(rewarded_by(config, Failing(calls))) as experiment,
@@ -263,7 +263,7 @@ def test_reward_function_that_fails_on_a_zero_allocation_causes_a_warning_at_set
     assert "training will stop if an agent is granted nothing" in warning
     env = VectorEnvironment(config.environment, 1)
     env.reset()
-    zeros = r"with the allocation \[0\.0, 0\.0\]"
+    zeros = r"allocation=\[0\.0, 0\.0\]"
     with pytest.raises(ConfigurationError, match=f"environment.reward_fn: {pattern}.* {zeros}"):
         env.step(np.zeros((1, config.environment.num_agents), np.int64))
 

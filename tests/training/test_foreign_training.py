@@ -487,7 +487,7 @@ def test_a_policy_is_loaded_without_importing_the_environment(
         ("no_such_package.maker", {}, "cannot import .* dotted path of an importable function"),
         (f"{HERE}.nobody", {}, "has no attribute 'nobody'"),
         (f"{HERE}.NOT_CALLABLE", {}, "must be callable, got int"),
-        ("mpe2.simple_spread_v3", {}, "got the module 'mpe2.simple_spread_v3', which defines .*parallel_env"),
+        ("mpe2.simple_spread_v3", {}, "got the module 'mpe2.simple_spread_v3'.* defines: .*parallel_env"),
         (f"{HERE}.no_environment", {}, r"must be a ParallelEnv .* but int has no reset"),
         (
             f"{HERE}.no_environment",
@@ -524,7 +524,7 @@ def test_factory_import_error_names_the_setting(
 
 def test_allocation_and_third_party_configurations_are_not_interchangeable(tmp_path: Path) -> None:
     config = foreign(tmp_path)
-    with pytest.raises(ConfigurationError, match="must be null for the allocation problem, got"):
+    with pytest.raises(ConfigurationError, match=r"must be null, got .* only the built-in resource"):
         VectorEnvironment(config.environment)
     with pytest.raises(ConfigurationError, match="must be a dotted path, got null"):
         ForeignFactory.of(Config().environment)
@@ -535,5 +535,5 @@ def test_allocation_and_third_party_configurations_are_not_interchangeable(tmp_p
 
 
 def test_baseline_error_names_the_expected_signature():
-    with pytest.raises(ConfigurationError, match=r"'rule' must take \(env, observations\).*TypeError"):
+    with pytest.raises(ConfigurationError, match=r"'rule' raised TypeError.*must take \(env, observations\)"):
         run_baseline("rule", lambda observations: {}, ForeignFactory(f"{HERE}.Signals"), 1, 0)

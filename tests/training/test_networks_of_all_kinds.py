@@ -219,9 +219,9 @@ def test_grouped_policies_are_rejected_if_the_environment_has_no_groups(tmp_path
 
 WRONG = {
     "WrongShape": r"WrongShape must map observations of shape .* to \(2, 4\), got \(2, 1\)",
-    "Raises": r"Raises must .* map .* to \(2, 4\), but raised KeyError: 'nothing here'",
+    "Raises": r"Raises could not .* map .* outputs of shape \(2, 4\)\. .* raised KeyError: 'nothing here'",
     "NoTensor": r"NoTensor must map .* to \(2, 4\), got NoneType",
-    "Unbuildable": r"Unbuildable must take the sizes .*, but raised RuntimeError: no weights today",
+    "Unbuildable": r"Unbuildable could not .* must accept the sizes .* raised RuntimeError: no weights today",
 }
 
 
@@ -237,7 +237,7 @@ def test_broken_model_is_rejected_before_writing_files(name: str, tmp_path: Path
 def test_unknown_model_options_are_rejected(tmp_path: Path) -> None:
     config = config_of("custom", tmp_path)
     model = config.model.model_copy(update={"options": {"width": 3}})
-    with pytest.raises(ModelError, match=r"must take .* model\.options .*'width': 3.* but raised TypeError"):
+    with pytest.raises(ModelError, match=r"must accept .* model\.options .*'width': 3.* raised TypeError"):
         Experiment.start(config.model_copy(update={"model": model}))
 
 

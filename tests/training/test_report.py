@@ -85,7 +85,7 @@ def test_page_reports_when_a_simple_rule_is_better(evaluated: str, rule: str) ->
     (finding,) = page.findings
     if rule == "greedy_agreed":
         assert [line.partition(" reach")[0] for line in finding.title] == ["A simple rule", "Trained agents"]
-        assert "points less than the best simple rule (greedy_agreed: everything, cut" in finding.lead
+        assert "points less than the best simple rule (greedy_agreed: requests all pending" in finding.lead
         better, *_ = finding.cautions
         assert better.startswith("The simple rule is better here. To run it: python -m camac_dra.run")
         assert better.endswith(" --checkpoint RUN --policy greedy_agreed")

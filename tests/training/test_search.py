@@ -108,7 +108,7 @@ def test_resume_requires_the_original_settings(
     with pytest.raises(ZeroDivisionError, match="division"):
         Search(small(training__output_dir="elsewhere"), space, folder, samples=1).run(resume=True)
     (folder / "search.json").unlink()
-    with pytest.raises(ConfigurationError, match=r"has no search.json with the search's settings"):
+    with pytest.raises(ConfigurationError, match=r"its settings file search.json is missing"):
         Search(small(), space, folder, samples=1).run(resume=True)
 
 

@@ -92,7 +92,7 @@ def test_store_and_its_worker_are_closed_if_opening_times_out(silent, workers, t
     ):
         pass
     assert [worker.poll() is None for worker in workers] == [False]
-    with pytest.raises(OSError, match="the store is closed"):
+    with pytest.raises(OSError, match="the run's storage is already closed"):
         store.names()
 
 
@@ -111,7 +111,7 @@ def test_store_survives_signals_sent_to_its_worker_process(silent, workers):
         read = pool.submit(store.read, "a")
         with server.accept()[0]:
             worker.kill()
-            with pytest.raises(OSError, match="the store's worker process has exited"):
+            with pytest.raises(OSError, match="process that accesses the run's storage has exited"):
                 read.result(DEADLINE)
 
         read = pool.submit(store.read, "a")

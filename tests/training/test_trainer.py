@@ -295,7 +295,7 @@ def test_evaluation_is_deterministic(settings: dict[str, Any], kind: str) -> Non
 
 
 def test_evaluation_too_large_for_memory_is_rejected(settings: dict[str, Any]) -> None:
-    with pytest.raises(ConfigurationError, match=r"num_episodes 1000000000: would need about .* GiB"):
+    with pytest.raises(ConfigurationError, match=r"num_episodes 1000000000: .* would need about .* GiB"):
         trainer_of(settings, dqn()).evaluate(10**9)
 
 
@@ -413,10 +413,13 @@ def test_incompatible_checkpoints_are_rejected_without_side_effects(
 @pytest.mark.parametrize(
     ("change", "match"),
     [
-        ({"environment": {"num_agents": 7}}, r"does not match env: .*num_agents is 3 in env but 7"),
+        (
+            {"environment": {"num_agents": 7}},
+            r"does not match the env argument: .*num_agents is 3 in env but 7",
+        ),
         (
             {"model": {"action_size": 4, "state_size": 70}},
-            r"does not match env: .*observation_size is 64 in env but 70",
+            r"does not match the env argument: .*observation_size is 64 in env but 70",
         ),
         ({"model": {"gama": 0.9}}, "model.gama: is not a setting. Did you mean"),
     ],

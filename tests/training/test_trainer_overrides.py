@@ -231,7 +231,10 @@ def test_custom_termination_is_distinguished_from_truncation() -> None:
     ("change", "message"),
     [
         (lambda a: (*a, {}), "four dicts"),
-        (lambda a: (a[0], {"nobody": 1.0}, *a[2:]), "rewards only for env.agent_ids.*'nobody' in step 1"),
+        (
+            lambda a: (a[0], {"nobody": 1.0}, *a[2:]),
+            "rewards only for the agents listed in env.agent_ids.*'nobody' in step 1",
+        ),
         (lambda a: (a[0], {"agent_1": np.nan}, *a[2:]), "finite number.*'agent_1' in step 1"),
         (lambda a: ({"agent_2": np.full(FEATURES, np.inf)}, *a[1:]), "finite observations.*'agent_2'"),
         (lambda a: ({"agent_2": np.full(FEATURES, 1e39)}, *a[1:]), "finite observations.*'agent_2'"),

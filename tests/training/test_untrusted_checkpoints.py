@@ -197,7 +197,7 @@ def hash_bomb() -> bytes:
 
 
 DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
-    "an empty state": (STATE, lambda: packed({}), "its state does not fit"),
+    "an empty state": (STATE, lambda: packed({}), "The saved data has an unexpected format"),
     "a list for a state": (STATE, lambda: packed([1, 2]), "training_state.pt must contain a mapping, got"),
     "an empty optimiser": (OPTIMIZER, lambda: packed({}), "does not fit"),
     "a list of weights": (WEIGHTS, lambda: packed([1]), "must map policy names to weights, got"),
@@ -210,7 +210,7 @@ DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
         lambda: pickled(b"\x80\x02cbuiltins\nbytearray\nJ\x00\x00\x00\x10\x85R."),
         "the file would call builtins.bytearray",
     ),
-    "a key that takes years to hash": (STATE, hash_bomb, "the file reuses a tuple"),
+    "a key that takes years to hash": (STATE, hash_bomb, "refers to the same tuple more than once"),
     "deeply nested metrics": ("metrics.json", lambda: b"[" * 10**5, "is damaged"),
 }
 

@@ -150,7 +150,7 @@ def test_apply_overrides_does_not_mutate_its_input() -> None:
 
 def test_override_of_a_key_nested_under_a_scalar_is_rejected() -> None:
     with pytest.raises(
-        ConfigurationError, match=r"--environment\.num_agents: environment must be a mapping, got 3"
+        ConfigurationError, match=r"--environment\.num_agents: .* environment is 3 rather than a mapping"
     ):
         apply_overrides({"environment": 3}, {"environment.num_agents": 2})
 

@@ -171,7 +171,7 @@ def test_size_preset_applies_its_overrides(tmp_path: Path) -> None:
     assert build_config(file).environment.num_agents == 4
     full = build_config(file, {"environment.seed": 3}, "full").environment
     assert (full.num_agents, full.max_episode_length, full.seed) == (400, 9, 3)
-    with pytest.raises(ConfigurationError, match=r"--size: must be one of .* \(full, wrong\), got 'huge'"):
+    with pytest.raises(ConfigurationError, match=r"--size: must be a name .* got 'huge'\. .*: full, wrong"):
         build_config(file, size="huge")
     with pytest.raises(ConfigurationError, match=r"num_agents.*got -1 \(line 7\)"):
         build_config(file, size="wrong")
@@ -271,7 +271,9 @@ def test_nested_class_is_importable_by_path() -> None:
 
 
 def test_dotted_path_to_an_object_missing_from_the_main_script_is_rejected_with_advice() -> None:
-    with pytest.raises(ConfigurationError, match=r"environment\.factory: .* script .* move it into a module"):
+    with pytest.raises(
+        ConfigurationError, match=r"environment\.factory: .* script .* Move the definition into a module"
+    ):
         import_callable("__main__.Elsewhere", "environment.factory")
 
 

@@ -82,7 +82,7 @@ def test_bad_files_are_rejected_with_a_reason(
 def test_error_for_a_missing_dataset_suggests_the_closest_name(tmp_path: Path) -> None:
     FileHandler.save({"/actions/agent_0": np.zeros(2)}, tmp_path / "a.hdf5")
     for name in ("/actions/agent_1", "/actions"):
-        with pytest.raises(TraceError, match=rf"has no dataset '{name}'.* Did you mean '/actions/agent_0'"):
+        with pytest.raises(TraceError, match=rf"no dataset named '{name}'.* Did you mean '/actions/agent_0'"):
             DataLoader(tmp_path).load_hdf5("a.hdf5", name)
 
 
@@ -90,7 +90,7 @@ def test_data_or_suffix_that_does_not_match_the_format_is_rejected(tmp_path: Pat
     for data, name in (({"a": {1}}, "a.json"), ({"a": 1}, "a.csv"), ([1], "a.hdf5")):
         with pytest.raises(OutputError, match=f"{name}: the data cannot be saved as"):
             FileHandler.save(data, tmp_path / name)
-    with pytest.raises(ConfigurationError, match=r"must end in .json, .csv, .hdf5, got '.xml'"):
+    with pytest.raises(ConfigurationError, match=r"extension must be one of .json, .csv, .hdf5, got '.xml'"):
         FileHandler.load(tmp_path / "a.xml")
     with pytest.raises(ConfigurationError, match=r"filename must end in .csv, got 'a.json'"):
         DataLoader(tmp_path).load_csv("a.json")
@@ -168,7 +168,10 @@ def test_plots_have_a_white_background_in_any_matplotlib_style(tmp_path: Path) -
     ("draw", "match"),
     [
         (lambda v: v.plot_training_curves({"a": 1}, "a.png"), "contains no series of numbers to plot"),
-        (lambda v: v.plot_training_curves(METRICS, "a.xyz"), r"a.xyz: must end in .*\.png.*, got 'xyz'"),
+        (
+            lambda v: v.plot_training_curves(METRICS, "a.xyz"),
+            r"a.xyz: .* must be one of .*\.png.*, got 'xyz'",
+        ),
         (
             lambda v: v.plot_agent_trajectories({"a": np.zeros((2, 2, 2))}),
             r"a must have shape .* got \(2, 2, 2\)",

@@ -178,7 +178,7 @@ def test_existing_folder_is_replaced_only_on_request(tmp_path: Path) -> None:
         with atomic_directory(path, replace=replace) as folder:
             (folder / text).write_text(text)
     assert contents(tmp_path) == {"best/two": "two"}
-    with pytest.raises(OutputError, match="best: already exists, and is not a folder that may be replaced"):
+    with pytest.raises(OutputError, match="best: already exists and will not be overwritten"):
         with atomic_directory(path):
             pass
     (tmp_path / "file").touch()

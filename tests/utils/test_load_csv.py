@@ -79,7 +79,7 @@ def test_random_csv_files_written_by_pandas_load_as_they_do_in_pandas(tmp_path: 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a;b\nx;1\ny;1,250\n", "line 3: b must be unambiguous"),
+        ("a;b\nx;1\ny;1,250\n", "line 3: the number in column b is ambiguous"),
         ("a;b\nx;1;2\n", "line 2: has 3 cells, but the header in line 1 has only 2"),
     ],
 )

@@ -62,7 +62,7 @@ def test_settings_that_exceed_memory_only_in_combination_are_rejected(
     assert rejection_message(monkeypatch, 4 * GIB, **long) == ""
     both = rejection_message(monkeypatch, 4 * GIB, **many, **long)
     assert "would need about" in both
-    assert "the limit is 80% of this machine's 4.0 GiB" in both
+    assert "The memory limit is 80% of this machine's 4.0 GiB" in both
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_only_the_time_estimate_is_checked_if_available_memory_is_unknown(
 
 
 def test_oversized_standalone_environment_is_rejected() -> None:
-    with pytest.raises(ConfigurationError, match=r"environment\.num_agents 1000000000: would need about"):
+    with pytest.raises(ConfigurationError, match=r"environment\.num_agents 1000000000: .* would need about"):
         Environment({"num_agents": 10**9})
 
 
@@ -142,7 +142,7 @@ def test_oversized_image_observations_are_rejected_with_advice(
     monkeypatch: pytest.MonkeyPatch, nested: bool
 ) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
-    sizes = r"20 agents that observe 30,000 numbers each: would need about 1\d\.\d GiB"
+    sizes = r"20 agents that observe 30,000 numbers each: .* would need about 1\d\.\d GiB"
     with pytest.raises(ConfigurationError, match=rf"{sizes}.*lower: training.num_envs, training.fragment_l"):
         check_training_setup(pictures({}, agents=20, nested=nested))
     check_requirements(pictures({"training.num_envs": 4}, agents=20), estimate_training)

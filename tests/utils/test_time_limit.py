@@ -37,7 +37,7 @@ def test_inner_limit_never_exceeds_the_outer_limit(clock: list[float]) -> None:
 def test_work_that_cannot_finish_in_time_is_rejected_up_front() -> None:
     with (
         time_limit(60.0),
-        pytest.raises(OutOfTimeError, match="would take about 2 hours, but only 60 s remain"),
+        pytest.raises(OutOfTimeError, match=r"would take about 2 hours, but the time limit .* in 60 s"),
     ):
         check_time_left(7200.0)
 

@@ -153,10 +153,10 @@ def test_inconsistent_settings_and_maps_are_rejected(tmp_path: Path) -> None:
         (
             write_map(tmp_path, 5),
             {},
-            r"options\.users: the file has 5 positions, but the problem has 6 users",
+            r"options\.users: the file has 5 positions, but 6 users are configured",
         ),
         ({"users": "users.csv"}, {}, r"options\.sites: is required when users is set"),
-        ({}, {"action_size": 4}, r"action_size: must be at most the number of servers, .* \(3\), got 4"),
+        ({}, {"action_size": 4}, r"action_size: must be at most 3, got 4\. .* more servers than exist"),
         ({}, {"resource_limits": {"a": 1.0, "b": 2.0}}, "must be the same for all servers"),
     ):
         with pytest.raises(ConfigurationError, match=message):

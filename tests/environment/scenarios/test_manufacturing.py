@@ -248,7 +248,7 @@ def test_invalid_order_files_are_rejected(tmp_path: Path) -> None:
         (
             TWO_ORDERS + "c machine_0 1",
             {},
-            r"num_agents: must be at least 3, the number of orders in instance 'mine'",
+            r"num_agents: must be at least 3, got .* instance 'mine' in .* has 3 orders",
         ),
     ):
         with pytest.raises((TraceError, ConfigurationError), match=message):
