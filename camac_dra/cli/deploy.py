@@ -46,7 +46,7 @@ OPTIONS = {
     "--seed": option("S", "Use this random seed for the simulated plant and for sampled actions.", type=int),
     "--quorum": option(
         "SHARE",
-        "Require this fraction of the agents to respond to each decision. If fewer agents respond, every "
+        "Require this fraction of the agents to respond before each decision. If fewer respond, every "
         "agent gets its fair share of the capacity. The default is 0.5.",
         type=float,
         default=0.5,

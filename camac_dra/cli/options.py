@@ -129,8 +129,8 @@ DEMAND_TABLE = {
     ),
     "--sheet": option(
         "NAME",
-        "Read this sheet of an Excel workbook. By default, the first readable sheet is used; up to five "
-        "are tried.",
+        "Read this sheet of an Excel workbook. By default, the first five sheets are tried in order, and the "
+        "first readable one is used.",
     ),
     "--step": option(
         "TIME",

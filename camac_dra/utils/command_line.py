@@ -248,8 +248,8 @@ def parse_arguments(
     for name in names:
         if names.count(name) > 1:
             raise ConfigurationError(
-                f"--{name}: is given twice. Give it only once. A shorthand option for the same setting "
-                "also counts"
+                f"--{name}: is given twice, either directly or through a shorthand for the same setting. "
+                "Give it only once"
             )
     overrides, retired = filter_retired_overrides(dict(pairs))
     for name, reason in retired.ignored.items():

@@ -42,12 +42,17 @@ def bus() -> Iterator[MessageBus]:
         lambda bus, name: bus.latest(name, "topic"),
         lambda bus, name: bus.latest("a", name),
         lambda bus, name: bus.reject(name, "no"),
-        lambda bus, name: bus.kill_shard(name),
     ],
 )
 def test_non_string_names_are_rejected(bus: MessageBus, call: Callable[..., Any], name: Any) -> None:
     with pytest.raises(BusError, match=r"\w+: must be .*got "):
         call(bus, name)
+
+
+@pytest.mark.parametrize("number", WRONG_NAMES)
+def test_local_bus_has_no_shard_to_kill(bus: MessageBus, number: Any) -> None:
+    with pytest.raises(BusError, match=r"number: cannot kill shard .*, because a local bus has no shard"):
+        bus.kill_shard(number)
     assert bus.receive("b", timeout=0.0) is None
 
 

@@ -291,7 +291,7 @@ def test_messages_stay_outstanding_until_acknowledged_in_manual_acknowledgement_
     received = [bus.receive("m") for _ in range(2)]
     marks = bus.marks("m")
     assert bus.receive("m") == {"n": 2}
-    with pytest.raises(MessageDeliveryTimeout, match=r"flush: timed out .* with 3 unack.* 'm' \(3\)"):
+    with pytest.raises(MessageDeliveryTimeout, match=r"flush: timed out .* with 3 unack.* 'm' .* of 3 of"):
         bus.flush(timeout=0.2)
     bus.acknowledge("m", marks)
     assert wait_until(lambda: bus.stats()["outstanding"] == 1)

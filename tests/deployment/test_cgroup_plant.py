@@ -218,7 +218,7 @@ def test_newer_deployment_takes_over_the_cgroups_of_an_older_deployment(groups: 
     first, second = (CgroupPlant(str(groups), problem(cpu=2.0), 0.01) for _ in range(2))
     first.actuate(np.full((2, 1), 0.5))
     second.actuate(np.ones((2, 1)))
-    with pytest.raises(PlantError, match="search: another `deploy` has taken over"):
+    with pytest.raises(PlantError, match="search: another `deploy` command now manages"):
         first.actuate(np.full((2, 1), 0.5))
     first.close()
     assert limits(groups) == ["100000 100000"] * 2

@@ -169,7 +169,7 @@ def test_unit_suffix_in_a_quota_must_match_the_scale_of_the_demand() -> None:
     quotas = read("team,memory|maps,12Gi|ads,8Gi|idle,512Mi", resources=["memory"])
     assert first_resource(quotas) == {"maps": 12, "ads": 8, "idle": 0.5}
     assert "'512Mi' is read as 0.5 memory." in quotas.notes
-    with pytest.raises(TraceError, match="unit of the demand"):
+    with pytest.raises(TraceError, match="to the demand table's unit"):
         read("team,memory|maps,12288Mi|ads,8192Mi", resources=["memory"])
 
 

@@ -345,7 +345,9 @@ def test_checkpoint_gives_the_same_actions_if_its_manifest_lacks_the_rows_key(
     assert [now.act(map_) for map_ in maps] == [before.act(map_) for map_ in maps]
     halfway = shutil.copytree(run / "checkpoints" / "iteration_000002", tmp_path / "halfway")
     assert_same_training(run, resume(halfway, training__name="rest")[1])
-    with pytest.raises(ModelError, match=r"observations of shape \(2, 5, 5\) or \(2, 25\) to \(2, 5\), but"):
+    with pytest.raises(
+        ModelError, match=r"observations of shape \(2, 5, 5\) or \(2, 25\) to outputs of shape \(2, 5\)"
+    ):
         check_training_setup(config)
 
 
@@ -488,7 +490,7 @@ def test_a_policy_is_loaded_without_importing_the_environment(
         (f"{HERE}.nobody", {}, "has no attribute 'nobody'"),
         (f"{HERE}.NOT_CALLABLE", {}, "must be callable, got int"),
         ("mpe2.simple_spread_v3", {}, "got the module 'mpe2.simple_spread_v3'.* defines: .*parallel_env"),
-        (f"{HERE}.no_environment", {}, r"must be a ParallelEnv .* but int has no reset"),
+        (f"{HERE}.no_environment", {}, r"int has no reset.* must be a ParallelEnv"),
         (
             f"{HERE}.no_environment",
             {"wrong": 1},

@@ -199,9 +199,9 @@ def hash_bomb() -> bytes:
 DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
     "an empty state": (STATE, lambda: packed({}), "The saved data has an unexpected format"),
     "a list for a state": (STATE, lambda: packed([1, 2]), "training_state.pt must contain a mapping, got"),
-    "an empty optimiser": (OPTIMIZER, lambda: packed({}), "does not fit"),
+    "an empty optimiser": (OPTIMIZER, lambda: packed({}), "unexpected format .KeyError"),
     "a list of weights": (WEIGHTS, lambda: packed([1]), "must map policy names to weights, got"),
-    "no weights": (WEIGHTS, lambda: packed({"shared": {}}), "fit"),
+    "no weights": (WEIGHTS, lambda: packed({"shared": {}}), "unexpected format .* loading state_dict"),
     "a zip bomb": (STATE, bomb, "would unpack to"),
     "a wide view of one number": (STATE, lambda: packed({"x": torch.zeros(1).expand(2**40)}), "would unpack"),
     "lists of the same lists": (STATE, lambda: packed({"x": billion_laughs()}), "would unpack to"),

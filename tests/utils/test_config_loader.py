@@ -181,7 +181,9 @@ def test_built_in_configurations_load_by_name_and_the_about_section_is_validated
     root: Path, tmp_path: Path
 ) -> None:
     assert build_config("edge") == build_config(root / "rllib_configs" / "edge.yaml")
-    with pytest.raises(ConfigurationError, match=r"must end in \.yaml.* got 'egde'\. Did you mean 'edge'\?"):
+    with pytest.raises(
+        ConfigurationError, match=r"must end in \.yaml.* got 'egde'\. .* Did you mean 'edge'\?"
+    ):
         build_config("egde")
     file = tmp_path / "problem.yaml"
     file.write_text("about:\n  problem: Ships share docks.\n  data: drawn\n  minutes: soon\n")

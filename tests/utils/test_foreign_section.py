@@ -47,7 +47,7 @@ def test_options_can_be_given_on_the_command_line() -> None:
         ({"factory": ""}, r"environment\.factory: must be a dotted path such as .* got ''"),
         ({"baselines": ["best"]}, r"environment\.baselines\.0: must be a dotted path"),
         ({"baselines": ["a.best", "b.best"]}, r"environment\.baselines\.1: must have a unique function name"),
-        ({"baselines": ["a.random"]}, r"environment\.baselines\.0: must have .* got 'random'"),
+        ({"baselines": ["a.random"]}, r"environment\.baselines\.0: must have a unique .* 'random'"),
         ({"factory_options": [1]}, r"environment\.factory_options: must be a mapping by name"),
     ],
 )

@@ -81,7 +81,7 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
         lines.append(f"{'price':10}{series.name!r}{owner} by {time_columns}: {summary}")
     if not any(values.any() for values in by_resource.values()):
         raise TraceError(
-            f"{table.name}: all prices are zero or negative during the period of the demand. Choose another "
+            f"{table.name}: all prices are zero or negative in the demand table's time range. Choose another "
             "column with --price_column"
         )
     if free := [name for name in demand.resources if name not in by_resource]:
