@@ -98,7 +98,7 @@ class Trainer:
             ConfigurationError: a setting is invalid or contradicts the environment, or ``env`` is not an
                 `Environment`.
             ModelError: the model's sizes do not match the environment, its type is unsupported, or it is a
-                `DQNAgent` whose ``forward`` modifies the Q-values of its layers.
+                `DQNAgent` whose ``forward`` does not return its layers' output unchanged.
         """
         check_environment(env)
         check_model(model)
@@ -125,7 +125,11 @@ class Trainer:
         self._sync_environment()
 
     def _sync_environment(self) -> None:
-        """Update the trainer to match ``env``, which the user may have modified since the previous call."""
+        """Update the trainer to match ``env``, which the user may have modified between calls to the trainer.
+
+        This updates the configuration, and chooses between training on ``env`` itself and on parallel copies.
+        If either has changed, the current algorithm is stopped.
+        """
         warn_of_unused_changes(self.env)
         config = sync_config(self.config, self.env)
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
@@ -198,7 +202,11 @@ class Trainer:
             self._close()
 
     def _episodes_per_round(self, num_episodes: int, length: int) -> int:
-        """Return the number of episodes per batch, chosen to split ``num_episodes`` into equal batches."""
+        """Return how many episodes to run in each batch, so that equal batches cover ``num_episodes``.
+
+        The result is the smallest size that needs no more batches than the largest allowed size. For example,
+        10 episodes with at most 8 per batch are run as two batches of 5.
+        """
         limit = sampled(self.config)[0] * max(1, self.config.training.num_workers)
         if self._sequential:  # a round is one iteration, with about as many steps as a vectorised one
             config = self.config.with_value("environment.max_episode_length", length)
@@ -220,8 +228,8 @@ class Trainer:
     def train_episode(self) -> dict[str, float]:
         """Train on one episode, and return its reward, loss and metrics by name.
 
-        Hyperparameter schedules run over a total of ``training.num_episodes`` episodes, including the
-        episodes that this trainer has already run.
+        Hyperparameter schedules, such as learning-rate decay, span ``training.num_episodes`` episodes. They
+        do not restart with each call: all earlier training by this trainer counts as progress.
 
         Consecutive calls reuse the same environments and workers. These are shut down when `train` is called,
         when a checkpoint is saved or loaded, or when the trainer is garbage-collected.
@@ -234,9 +242,14 @@ class Trainer:
         return {name: values[-1] for name, values in results.items()}
 
     def _train(self, num_episodes: int, length: int, round_size: int, total: int, env_steps: int) -> Series:
-        """Train for ``num_episodes`` episodes of ``length`` steps each, and return the metrics by name.
+        """Train for ``num_episodes`` episodes, and return the per-episode metrics by name.
 
-        The hyperparameter schedules span ``total`` episodes. They continue from step ``env_steps``.
+        Args:
+            num_episodes: the number of episodes to run in this call.
+            length: the maximum number of steps in an episode.
+            round_size: the number of episodes in a batch.
+            total: the length of the hyperparameter schedules, in episodes.
+            env_steps: the position at which the schedules start, in environment steps.
         """
         algorithm = self._algorithm or self._make_algorithm(length, round_size, total)
         algorithm.counters.env_steps = env_steps
@@ -279,7 +292,10 @@ class Trainer:
         return self._algorithm
 
     def _sequential_algorithm(self, config: Config, num_episodes: int) -> ArrayAlgorithm:
-        """Return an algorithm that runs ``num_episodes`` episodes on ``env`` itself in each iteration."""
+        """Return an algorithm that steps the user's ``env`` directly, instead of parallel copies of it.
+
+        Each training iteration runs ``num_episodes`` episodes, one after another.
+        """
         steps = num_episodes * config.environment.max_episode_length
         for name, value in {"num_envs": 1, "num_workers": 0, "fragment_length": steps}.items():
             config = config.with_value(f"training.{name}", value)
@@ -335,9 +351,10 @@ class Trainer:
         `Agent` does. With ``action_mode="sampled"``, agents sample their actions instead.
 
         Returns:
-            ``avg_reward`` and ``std_reward`` of the episode returns before credit assignment, summed over
-            agents; ``success_rate``, ``efficiency``, ``jain``, ``utilisation``, ``conflict_rate``,
-            ``lost_share`` and the other metrics.
+            The metrics by name. ``avg_reward`` and ``std_reward`` are the mean and standard deviation of the
+            team's episode return, which is the sum of all agents' rewards before credit assignment. The other
+            metrics include ``success_rate``, ``efficiency``, ``jain``, ``utilisation``, ``conflict_rate`` and
+            ``lost_share``.
 
         Raises:
             ConfigurationError: ``num_episodes`` is below 1 or needs too much memory, or the model does not

@@ -131,7 +131,10 @@ class TrainingLoop:
         self._run.write_metrics({"status": status.value, **self.history.to_metrics()})
 
     def write_final(self, evaluation: dict[str, Any]) -> None:
-        """Rewrite ``metrics.json`` with the final evaluation in place of the last validation result."""
+        """Rewrite ``metrics.json`` so that it reports ``evaluation``, the final evaluation of the run.
+
+        Until this call, the file's ``evaluation`` entry holds the latest validation result from training.
+        """
         metrics = {"status": self._status.value, **self.history.to_metrics(), "evaluation": evaluation}
         self._run.write_metrics(metrics)
 
@@ -147,8 +150,8 @@ class TrainingLoop:
 
         Raises:
             TrainingDivergedError: a loss or weight is not finite; the message names the last good checkpoint.
-            ConfigurationError, ModelError: user code failed, such as a reward function that returns NaN or a
-                custom model. This message also names the last good checkpoint.
+            ConfigurationError, ModelError: user code failed. For example, a custom model failed, or a reward
+                function returned NaN. The message names the last good checkpoint.
             OutputError: a file cannot be written; the last good checkpoint is preserved.
         """
         self._session_start = time.monotonic()
@@ -274,9 +277,10 @@ class TrainingLoop:
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
 
     def _preview(self, steps_before: int) -> dict[str, float]:
-        """Run an extra evaluation for display in TensorBoard, if such an evaluation is due.
+        """Run an extra evaluation that is only displayed in TensorBoard, and return the scalars to log.
 
-        Returns the scalars to log. The training history and the global random generators are left unchanged.
+        The result is empty if no such evaluation is due in this iteration, or if ``measure`` is set. The
+        training history and the global random generators are left unchanged.
         """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)

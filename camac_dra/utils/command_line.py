@@ -48,8 +48,9 @@ class Command:
         run: the handler. It takes the parsed arguments and the setting overrides, keyed by dotted path, and
             returns the exit code.
         summary: one sentence for ``--help``.
-        arguments: keyword arguments for argparse's ``add_argument``, keyed by argument name. An argument
-            whose ``dest`` is a dotted path is a shorthand for that setting.
+        arguments: the subcommand's command-line arguments. Each name maps to the keywords to pass to
+            argparse's ``add_argument``. If ``dest`` is the dotted path of a setting, such as
+            ``training.seed``, the command-line argument is a shorthand for overriding that setting.
         epilog: text that follows the options in ``--help``.
     """
 
@@ -126,9 +127,9 @@ def run_command(command: Callable[[], int]) -> int:
     standard error as one message, and its ``exit_code`` is returned. If a signal stops the command, the exit
     code is 128 plus the signal number. Any other exception is a bug and propagates with its traceback.
 
-    A failed write to standard output or standard error never stops the command. A closed pipe (``| head``,
-    ``>&-``) is not treated as an error. Characters that the terminal cannot encode are replaced by similar
-    characters.
+    If a write to standard output or standard error fails, the command keeps running. A failed write to
+    standard output does make the exit code non-zero, unless the cause is a closed pipe (``| head``, ``>&-``).
+    Characters that the terminal cannot encode are replaced by similar characters.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not stream.closed:
@@ -156,10 +157,10 @@ def run_command(command: Callable[[], int]) -> int:
 
 
 def _early_exit_code(error: SystemExit) -> int:
-    """Return the exit code for a command during which ``sys.exit(0)`` was called.
+    """Return the exit code to report when a call to ``sys.exit(0)`` has ended a command.
 
-    If argparse called ``sys.exit``, as it does after ``--help``, the exit code is 0. A call from any other
-    code means that the command ended prematurely. In that case, an error is printed and the exit code is 1.
+    The result is 0 if argparse made the call, as it does after ``--help``. If any other code made the call,
+    the command has not finished its work. In that case, an error is printed and the result is 1.
     """
     frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
     if frame.f_globals is vars(argparse):

@@ -20,7 +20,9 @@ ANSWER_SECONDS = 120.0
 
 
 class SharedFolder:
-    """Gives trials on any node access to the runs stored on the node that created this object.
+    """Lets trials on any node read and write the run folders of a study.
+
+    The run folders are stored on the node that created this object.
 
     The object can be pickled and sent to trials. Call `close` only on the node that created it.
     """
@@ -33,9 +35,10 @@ class SharedFolder:
 
     @contextmanager
     def working_copy(self, config: Config) -> Iterator[Config]:
-        """Yield the run's configuration, changed to use a temporary output folder on the trial's node.
+        """Yield a copy of ``config`` whose output folder is a temporary folder on the trial's node.
 
-        The temporary folder is mirrored to the node that stores the runs.
+        During the block, the trial's files are mirrored from there to the permanent run folder. That folder
+        is on the node that created this object.
         """
         name = str(config.training.name)
         run_dir = str(Path(config.training.output_dir) / name)

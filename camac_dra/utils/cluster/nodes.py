@@ -107,15 +107,16 @@ def node_name(node: dict[str, Any]) -> str:
 def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None, suggestion: str) -> None:
     """Wait until the cluster can schedule these CPU and GPU bundles. Log a warning if the wait is long.
 
-    An autoscaler can see the request for the bundles. No resources stay reserved after the call. Inside a
-    Tune trial, the function returns at once, because the trial already has its resources.
+    The function requests the bundles as a Ray placement group, so an autoscaler can add nodes for them. The
+    group is removed afterwards, so no resources stay reserved. Inside a Tune trial, the function returns at
+    once, because the trial already has its resources.
 
     Args:
         bundles: resource bundles, each of which must fit on one node.
         limit: timeout in seconds. If None, the timeout is 0 for a cluster that is too small and cannot grow,
             and `WAIT_SECONDS` for any other cluster.
-        suggestion: the command-line option that a message recommends when too few cores are free. ``{}`` in
-            this text is replaced by the number of free cores.
+        suggestion: the command-line option to recommend to the user when too few cores are free, such as
+            ``--num_workers {}``. The ``{}`` is replaced by the number of free cores.
 
     Raises:
         ConfigurationError: the resources did not become available in time.
@@ -146,11 +147,12 @@ def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None,
 
 
 def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> tuple[str, str, bool]:
-    """Describe the resource that the cluster lacks for scheduling ``bundles``.
+    """Describe why the cluster cannot schedule ``bundles``: it has too few free cores or GPUs.
 
     Returns:
-        A message about the shortage, a command-line option that avoids the shortage, and whether the cluster
-        would be too small even if it were idle.
+        A tuple of three items. The first is a message that states the shortage. The second is a command-line
+        option that the user can pass to avoid the shortage. The third is True if the cluster would be too
+        small even if it were idle.
     """
     free = ray.available_resources()
     total = ray.cluster_resources()
@@ -167,7 +169,10 @@ def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> 
 
 
 def can_autoscale() -> bool:
-    """Return whether Ray's launcher or KubeRay created this cluster, so an autoscaler may add nodes."""
+    """Return whether an autoscaler may add nodes to this cluster.
+
+    This is assumed to be the case if the cluster was created by Ray's cluster launcher or by KubeRay.
+    """
     managed = any("ray.io/node-group" in node["Labels"] for node in ray.nodes())
     return managed or "RAY_CLUSTER_NAME" in os.environ or (Path.home() / "ray_bootstrap_config.yaml").exists()
 

@@ -55,8 +55,8 @@ def start_ray(**options: Any) -> None:
     ``RAY_AUTH_TOKEN_PATH`` or ``~/.ray/auth_token``, that token is used. Otherwise a token is generated for
     this process and its children. Only an explicit ``RAY_AUTH_MODE=disabled`` turns authentication off.
 
-    Generating the token here stops Ray from writing a token file to the home folder. Other users might read
-    such a file, and the file would change how later clusters start.
+    If this function did not generate a token, Ray would generate one and save it in the home folder. That is
+    undesirable: other users might read the file, and the file would change how later clusters start.
     """
     import ray
 
@@ -112,7 +112,7 @@ def _job_environment() -> dict[str, Any] | None:
 
 
 def job_address() -> str | None:
-    """Return the address of the cluster that runs this process as a Ray job, or None."""
+    """Return the address of the cluster if this process runs as a Ray job, and None otherwise."""
     return None if _job_environment() is None else os.environ.get("RAY_ADDRESS", "auto")
 
 
@@ -138,8 +138,8 @@ def pinned_actor_options(node_id: str | None = None) -> dict[str, Any]:
 def node_responds(node: dict[str, Any]) -> bool:
     """Return whether a node from ``ray.nodes()`` accepts a connection within a second.
 
-    A live node passes this check even under load. The check is much faster than Ray, which takes from 15 s to
-    a minute to declare a node dead.
+    A live node passes this check even under load. The check detects a dead node much sooner than Ray does:
+    Ray takes from 15 s to a minute to declare a node dead.
     """
     for _ in range(2):  # a packet may be lost
         with suppress(OSError):
@@ -167,11 +167,14 @@ def has_token() -> bool:
 
 @contextmanager
 def _on_loopback() -> Iterator[None]:
-    """Bind all Ray ports to 127.0.0.1, as Ray does on platforms without cluster support (macOS, Windows).
+    """Make Ray bind all its ports to 127.0.0.1 during the block.
 
-    This function sets Ray's internal flag ``ENABLE_RAY_CLUSTER`` to False during the block. While the flag is
-    True, Ray replaces 127.0.0.1 with the machine's network address, both when starting and when connecting.
-    Passing a different loopback address is no solution, because Ray then exposes its ports to the network.
+    By default, Ray replaces 127.0.0.1 with the machine's network address, both when starting and when
+    connecting. Passing a different loopback address does not help, because Ray then exposes its ports to the
+    network.
+
+    This function turns the replacement off by setting Ray's internal flag ``ENABLE_RAY_CLUSTER`` to False.
+    Ray then behaves as it does on platforms without cluster support (macOS, Windows).
     """
     from ray._private import ray_constants
 
@@ -185,11 +188,11 @@ def _on_loopback() -> Iterator[None]:
 
 @contextmanager
 def _in_separate_process_groups() -> Iterator[None]:
-    """Start Ray's processes in separate process groups, so that they stay alive for a final checkpoint.
+    """Make Ray start its processes outside the driver's process group during the block.
 
-    A closing terminal and the ``timeout`` command both signal the driver's whole process group, which would
-    otherwise include Ray's processes. This function patches ``ConsolePopen``, and relies on Ray starting
-    every process through that class.
+    Closing the terminal signals the driver's whole process group, and so does the ``timeout`` command. Ray's
+    processes must survive that signal, so that the driver can still save a final checkpoint. This function
+    patches Ray's ``ConsolePopen`` class, and relies on Ray starting every process through that class.
 
     The patch applies only on Linux, where the kernel terminates Ray's processes when the driver exits. On
     other platforms, Ray finds its processes by their group, so they must stay in the driver's group.

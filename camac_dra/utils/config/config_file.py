@@ -31,7 +31,7 @@ class Origin:
     places: Mapping[str, str] = field(default_factory=dict)
 
     def place_of(self, path: str) -> str:
-        """Return the location of a setting as a message suffix, such as `` (line 4)``.
+        """Return a setting's location in its file as text to append to a message, such as `` (line 4)``.
 
         If the setting's location is unknown, the nearest enclosing section with a known location is used. If
         there is no such section, the result is an empty string.

@@ -130,7 +130,11 @@ def _merge_into(merged: dict[str, Any], override: Mapping[str, Any]) -> None:
 
 
 def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
-    """Return the unvalidated settings of a source, and their origin. A ``Config`` is returned unchanged."""
+    """Read a configuration from a file, a built-in name or a dict, without validating its settings.
+
+    Returns the settings and their `Origin`, which records the file and lines that they came from. If
+    ``source`` is already a ``Config``, that object is returned in place of the settings.
+    """
     data = source
     origin = Origin()
     if isinstance(source, str | os.PathLike):
@@ -188,8 +192,8 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
     mapping, use the entry's path, such as ``environment.resource_limits.cpu``. The other entries are then
     kept. If ``data`` lacks that mapping, the other entries come from the default mapping.
 
-    Overriding a setting also overrides its alias. For example, ``environment.mechanism`` and
-    ``coordination.conflict_resolver`` are aliases of each other.
+    Some settings have two names, such as ``environment.mechanism`` and ``coordination.conflict_resolver``.
+    Overriding one name discards any value that ``data`` holds under the other name.
 
     Raises:
         ConfigurationError: an intermediate part of a path is not a section or mapping.
@@ -238,11 +242,12 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
 def as_portable_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
     """Return the result of `as_dict` in a JSON-compatible form, with callables as dotted paths.
 
-    A callable that cannot be imported, such as a lambda, becomes ``unimportable:NAME``. Loading that value
-    raises an error that asks for the function to be passed again.
+    A callable that cannot be imported, such as a lambda, becomes ``unimportable:NAME``. Loading a
+    configuration with that value raises an error, which asks the user to supply the callable again.
 
     Raises:
-        ConfigurationError: an option for a custom class is not plain data.
+        ConfigurationError: a value cannot be saved because it is not plain data. An example is an arbitrary
+            object among the options that the configuration passes to a user-defined class.
     """
     data = as_dict(config, changed_only=changed_only)
     for section, name in FUNCTIONS:
@@ -321,10 +326,10 @@ def import_path(function: Callable[..., Any]) -> str:
 
 
 class ScriptPath(str):
-    """The dotted path of a class that is defined in a script or notebook, bundled with the class itself.
+    """A dotted path that also carries the class that it names.
 
-    Other processes cannot import such a class. When Ray sends this path to another process, the class is
-    pickled by value and sent too.
+    It is used for classes that are defined in a script or notebook, because other processes cannot import
+    those. When Ray sends a `ScriptPath` to another process, the class is pickled by value and sent too.
     """
 
     target: Callable[..., Any]

@@ -60,7 +60,7 @@ class _ObservedDict(dict[str, Any]):
     """A dict that calls ``refresh`` after each change."""
 
     def refresh(self) -> None:
-        """Update the derived settings."""
+        """React to a change in the dict; subclasses override this to update derived settings."""
 
 
 def _with_refresh(name: str) -> Callable[..., Any]:
@@ -142,8 +142,9 @@ class LoadedConfig(_ObservedDict):
     """A configuration as a dict of sections, with a value for every setting.
 
     Some settings are derived from other settings, unless you set them explicitly. For example, choosing a
-    coordination protocol removes the limit on the size of requests, and an alias follows the setting that it
-    stands for. Derived settings are updated after every change to any section.
+    coordination protocol removes the limit on the size of agents' resource requests. Likewise, if a setting
+    has two names, assigning to one name updates the other. Derived settings are updated after every change to
+    any section.
 
     Settings may contradict each other, for example halfway through a series of changes. Derived settings are
     not updated while the contradiction lasts. The contradiction is reported when the configuration is used.
@@ -169,7 +170,10 @@ class LoadedConfig(_ObservedDict):
 
     @classmethod
     def of(cls, data: Mapping[str, Any]) -> LoadedConfig:
-        """Return the complete configuration for the contents of a valid configuration file."""
+        """Build a `LoadedConfig` from the contents of a valid configuration file.
+
+        Settings that ``data`` omits get their default or derived values.
+        """
         loaded = cls({name: {} for name in Config.model_fields}, _flatten(migrate(plain(data))[0]))
         loaded._write_back(*loaded._derive())
         return loaded
@@ -213,9 +217,11 @@ class LoadedConfig(_ObservedDict):
     def _derive(self) -> tuple[Config, dict[str, str]]:
         """Compute the effective configuration from the values that the user set.
 
+        A setting is ignored if other settings prevent the user's value from taking effect.
+
         Returns:
-            The configuration, and a dict that maps the dotted path of each ignored setting to the reason why
-            that setting is ignored.
+            The configuration, and a dict of the ignored settings. The dict maps each setting's dotted path to
+            the reason why it is ignored.
         """
         explicit = dict(self._explicit)
         if explicit.get("model.type") == "dqn":  # a `DQNAgent` has one Q-value for an agent's whole request
@@ -229,12 +235,12 @@ class LoadedConfig(_ObservedDict):
     def _write_back(self, config: Config, ignored: Mapping[str, str]) -> Iterable[str]:
         """Write the values of ``config`` into the sections of this dict.
 
-        A setting in ``ignored`` is overwritten only if ``model.type`` forces a non-default value on that
-        setting. The other ignored settings keep the user's values, and cause a warning when the configuration
-        is used.
+        ``ignored`` names the settings for which the user's value has no effect. These settings normally keep
+        the user's value, and cause a warning when the configuration is used. There is one exception: if
+        ``model.type`` forces a non-default value on such a setting, that value overwrites the user's.
 
         Returns:
-            The paths of the ignored settings that were overwritten.
+            The dotted paths of the ignored settings that were overwritten.
         """
         effective = _flatten(config.model_dump())
         if config.environment.factory is None:
@@ -255,10 +261,10 @@ class LoadedConfig(_ObservedDict):
 
 
 def _is_stale(stored: Any, effective: Any) -> bool:
-    """Return whether a setting's stored value should be replaced by its effective value.
+    """Return whether a setting needs updating, because its ``stored`` value differs from its derived value.
 
-    The result is always True if either value is a `_LazySize`. Such values are not compared, because a
-    comparison would trigger the computation of the observation size.
+    ``effective`` is the derived value. If either value is a `_LazySize`, the result is True without any
+    comparison, because comparing would trigger the computation of the observation size.
     """
     return isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != effective
 
