@@ -29,11 +29,12 @@ _RENAME_HINT = "To avoid half-written files, write to a temporary file and then 
 class PriceFile:
     """A `PriceSource` that reads prices from a file.
 
-    If the file holds a table, the reported price is the mean of the table's prices during the next step,
-    as in training. Times without a UTC offset are interpreted in the time zone that was used in training.
+    The file holds a single price or a table of times and prices. For a table, the reported price is the mean
+    price over the step that starts now, as in training. Times without a UTC offset are interpreted in the
+    time zone that was used in training.
 
-    A table without dates repeats in a cycle. A table with dates does not repeat, so it gives no price after
-    the period of its last row has ended.
+    A table without dates, such as a daily tariff, repeats in a cycle. A table with dates does not repeat:
+    once its last price has expired, no price is available.
     """
 
     def __init__(self, path: str, problem: EnvironmentConfig, training: TrainingClock) -> None:
@@ -133,7 +134,7 @@ class PriceFile:
 
 
 def _mean_price(series: PriceSeries, time: float, seconds: float, cycle: float | None) -> float | None:
-    """Return the mean price over the ``seconds`` after ``time``, ignoring periods that have no price.
+    """Return the mean price from ``time`` to ``time + seconds``, ignoring periods that have no price.
 
     The result is None if there is no price at ``time`` itself.
     """

@@ -191,7 +191,10 @@ class Api:
 
 
 def _manifest_for(denial: str) -> str:
-    """Return the path of the RBAC manifest that grants the permission named in a ``denial`` message."""
+    """Return the path of this project's RBAC manifest that grants a missing permission.
+
+    ``denial`` is the API server's error message for a forbidden request. It names the missing permission.
+    """
     if "pods/eviction" in denial:
         return "cluster/kubernetes-eviction.yaml"
     if " cannot list " in denial or " cannot watch " in denial:

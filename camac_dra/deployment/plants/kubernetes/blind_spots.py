@@ -72,7 +72,10 @@ def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
 def missing_request_spots(
     spec: Object, required: Collection[str], defaults: Mapping[str, str]
 ) -> Iterator[BlindSpot]:
-    """Yield the `BlindSpot`, if any, that a new pod would have because its ``spec`` omits resource requests.
+    """Yield a `BlindSpot` if quotas would mishandle a new pod because its ``spec`` omits resource requests.
+
+    The result is ``INCOMPLETE`` if the quotas would refuse the pod. It is ``UNLIMITED`` if they would admit
+    the pod but not limit its usage. If neither applies, nothing is yielded.
 
     Args:
         required: the resources that the managed quota requires every container to request.

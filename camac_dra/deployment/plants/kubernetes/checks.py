@@ -103,7 +103,10 @@ class ClusterWarnings:
 
 
 def check_start(url: str, snapshot: Snapshot) -> None:
-    """Raise `PlantError` for a missing namespace, and warn about limits set by other runs."""
+    """Check a cluster's first snapshot for missing namespaces and for limits set by other `deploy` runs.
+
+    Raise `PlantError` if an agent's namespace does not exist. Limits set by other runs cause only a warning.
+    """
     if missing := [namespace.name for namespace in snapshot.namespaces if namespace.phase == "missing"]:
         raise PlantError(
             f"{url}: environment.agent_names lists a namespace that does not exist: "
@@ -126,10 +129,10 @@ def check_start(url: str, snapshot: Snapshot) -> None:
 
 
 def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
-    """Check whether the managed quotas would reject pods for omitting resource requests.
+    """Check whether the quotas that `deploy` is about to set would reject pods that omit resource requests.
 
-    If a namespace already has pods that the new quotas would reject, raise `PlantError`. If the quotas
-    would reject only pods that the namespace might create in the future, log a warning instead.
+    Raise `PlantError` if a namespace's current pods or pod templates omit a required request. If only future
+    workloads could be affected, log a warning instead.
     """
     required = " and ".join(resources.compute)
     # If an earlier run's quota already rejects such pods, stopping would only leave that quota frozen.
@@ -189,7 +192,10 @@ def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stu
 
 
 def _limits_compute(namespace: Namespace, resources: Resources) -> bool:
-    """Return whether the managed quota already has limits on the configured cpu and memory resources."""
+    """Return whether the quota that `deploy` manages in a namespace already limits cpu and memory.
+
+    If the configuration lists only one of these two resources, only that resource is checked.
+    """
     return all(f"requests.{name}" in namespace.quota.hard("spec") for name in resources.compute)
 
 

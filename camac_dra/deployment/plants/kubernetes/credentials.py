@@ -122,10 +122,10 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
 
 
 def _merge_kubeconfigs(paths: list[Path]) -> tuple[str, dict[str, dict[str, Entry]]]:
-    """Merge kubeconfig files; return the name of the current context and, separately, the merged entries.
+    """Merge kubeconfig files, and return the pair ``(current_context_name, entries)``.
 
-    The entries (contexts, clusters and users) are keyed by kind and name. If several files define the same
-    entry, the first definition is used, as in kubectl.
+    ``entries[kind][name]`` is the definition of one context, cluster or user. If several files define the
+    same entry, the first definition is used, as in kubectl.
     """
     current = ""
     entries: dict[str, dict[str, Entry]] = {"context": {}, "cluster": {}, "user": {}}
@@ -162,8 +162,8 @@ def _create_tls_context(cluster: Entry, user: Entry) -> ssl.SSLContext:
 def _load_identity(tls: ssl.SSLContext, pem: bytes) -> None:
     """Load a client certificate and its key into the TLS context, through a temporary file.
 
-    The ssl module can read a key only from a file. On Linux the file is kept in memory, so that logging in
-    to remove quotas works even when the disk is full.
+    The file is needed because the ssl module can read a key only from a file. On Linux the file is kept in
+    memory. The program can therefore log in to the cluster and remove its quotas even when the disk is full.
     """
     if hasattr(os, "memfd_create"):
         with open(os.memfd_create("key"), "wb") as file:

@@ -1,9 +1,11 @@
-"""Detects pods that a quota should have refused.
+"""Detects pods that Kubernetes admitted although they exceed their namespace's quota.
 
-Kubernetes recounts a quota's usage whenever the quota changes or a pod ends. A recount misses pods that
-are being created at that moment, so their share of the quota can be given to other pods as well
-(kubernetes/kubernetes#123434). Reordering the quota writes cannot prevent this race. This module therefore
-checks each new pod against its quota as soon as the pod appears, normally before its containers start.
+Such pods result from a race in Kubernetes (kubernetes/kubernetes#123434). Kubernetes recounts a quota's usage
+whenever the quota changes or a pod ends. The recount misses any pod that is being created at that moment. The
+recorded usage is then too low, so Kubernetes can admit more pods than the quota allows.
+
+Writing the quotas in a different order cannot prevent this race. This module therefore checks each new pod
+against its quota as soon as the pod appears, normally before its containers start.
 
 Amounts are in the units of `Resources.to_base_units`. Axes: N namespaces, R resources.
 """
@@ -170,9 +172,10 @@ class ExcessMonitor:
         return sizes, held
 
     def _pod_size(self, pod: Object) -> np.ndarray:
-        """Return a pod's resource requests (R,).
+        """Return the resource requests (R,) that a pod adds to its namespace's usage.
 
-        The result is 0 for an evicted pod, so that its requests do not cause another pod to be evicted.
+        The result is 0 for a pod that this monitor has evicted, even if the pod is still shutting down.
+        Otherwise the namespace would still appear to exceed its quota, and a second pod could be evicted.
         """
         counts = is_charged(pod) and pod["metadata"]["uid"] not in self._evicted
         return self._resources.pod_charge(pod) * counts
@@ -212,10 +215,11 @@ class ExcessMonitor:
     def _is_excess(self, row: int, uid: str, with_pod: np.ndarray) -> bool:
         """Return whether a new pod exceeds its namespace's quota and takes capacity from other namespaces.
 
-        Capacity belongs to another namespace if that namespace uses the capacity or has unused quota for it.
+        The pod takes capacity from other namespaces if it would not fit once they had all filled their
+        quotas. A namespace that has no quota, or is already above it, is counted with its current usage.
 
-        ``with_pod`` (R,) is the namespace's usage including the new pod, as computed from watch events.
-        These events can arrive late, so the method lists the pods again to confirm the excess.
+        ``with_pod`` (R,) is the usage of the pod's namespace, including the pod. It is computed from watch
+        events, which can arrive late. The method therefore lists the pods again to confirm the excess.
         """
         by_namespace = read_managed_quotas(self._api)
         hard = self._resources.hard

@@ -1,8 +1,10 @@
 """Writes quotas and annotations to a cluster, and removes them again.
 
-Each namespace gets a managed `Quota`. A managed quota can only add restrictions, because Kubernetes still
-enforces the namespace's other quotas and this module never changes a pod. Any pod that the cluster refused
-before is therefore still refused. Deleting the managed quotas returns the cluster to its original state.
+Each agent's namespace gets a "managed" `Quota`, which this module writes. A managed quota can only add
+restrictions, because Kubernetes still enforces the namespace's other quotas and this module never changes a
+pod. A pod that the cluster would refuse without the managed quota is therefore also refused with it.
+
+Deleting the managed quotas returns the cluster to its original state.
 """
 
 from __future__ import annotations
@@ -45,7 +47,11 @@ _ABOUT = (
 
 
 class QuotaWriter:
-    """Writes the quotas of one run. The attribute ``run`` is the run's id."""
+    """Writes ResourceQuotas to a cluster on behalf of one `deploy` run.
+
+    Attributes:
+        run: the id of the `deploy` run. Each quota is annotated with this id to show which run owns it.
+    """
 
     def __init__(self, api: Api, resources: Resources) -> None:
         """Generate a new id for this deployment run. Nothing is written to the cluster yet."""
@@ -117,13 +123,16 @@ class QuotaWriter:
 
 
 def wake(api: Api, controller: str, mark: bool) -> None:
-    """Make a controller retry creating its pods now. ``controller`` is the controller's API path.
+    """Make a workload controller, such as a Job, retry creating its pods now.
 
-    Controllers do not watch quotas, and their retry backoff grows to minutes. A controller does react when
-    its own API object changes. This function therefore sets the annotation `WOKEN` on that object. If
-    ``mark`` is false, the function removes the annotation instead.
+    A controller does not notice when a quota is raised, and its retry backoff grows to minutes. It does react
+    when its own API object changes. This function therefore adds or removes the annotation `WOKEN` on that
+    object. The patch is sent to the ``/status`` subresource, so no permission to change the workload is
+    needed.
 
-    The patch is sent to the ``/status`` subresource, so no permission to change the workload is needed.
+    Args:
+        controller: the controller's API path.
+        mark: true to add the annotation, false to remove it. Either change wakes the controller.
     """
     body = {"metadata": {"annotations": {WOKEN: "true" if mark else None}}}
     try:
@@ -134,7 +143,9 @@ def wake(api: Api, controller: str, mark: bool) -> None:
 
 
 def clean(target: str, names: Collection[str] | None = None, run: str = "") -> list[str]:
-    """Remove managed quotas and annotations, wake blocked controllers, and return the cleaned namespaces.
+    """Remove the quotas and annotations that `deploy` wrote, and return the names of the cleaned namespaces.
+
+    Controllers that are still short of pods in those namespaces are made to retry creating them at once.
 
     Args:
         target: the cluster's URL or kubeconfig context.
@@ -142,7 +153,8 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
         run: if given, skip namespaces that a different run has taken over.
 
     Raises:
-        PlantError: the cluster cannot be read, or a write failed. All other writes have been attempted.
+        PlantError: the cluster cannot be read, or a write failed. A failed write does not stop the cleanup:
+            its error is raised at the end.
     """
     errors: list[PlantError] = []
 
@@ -215,7 +227,11 @@ def _lacks_pods(kind: str, controller: Object) -> bool:
 
 
 def _wake_and_unmark(api: Api, kind_and_controller: tuple[str, Object]) -> None:
-    """Make a controller retry its pods now, and remove the wake-up annotation."""
+    """Make a controller retry creating its pods now, and leave it without the annotation `WOKEN`.
+
+    Removing the annotation is the change that triggers the retry. If the controller does not have the
+    annotation, it is therefore added first.
+    """
     kind, controller = kind_and_controller
     path = path_of(kind, controller["metadata"]["namespace"], controller["metadata"]["name"])
     if not _is_marked(controller):

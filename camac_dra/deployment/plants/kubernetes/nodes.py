@@ -38,9 +38,10 @@ def read_supply(api: Api, resources: Resources) -> Supply | None:
 
 
 def _is_schedulable(node: Object, resources: Resources) -> bool:
-    """Return whether a node accepts ordinary pods.
+    """Return whether a node accepts ordinary pods, which means that it is neither cordoned nor tainted.
 
-    A taint named after a device is ignored: it only excludes pods that do not request that device.
+    A ``PreferNoSchedule`` taint is ignored. So is a taint named after a configured resource, such as
+    ``nvidia.com/gpu``, because pods that request this resource can still run on the node.
     """
     spec = node.get("spec", {})
     taints = [taint for taint in spec.get("taints", ()) if taint["effect"] != "PreferNoSchedule"]

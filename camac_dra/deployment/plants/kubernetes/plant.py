@@ -44,9 +44,9 @@ class KubernetesPlant(MeasuredPlant):
     The resources can be ``cpu`` (cores), ``memory`` (GiB) and ``gpu`` (NVIDIA GPUs). Any other resource that
     pods can request is also supported, and is measured in its Kubernetes unit.
 
-    From the second decision on, the quotas leave no room for a pod that would exceed a capacity. If
-    Kubernetes admits such a pod anyway, `ExcessMonitor` logs and counts the incident. The capacity then
-    stays exceeded until some pod ends.
+    From the agents' second decision on, the quotas forbid any new pod that would push the total usage above a
+    configured capacity. A race in Kubernetes can admit such a pod anyway. `ExcessMonitor` then logs and
+    counts the incident, and the usage stays above the capacity until some pod ends.
 
     `close` removes the quotas. If the main process is killed, a separate guard process removes them.
     """
@@ -200,11 +200,12 @@ class KubernetesPlant(MeasuredPlant):
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
         """Add the predicted demand for "bare" pods (pods without a controller) to each namespace's demand.
 
-        This demand cannot be measured, because a bare pod leaves no trace when a quota refuses it.
+        This demand cannot be measured, because a bare pod leaves no trace when a quota refuses it. It is
+        predicted from the time at which each namespace last created a bare pod:
 
-        If a namespace created a bare pod within the last `BARE_POD_WINDOW`, one pod is added to its demand.
-        Namespaces that last created a bare pod before that window take turns: in each step, only one of
-        them has a pod added to its demand.
+        - If that was within the last `BARE_POD_WINDOW` seconds, one pod is added to the namespace's demand.
+        - If it was longer ago, the namespace takes turns with the other such namespaces. In each step, only
+          one of them has a pod added to its demand.
         """
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
@@ -253,10 +254,10 @@ class KubernetesPlant(MeasuredPlant):
         self._write(write, [row for row, namespace in enumerate(namespaces) if namespace.active])
 
     def _set_or_skip(self, namespace: Namespace, amounts: np.ndarray, recount: bool) -> None:
-        """Set a namespace's quota. If creating the quota is forbidden, warn and skip the namespace.
+        """Set a namespace's quota, or warn and skip the namespace if creating the quota is forbidden.
 
-        This can happen after a namespace is deleted and recreated, which removes the plant's permissions
-        in that namespace.
+        Creating the quota can be forbidden after the namespace has been deleted and recreated, because the
+        deletion removes the plant's permissions in that namespace.
         """
         try:
             self._writer.set_quota(namespace, amounts, recount)
@@ -269,7 +270,10 @@ class KubernetesPlant(MeasuredPlant):
             )
 
     def _raise_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Raise quotas towards their targets, using only capacity that no other namespace uses or may use."""
+        """Raise the namespaces' quotas towards ``targets`` (N, R), as far as free capacity allows.
+
+        Capacity is not free if another namespace is using it, or could use it under its current quota.
+        """
         if not (targets > [self._hard(namespace, "spec") for namespace in namespaces]).any():
             return
         self._await_quotas(namespaces)
@@ -285,10 +289,12 @@ class KubernetesPlant(MeasuredPlant):
             self._write(lambda row: self._writer.set_quota(namespaces[row], raised[row]), changed)
 
     def _wake_controllers(self, namespaces: list[Namespace]) -> None:
-        """Make waiting controllers retry creating their pods, if the pods now fit in the quota.
+        """Make waiting controllers retry creating their pods, if the pods now fit in the namespace's quota.
 
-        The least recently woken controller goes first. A controller is woken only after its namespace's quota
-        has taken effect. Until then Kubernetes is recounting the quota's usage, and could miss the new pods.
+        If several controllers compete for the same quota, the least recently woken one has priority.
+
+        A controller is woken only after the last change to its namespace's quota has taken effect. Until
+        then, Kubernetes is recounting the quota's usage, and the count could miss the controller's new pods.
         """
         self._woken = {
             pods.controller: self._woken.get(pods.controller, -math.inf)
@@ -336,10 +342,10 @@ class KubernetesPlant(MeasuredPlant):
         return fitting
 
     def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
-        """Call ``write(item)`` for all items in parallel.
+        """Make changes to the cluster by calling ``write(item)`` for all items in parallel.
 
-        First make sure that the guard process is running. That process removes the quotas if this process is
-        killed. Nothing is written once `close` has been called.
+        Before the first change, this method starts a `Guard`: a separate process that removes the quotas if
+        the main process is killed. Nothing is written once `close` has been called.
         """
 
         def unless_closed(item: Item) -> None:
@@ -355,7 +361,11 @@ class KubernetesPlant(MeasuredPlant):
             in_parallel(unless_closed, items)
 
     def _await_quotas(self, namespaces: list[Namespace]) -> None:
-        """Poll the managed quotas until they take effect, for up to half of the step's remaining time."""
+        """Wait until Kubernetes has applied the latest changes to the quotas of ``namespaces``.
+
+        The wait times out after half of the time left in the current step. `QUOTA_WAIT` sets the minimum and
+        the maximum of this timeout.
+        """
         deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *QUOTA_WAIT)
         pause = 0.02
         while True:
@@ -409,12 +419,13 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def _needs_recount(self, namespace: Namespace) -> bool:
-        """Return whether the usage recorded in the managed quota is wrong and must be recounted.
+        """Return whether Kubernetes must be asked to recount the usage recorded in a namespace's quota.
 
-        Without a forced recount, Kubernetes takes minutes to correct the recorded usage.
+        The recorded usage can differ from the pods' actual requests. Unless it is asked to recount,
+        Kubernetes takes minutes to correct the difference.
 
-        While pods are being created, the recorded usage is often too high for a moment. An overcount
-        therefore needs a recount only if it appears in two consecutive checks.
+        A recorded usage that is too low needs a recount at once. One that is too high needs a recount only if
+        two consecutive calls find it too high, because a brief overcount is common while pods are created.
         """
         seen_before = self._miscounted.pop(namespace.name, None)
         if not namespace.quota:

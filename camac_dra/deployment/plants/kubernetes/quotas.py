@@ -1,11 +1,13 @@
-"""The managed ResourceQuotas, which enforce a namespace's grant.
+"""The "managed" ResourceQuotas, which `deploy` writes to enforce a namespace's grant.
 
-A ResourceQuota on cpu or memory refuses every container that does not request those resources. Best-effort
-pods request neither resource, so the managed quota on cpu and memory is scoped to exclude best-effort pods.
+The limits fall into two groups, which must apply to different pods:
 
-A best-effort pod may still request a GPU, so the quota on all other resources must cover every pod. A
-namespace therefore gets two ResourceQuotas if cpu or memory is configured together with another resource.
-In all other cases it gets one.
+- Limits on cpu and memory exclude best-effort pods, which request neither resource. Without this exclusion,
+  Kubernetes would refuse those pods: under a limit on cpu or memory, every container must request it.
+- Limits on all other resources apply to every pod, because even a best-effort pod may request a GPU.
+
+Each group needs its own ResourceQuota. A namespace therefore gets two ResourceQuotas if the configuration has
+resources from both groups, such as cpu and gpu. Otherwise it gets one.
 """
 
 from __future__ import annotations
@@ -90,9 +92,11 @@ def read_managed_quotas(api: Api) -> defaultdict[str, Quota]:
 
 
 def split(hard: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    """Return the limits grouped by the name of the ResourceQuota that stores them.
+    """Divide a namespace's limits ``hard`` among its ResourceQuotas, and return ``{quota_name: limits}``.
 
-    The ResourceQuotas must be written in the order of the returned dict.
+    Limits on cpu and memory go into one ResourceQuota, and all other limits go into another. If there are
+    limits of only one of these kinds, the result has one entry. The caller must write the ResourceQuotas in
+    the order of the returned dict.
     """
     compute = {key: amount for key, amount in hard.items() if key in _COMPUTE}
     others = {key: amount for key, amount in hard.items() if key not in _COMPUTE}

@@ -84,7 +84,10 @@ class Namespace:
 
     @property
     def demand(self) -> np.ndarray:
-        """The usage (R,) that the namespace would reach without the managed quota."""
+        """The usage (R,) that the namespace would reach if the quota set by `deploy` were removed.
+
+        Any other quotas in the namespace still limit this amount.
+        """
         return np.minimum(self.wanted, np.maximum(self.external_limit, self.held))
 
 
@@ -92,9 +95,9 @@ class Snapshot:
     """The state of the cluster, read once.
 
     Attributes:
-        namespaces: the requested namespaces, in the given order.
+        namespaces: the state of each namespace named in the constructor call, in the same order.
         all_names: the names of all namespaces in the cluster.
-        stray_namespaces: other namespaces that have a managed quota.
+        stray_namespaces: the namespaces that are not in ``namespaces`` but have a quota written by `deploy`.
         supply: the nodes' allocatable resources, if known.
     """
 
@@ -227,9 +230,10 @@ class Snapshot:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
     def _newly_required_requests(self, namespace: Namespace) -> list[str]:
-        """Return the resources that the managed quota requires every container to request.
+        """Return the resources for which the quota set by `deploy` makes container requests mandatory.
 
-        A resource is left out if an external quota already imposes the same requirement.
+        A quota on cpu or memory forces every container to request that resource. A resource is left out of
+        the result if another quota in the namespace already makes the request mandatory.
         """
         return [name for name in self._resources.compute if name not in namespace.binding_quotas]
 

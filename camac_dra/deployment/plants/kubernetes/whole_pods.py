@@ -18,22 +18,25 @@ from camac_dra.deployment.plants.kubernetes.snapshot import Namespace
 def compute_quotas(
     grants: np.ndarray, namespaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray, turn: int
 ) -> np.ndarray:
-    """Return the namespaces' quotas (N, R).
+    """Convert the namespaces' grants to quotas (N, R) that fit whole pods.
 
-    Under these quotas, every group of namespaces stays within its capacity, whichever pods start or end.
+    Some capacities are shared by a group of namespaces. The quotas keep every such group within its capacity,
+    no matter which pods start or end.
 
-    Free capacity is distributed in four stages:
+    A "waiting" pod is one that a namespace needs but has not created yet. Free capacity is added to the
+    quotas in four stages:
 
     1. If a waiting pod needs a resource and its namespace has none of that resource yet, the namespace gets
        room for that one pod. This stage ignores the grants.
     2. Each namespace gets room for the waiting pods that fit within its grant.
-    3. A namespace gets room for one more waiting pod if the rest of its grant covers part of that pod.
-    4. Each namespace gets headroom for one unexpected pod. One namespace, chosen in rotation, then gets
-       extra headroom.
+    3. Grants are rounded up to whole pods. If the rest of a namespace's grant covers only part of a waiting
+       pod, the namespace gets room for that whole pod.
+    4. Each namespace gets spare room for one pod that it might create unexpectedly. One namespace, chosen in
+       rotation, then gets additional spare room.
 
     Args:
         grants: (N, R) the amounts granted to each namespace.
-        allowed: (N, R) each agent's configured maximum.
+        allowed: (N, R) the most that the configuration allows each namespace to use.
         turn: a counter that rotates the order of the namespaces.
     """
     ledger = _Ledger(grants, namespaces, capacity, allowed)
@@ -81,7 +84,7 @@ class _Ledger:
         return float((self._taken[row] / np.maximum(self._grants[row], 1.0)).max())
 
     def is_satisfied(self, row: int) -> bool:
-        """Return whether all waiting pods of a namespace fit, and its usage is within its quota."""
+        """Return whether a namespace's quota covers both its current usage and all the pods it waits for."""
         return not any(self._remaining[row]) and bool((self.quotas[row] >= self._held[row]).all())
 
     def admit_first(self, row: int) -> None:
@@ -114,7 +117,8 @@ class _Ledger:
     def distribute_headroom(self, rows: list[int], turn: int) -> None:
         """Give each namespace enough spare quota (headroom) to start another pod as large as its largest pod.
 
-        Empty namespaces get their headroom first. Afterwards, one namespace gets extra headroom.
+        Namespaces with neither running pods nor room for waiting pods are served first. Afterwards, one
+        namespace gets extra headroom. The counter ``turn`` selects that namespace in rotation.
         """
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
         largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)
@@ -129,15 +133,16 @@ class _Ledger:
             self.quotas[row] += self._extra_headroom(row, largest)
 
     def _extra_headroom(self, row: int, largest: np.ndarray) -> np.ndarray:
-        """Return extra headroom (R,) for one namespace, so that it can start an unusually large pod.
+        """Return extra spare quota (R,) for one namespace, so that it can start an unusually large pod.
 
-        A namespace without controllers gets all available capacity.
+        A namespace without workload controllers (such as Jobs) gets all available capacity.
 
-        A namespace with controllers gets less, because its controllers would fill any headroom at once and
-        keep it, regardless of the agents' decisions. Its quota may rise only to the larger of these amounts:
+        A namespace with controllers gets less. Its controllers would fill any spare quota with pods at once,
+        and those pods would keep the capacity regardless of the agents' decisions. The quota of such a
+        namespace may therefore rise only to the larger of these amounts:
 
-        - An equal share of the capacity.
-        - Its current usage plus ``largest`` (R,), the size of the largest pod in any namespace.
+        - The capacity divided by the number of namespaces.
+        - The namespace's current usage plus ``largest`` (R,), the size of the largest pod in any namespace.
         """
         room = self._available_capacity(row)
         if self._namespaces[row].has_controllers:
@@ -151,9 +156,10 @@ class _Ledger:
         return [(index, pods.pod) for index, pods in enumerate(waiting) if self._remaining[row][index]]
 
     def _available_capacity(self, row: int) -> np.ndarray:
-        """Return the capacity (R,) that is still available to a namespace.
+        """Return the capacity (R,) that can still be added to a namespace's quota.
 
-        Capacity reserved for other namespaces is available only to a namespace that currently uses nothing.
+        The result normally excludes the capacity that `reserve` has set aside for other namespaces. As an
+        exception, a namespace that currently uses no resources may take that capacity too.
         """
         taken = self._taken + self._reserved if self._held[row].any() else self._taken
         return (

@@ -38,12 +38,14 @@ _SUFFIXES |= {f"{sign}i": Fraction(1024) ** power for power, sign in enumerate("
 
 
 class Resources:
-    """Maps a problem's resources to the names and units of Kubernetes.
+    """Maps the resources in the configuration to their Kubernetes names and units.
 
     Attributes:
-        names: the names used in pods, such as ``nvidia.com/gpu``.
-        compute: the subset of ``names`` that a quota requires every container to request.
-        scale: (R,) millicores, bytes or devices per unit of the configuration.
+        names: each resource's name in a pod spec, such as ``nvidia.com/gpu``.
+        compute: ``cpu`` and ``memory``, if they are in ``names``. A quota on either of these resources forces
+            every container to request it.
+        scale: (R,) the factors that convert configured amounts to millicores, bytes or devices. For example,
+            the factor for cpu is 1000.
     """
 
     def __init__(self, configured: Sequence[str]) -> None:
@@ -97,10 +99,10 @@ class Resources:
         return {f"requests.{name}": f"{int(amount)}{'m' * (name == 'cpu')}" for name, amount in pairs}
 
     def pod_charge(self, pod: Object) -> np.ndarray:
-        """Return the amount (R,) that the managed quota charges for an existing pod.
+        """Return the amount (R,) that an existing pod adds to the usage of the quota set by `deploy`.
 
-        A container that is being resized is charged the larger of its old size and its new size. If its node
-        cannot provide the new size, the container is charged its old size (KEP-1287).
+        A container that is being resized counts with the larger of its old size and its new size. If its node
+        cannot provide the new size, the container counts with its old size (KEP-1287).
         """
         status = pod.get("status", {})
         states = [*status.get("containerStatuses", ()), *status.get("initContainerStatuses", ())]
@@ -131,7 +133,10 @@ class Resources:
         )
 
     def _combine_charges(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
-        """Combine the charges of a pod's containers into the charge (R,) for the pod."""
+        """Return the amount (R,) that a pod counts against a quota, given the amount for each container.
+
+        ``charge(container)`` returns the amount (R,) for one container of the pod's ``spec``.
+        """
         sidecars, startup = np.zeros((2, len(self.names)))
         for container in spec.get("initContainers", ()):  # each runs alone with the earlier sidecars
             startup = np.maximum(startup, sidecars + charge(container))
