@@ -1,4 +1,7 @@
-"""Observation scaling by running mean and standard deviation, as in the project's own trainer."""
+"""Observation scaling for RLlib, by running mean and standard deviation.
+
+This project's own trainer, which does not use RLlib's algorithms, scales observations in the same way.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,11 @@ class _FromRaw(ObservationScaler):
         self.limit.fill_(self.clip)
 
     def record(self, observations: torch.Tensor) -> None:
-        """Add observations (rows, *shape) to the moments that `pop_moments` returns."""
+        """Add a batch of observations (rows, *shape) to the statistics that `pop_moments` will return.
+
+        This does not change the current scaling. If the batch raises `TrainingDivergedError`, the error is
+        stored, and `pop_moments` returns it instead of the statistics.
+        """
         if isinstance(self._sampled, RobustMoments):
             try:
                 self._sampled = self._sampled.add(self.rows(observations))
@@ -76,14 +83,15 @@ def make_scaler(shape: tuple[int, ...]) -> _FromRaw:
 
 
 class ObservationScaling(RLlibCallback):
-    """Callback that scales the inputs of `network_spec` networks by their running mean and deviation.
+    """RLlib callback that standardises the observations of networks built with `network_spec`.
 
     ::
 
         config.callbacks([partial(ConflictResolution, "max_min"), ObservationScaling])
 
-    Each policy uses the statistics of all observations of its agents so far, excluding outliers. The scaling
-    is updated after each ``train()`` and stays fixed during learning.
+    Each policy has its own running mean and standard deviation. They cover all observations that the
+    policy's agents have made so far, except outliers. The networks receive the new statistics after each
+    ``train()`` call, so the scaling stays fixed during that call.
     """
 
     def __init__(self) -> None:
@@ -127,7 +135,10 @@ class ObservationScaling(RLlibCallback):
 
 
 def _get_actors(module: MultiRLModule) -> dict[str, Any]:
-    """Return the actors of `network_spec` networks by module id, skipping other networks."""
+    """Return the actor network of each policy that was built with `network_spec`, keyed by module id.
+
+    Other policies are skipped. Raise `CapabilityError` if no policy was built with `network_spec`.
+    """
     networks = {name: network.unwrapped() for name, network in module.items()}
     actors = {name: network.actor for name, network in networks.items() if _has_scaler(network)}
     if not actors:

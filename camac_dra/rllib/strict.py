@@ -24,9 +24,10 @@ from camac_dra.utils.errors import CamacError, ConfigurationError, TrainingDiver
 
 
 class _StrictLearner(MaskedLoss):
-    """Learner that skips failed or non-finite updates and records the first error.
+    """Learner that skips an update if it raises an error or has a non-finite loss or gradient.
 
-    It does not raise, because the other learners would then block in their next update.
+    The first such error is stored rather than raised. If one learner raised an error, the other learners
+    would wait for it forever in their next update.
     """
 
     failure: Exception | None = None
@@ -50,10 +51,10 @@ class _StrictLearner(MaskedLoss):
         return super().postprocess_gradients(gradients_dict)
 
     def first_failure(self) -> Exception | None:
-        """Return the first error that occurred during an update.
+        """Return this learner's first error, or None if it has had no error and its weights are finite.
 
-        If no update has failed, check the weights instead. Return `TrainingDivergedError` if a weight is not
-        finite. Return None if all weights are finite.
+        An error from a failed update takes precedence. If no update has failed but a weight is NaN or
+        infinite, the result is a `TrainingDivergedError`.
         """
         try:
             for policy, module in self.module.items():

@@ -72,10 +72,11 @@ def _custom_classes(env: Any, core: Any) -> list[type]:
 
 
 class _Recording(VectorEnvironment):
-    """Environment that records observations and requests as the base class sees them.
+    """Environment that records its unmodified observations and the resource requests that it receives.
 
-    Observations are recorded before a subclass can modify them. Requests are recorded after a subclass has
-    made any modifications.
+    Both are recorded at the level of the base class, so that changes made by a user's subclass can be
+    detected. An observation is recorded before the subclass can modify it. A request is recorded after the
+    subclass has passed it on to the base class.
     """
 
     recorded_observations: np.ndarray  # (B, N, ...)

@@ -106,7 +106,7 @@ class Column:
         return replace(self, codes=place[codes], texts=texts, kind=kind, values=values, until=until)
 
     def has_topic(self, topic: str) -> bool:
-        """Return whether the heading contains a word from a topic of `vocabulary.WORDS`."""
+        """Return whether the column's heading contains a word from the list ``vocabulary.WORDS[topic]``."""
         return headings.has_topic(self.name, topic)
 
     def names(self) -> list[str]:
@@ -121,7 +121,10 @@ def numeric_column(name: str, rows: np.ndarray) -> Column:
 
 
 def are_different_metrics(columns: Sequence[Column]) -> bool:
-    """Return whether columns are different metrics of one agent, judging by their headings or units."""
+    """Return whether columns hold different metrics, such as CPU and memory, rather than different agents.
+
+    The decision is based on the columns' headings and on the units in their cells.
+    """
     units = {re.sub(r"^.*?(B|Wh?|%|)$", r"\1", str(one.texts[-1])) for one in columns if one.unit is not None}
     return len(units - {""}) > 1 or headings.are_metrics([one.name for one in columns])
 

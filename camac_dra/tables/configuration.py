@@ -94,7 +94,10 @@ class Costs:
 
 @dataclass(frozen=True)
 class Derived:
-    """The settings that are derived from deadlines, prices and the time zone."""
+    """Optional inputs to a generated configuration: training schedule, prices, costs and time zone.
+
+    These are derived from the deadlines, the prices and the time zone that go with the demand table.
+    """
 
     schedule: Schedule | None = None  # None: the default for work without deadlines
     prices: Prices | None = None
@@ -138,10 +141,11 @@ class NewFiles:
         known: Mapping[str, Any] | None = None,
         derived: Derived | None = None,
     ) -> None:
-        """Write the configuration and its traces. If any write fails, none of the files is kept.
+        """Write the YAML configuration and its trace files, keeping none of them if any write fails.
 
-        ``known`` holds the environment settings that need not be guessed. ``derived`` holds the settings
-        derived from deadlines and prices. Both are passed to `configuration`.
+        ``known`` holds environment settings whose values are already available, such as ``resource_limits``.
+        They are used instead of guesses or defaults. ``derived`` holds the settings that were computed from
+        deadlines and prices. Both arguments are passed to `configuration`.
         """
         traces = {self.trace: demand.trace()}
         price = None
@@ -161,7 +165,11 @@ class NewFiles:
 def describe_ambiguities(
     demand: Demand, source: Path, columns: Columns, extra_options: Sequence[str] = ()
 ) -> Iterator[str]:
-    """Yield a message for each ambiguous role, and an ``init`` command for each way to resolve it."""
+    """Yield lines of text that tell the user how to resolve each uncertain choice of column.
+
+    A choice is uncertain if, for example, two columns are about equally likely to name the agents. For each
+    such choice, yield a message that lists the alternatives, and then one ``init`` command per alternative.
+    """
     for role, names in demand.close.items():
         others = as_options(replace(columns, **{role: None}))
         arguments = ["init", source, *others, *extra_options, "--output", "FILE.yaml", f"--{role}"]

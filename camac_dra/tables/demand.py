@@ -79,9 +79,10 @@ class Demand:
 
     @property
     def has_gaps(self) -> bool:
-        """Whether the table has missing data.
+        """Whether the source table appears to be missing data for some time steps.
 
-        Steps without rows count as missing data if they are rare, and as idle time if they are common.
+        This is true if a small share of the steps have no rows in the table. If many steps have no rows,
+        those steps are taken to be idle time rather than missing data, and the result is false.
         """
         return bool(self.gaps.any() and self.gaps.mean() <= _MAX_GAP_SHARE)
 
@@ -103,8 +104,8 @@ class Demand:
     def episode_length(self) -> int:
         """The number of steps in an episode.
 
-        An episode lasts one day if a day has 12 to 400 steps, and 200 steps otherwise. In both cases, the
-        length is capped at a fifth of the trace.
+        If one day consists of 12 to 400 steps, an episode covers one day. Otherwise, an episode has 200
+        steps. In both cases, an episode is at most a fifth as long as the whole trace.
         """
         length = 200
         if self.step_seconds is not None and 12 <= _DAY / self.step_seconds <= 400:

@@ -1,7 +1,8 @@
-"""Interpret column headings.
+"""Interpret the column headings of a table.
 
-The functions find a heading's topic and its unit of time. They also split a heading that names both an agent
-and a resource.
+The functions classify a heading by looking up its words in `vocabulary.WORDS`. That dictionary groups words
+into topics: for example, "cost" and "revenue" belong to the topic "money". The functions also find the unit
+of time in a heading, and split a heading such as ``maps GPU`` into an agent and a resource.
 """
 
 from __future__ import annotations
@@ -81,7 +82,10 @@ def _has_topic(word: str, topic: str) -> bool:
 
 @lru_cache(2**16)
 def has_topic(name: str, topic: str) -> bool:
-    """Return whether a heading contains a word from a vocabulary topic."""
+    """Return whether the heading ``name`` contains a word from the word list ``vocabulary.WORDS[topic]``.
+
+    For example, "Total cost" matches the topic "money", because that list includes "cost".
+    """
     tokens = words(name)
     return any(_has_topic(word, topic) for word in tokens) or any(
         a + b in _ENTRIES[topic] for a, b in pairwise(tokens)
@@ -89,9 +93,10 @@ def has_topic(name: str, topic: str) -> bool:
 
 
 def is_about(name: str, topic: str) -> bool:
-    """Return whether the main noun of a heading belongs to a vocabulary topic.
+    """Return whether the main noun of a heading is in the word list ``vocabulary.WORDS[topic]``.
 
-    For example, "Store ID" is about a store, but "Store type" is about a type.
+    The main noun is the last word, ignoring words such as "ID", "name" and "number". For example, the main
+    noun of "Store ID" is "store", but the main noun of "Store type" is "type".
     """
     tokens = [
         word
@@ -160,9 +165,10 @@ def rate(name: str) -> tuple[str, float] | None:
 
 
 def unit_time(name: str) -> tuple[str, float] | None:
-    """Split a heading such as gpu_hours into a resource and a time unit in seconds: ("gpus", 3600).
+    """Split a heading such as gpu_hours into a resource name and the number of seconds in its time unit.
 
-    Return None if the heading does not have this form.
+    For example, gpu_hours gives ("gpus", 3600). Return None if the heading does not name a resource followed
+    by a time unit.
     """
     if (found := _HELD.search(name)) is None:
         return None
@@ -195,12 +201,17 @@ def is_grant_for(name: str, others: Iterable[str]) -> bool:
 
 
 def split_headings(columns: list[str]) -> tuple[list[str], list[str], list[tuple[int, int]]]:
-    """Split headings such as ``maps GPU`` into an agent name and a resource name.
+    """Split headings such as ``maps GPU`` into an agent name (``maps``) and a resource name (``GPU``).
 
-    Returns the agents, the resources, and the (agent, resource) indices of each column. Headings are split
-    only if every agent has a column for every resource, and every resource name is a known quantity. An
-    example is ``maps GPU``, ``maps memory``, ``search GPU``, ``search memory``. Otherwise each heading is
-    treated as one agent.
+    The headings are split only if both of these conditions hold:
+
+    - Every agent has a column for every resource, as in ``maps GPU``, ``maps memory``, ``search GPU`` and
+      ``search memory``.
+    - Every resource name contains a word that `vocabulary.WORDS` lists as a quantity, such as "memory".
+
+    Otherwise, each whole heading is the name of one agent, and the only resource is "units".
+
+    Return the agent names, the resource names, and one (agent index, resource index) pair per column.
     """
     candidates: list[tuple[list[str], list[str], list[tuple[int, int]]]] = []
     for first, _ in _two_way_splits(columns[0]):

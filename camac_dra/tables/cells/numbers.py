@@ -76,7 +76,10 @@ def own_decimal_sign(texts: pa.Array) -> str:
 
 
 def may_be_thousands(texts: pa.Array) -> str:
-    """Return a text such as "1,234", whose separator could mark thousands or decimals; "" if none exists."""
+    """Return the first text whose point or comma could be either a thousands or a decimal separator.
+
+    For example, "1,234" could mean 1234 or 1.234. Return "" if no text is ambiguous in this way.
+    """
     found = texts.filter(pc.match_substring_regex(texts, r"^\D*[1-9]\d{0,2}[.,]\d{3}\D*$"))
     return str(found[0]) if len(found) else ""
 
@@ -95,14 +98,14 @@ def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
 
 
 def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | None] | None:
-    """Parse texts as numbers, and convert the numbers to the most common unit among the texts.
+    """Parse texts such as "512Ki" as numbers, expressing all of them in the unit that occurs most often.
 
-    Return a pair: the values (D,), and the multiplier of the most common unit, such as 1024 for Ki. The
-    multiplier is None if the texts have no unit. A text with an unknown unit becomes NaN if the other texts
-    have known units.
+    Return a pair: the values (D,), and the multiplier of that unit. For example, "1Ki", "2Ki" and "1Mi" give
+    the values 1, 2 and 1024, and the multiplier 1024. The multiplier is None if the texts have no unit. If
+    the other texts have recognized units, a text with an unrecognized unit becomes NaN.
 
-    Return None instead of a pair if the numbers are followed by units of time, or by suffixes that are not
-    units at all (as in 12a and 12b).
+    Return None instead of a pair if the numbers are followed by units of time. Also return None if they are
+    followed by suffixes that are not units, as in "12a" and "12b".
     """
     plain = pc.match_substring_regex(texts, _PLAIN.format(decimal or "."))
     is_plain = plain.to_numpy(zero_copy_only=False)

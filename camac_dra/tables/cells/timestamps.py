@@ -197,7 +197,11 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:
-    """Return a day-first and a month-first example date if both orders are common in ``texts``, else None."""
+    """Detect a column that mixes day-first dates (25/03/2024) with month-first dates (03/25/2024).
+
+    If both formats are common in ``texts``, return one example of each, starting with the day-first date.
+    Otherwise, return None.
+    """
     high = r"(1[3-9]|2\d|3[01])"
     low = r"(0?[1-9]|1[0-2])"
     days, months = (
@@ -241,8 +245,9 @@ def _longest_gap(days: np.ndarray) -> float:
 class _Day(NamedTuple):
     """The year, month and day of a parsed date.
 
-    If the notation does not show whether the day or the month comes first, ``sign`` holds the date's
-    separator, and ``month`` and ``day`` may need to be swapped. For all other dates, ``sign`` is empty.
+    A date such as 01/02/2024 does not show whether the day or the month comes first. For such a date,
+    ``sign`` holds the separator character (here "/"), as a marker that ``month`` and ``day`` may need to be
+    swapped. For all other dates, ``sign`` is empty.
     """
 
     year: int
@@ -284,19 +289,19 @@ def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None
 
 
 def _reparse_year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock: bool) -> np.ndarray:
-    """Reread dates (D,) such as 24-03-01 as year-month-day, if that gives a much shorter date range.
+    """Reread dates (D,) such as 24-03-01 as year-month-day, if they then span a much shorter period.
 
-    ``usual`` holds the same dates read with the year last. It is returned if the year-first reading is
-    rejected.
+    ``usual`` holds the same dates, parsed with the year last. It is returned if the year-first
+    interpretation is rejected.
 
-    Annual dates such as 31-12-01 to 31-12-24 must not be mistaken for days in December 2031. The year-first
-    reading therefore also needs support from these two signs:
+    A shorter period is not sufficient evidence. For example, the year-end dates 31-12-01 to 31-12-24 must
+    not be mistaken for days in December 2031. At least one of these clues must therefore be present too:
 
     - The dates have a time of day.
     - The last field of some date is 30 or 31.
 
-    If both signs are present, the reading is accepted even if the dates are unevenly spaced, as in an event
-    log. If only one sign is present, the year-first dates must be about evenly spaced.
+    With only one clue, the dates must also be about evenly spaced when read year-first. With both clues,
+    they may be unevenly spaced, as in an event log.
     """
     days = [one for one in written if one is not None]
     if not days or not all(one.sign and one.month > 12 and 2000 < one.year <= 2031 for one in days):

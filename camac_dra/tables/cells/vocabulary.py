@@ -1,10 +1,11 @@
-"""The words that occur in column headings, grouped by topic.
+"""Lists of words that occur in column headings, grouped by topic, such as "money" or "place".
 
-A column's values reveal whether it is a key, a sum, a counter or part of a date. However, the values cannot
-distinguish a temperature from a load, so the heading is needed too.
+The lists help to infer the role of a column. The values in a column can show that it is a key, a sum, a
+counter or part of a date. However, values alone cannot distinguish a temperature from an electrical load, so
+the words in the heading are needed too.
 
-Entries are in lower case and have no accents. In an entry, ``*`` matches any letters. An entry also matches
-two adjacent words of a heading: the entry "checkin" matches "check in".
+The listed words are in lower case and have no accents. In a listed word, ``*`` matches any letters. A listed
+word also matches two adjacent words of a heading: "checkin" matches "check in".
 """
 
 # Resources that a job holds from start to end.

@@ -1,14 +1,17 @@
-"""Find the agent and resource columns.
+"""Find the columns of a table that name the agents and the resources.
 
-The best candidates are the key columns, which together distinguish the rows that share a timestamp. The key
-columns are ranked by their headings, and by the number and distribution of the names in their cells.
+The best candidates are the key columns, which together distinguish rows that have the same timestamp. For
+example, in a table with one row per hour and store, the store column is the key. Candidates are ranked by
+their headings, by how many distinct names they contain, and by how often each name occurs.
 
-An event log has no key columns, so all of its candidate columns are ranked by their headings and names. In an
-event log, teams, users and stations are preferred to places, and places are preferred to products.
+An event log has no key columns, so all of its candidates are ranked by their headings and names. Columns of
+teams, users or stations rank highest, followed by places and then by products.
 
 A column that only describes current conditions, such as the weather, is not an agent column. Neither is a
-job's state or its list of nodes. An agent whose demand is the sum of other agents' demand is removed later,
-by the `reading` module.
+column of job states or node lists.
+
+One name in the agent column may stand for the sum of the other agents, such as "Total". The `reading` module
+removes such an agent later.
 """
 
 from __future__ import annotations
@@ -134,7 +137,12 @@ class AgentColumns:
         return units or sum(has_topic(name, "held") for name in names) > len(names) / 2
 
     def _relation_score(self, column: Column) -> float:
-        """Score a column as the agent column, using only its relation to the time and to other columns."""
+        """Return a bonus or penalty for a candidate agent column, based on how it relates to other columns.
+
+        A column gets a bonus if it helps to tell apart rows that have the same timestamp. It gets a penalty
+        if it appears to hold counts, or descriptions such as the weather. The caller adds the result to the
+        column's `_agent_score`.
+        """
         key = self.key or []
         number = column.kind is Kind.NUMBER
         if column.distinct < 2:

@@ -1,6 +1,7 @@
 """Choose the columns that hold the amounts of demand.
 
-The choice depends on each column's rank (from the `ranks` module) and on relations between the columns.
+The `ranks` module gives each numeric column a rank, which says how likely the column is to hold demand. This
+module adjusts the ranks by comparing the columns with each other, and chooses the highest-ranked columns.
 Physical quantities are preferred to money, and money is preferred to columns with an unrecognized heading.
 The following columns are ignored unless there is no other candidate:
 
@@ -115,15 +116,19 @@ class Amounts:
         return max((rank.points for rank in self.ranks.values()), default=0.0)
 
     def one(self) -> tuple[list[Column], list[Column]]:
-        """Return two lists: one with the best amount column, and one with an equally likely runner-up.
+        """Choose a single amount column, and report a runner-up that is about equally likely.
 
-        Each list is empty if there is no such column.
+        Return ``([best], [runner_up])``. Either list is empty if there is no such column.
         """
         best = sorted(self._best(), key=_demand_order, reverse=True)
         return best[:1], best[1:2]
 
     def several(self) -> tuple[list[Column], list[Column]]:
-        """Return the chosen amount columns, and an alternative selection if the choice is ambiguous."""
+        """Choose the columns that hold demand, allowing more than one column.
+
+        Return two lists of columns. The first is the default choice. The second is an alternative to offer
+        the user, and is empty if the choice is clear.
+        """
         chosen = self._best()
         top = self.top
         others = self._with_rank(UNKNOWN) if self.wide and top > UNKNOWN.points else []
@@ -157,9 +162,10 @@ class Amounts:
         return [one for one in chosen if one not in aside], chosen if aside else []
 
     def _find_superset(self, chosen: Sequence[Column]) -> list[Column]:
-        """Find a column whose amounts include a chosen column's amounts, as "total" includes "total ICU".
+        """Find a column that appears to count everything in one of the ``chosen`` columns, and more.
 
-        Returns a list with at most one column.
+        For example, a column headed "total" includes the amounts in a column headed "total ICU". Return a
+        list with the first such column, or an empty list if there is none.
         """
         return [
             whole
@@ -230,8 +236,8 @@ class Amounts:
     def _compare_factors(self) -> None:
         """Adjust the ranks of columns that are related by a product or a ratio.
 
-        If two columns multiply to give a third, they are ranked as a quantity and its price. If a column is
-        the ratio of two other columns, those two are treated as demand and capacity.
+        If column A times column B equals column C, they are treated as a quantity, its unit price and the
+        amount paid. If A divided by B equals C, then A is treated as demand and B as capacity.
         """
         candidates = [one for one in self._at_least(CONTEXT.points) if self.ranks[one].why != DURATION.why][
             :MAX_COMPARED
@@ -327,10 +333,12 @@ class Amounts:
                     self.ranks[column] = _DUPLICATE
 
     def _add_similar_columns(self, agents: Sequence[Column]) -> list[Column]:
-        """Return the columns in ``agents``, plus any lower-ranked columns whose values are of similar size.
+        """Return the columns in ``agents``, plus lower-ranked columns that appear to be agents too.
 
         This applies to tables with one column per agent. An agent's column can get a low rank by mistake if
-        its demand is constant or zero, or if its heading is misleading ("Port" suggests an identifier).
+        its demand is constant, or if its heading is misleading ("Port" suggests an identifier). Such a column
+        is added if its mean is similar to the means of the ``agents`` columns. A column of zeros is added if
+        its heading has no recognized meaning.
         """
         if self._confirmed or sum(by_heading(one) == UNKNOWN for one in agents) < max(1, len(agents) / 2):
             return list(agents)
@@ -351,7 +359,11 @@ class Amounts:
         return [one for one, rank in self.ranks.items() if one in known or fits(one, rank)]
 
     def _without_repeats(self, chosen: Sequence[Column]) -> list[Column]:
-        """Drop duplicate columns, and drop a column of granted amounts if the requested amounts are given."""
+        """Return the ``chosen`` columns, except those that would count the same demand twice.
+
+        A column is dropped if it duplicates another, possibly in a different unit. A column of granted
+        amounts, such as AllocCPUS, is dropped if the requested amounts (ReqCPUS) are also in ``chosen``.
+        """
         if len(chosen) > MAX_COMPARED:
             return list(chosen)
         names = [one.name for one in chosen]
@@ -382,12 +394,18 @@ def _names_gpus(column: Column) -> bool:
 
 
 def _words_outside_topic(column: Column, topic: str) -> tuple[str, ...]:
-    """Return the words of a heading that do not belong to a topic."""
+    """Return the words of a column's heading, except those listed in ``vocabulary.WORDS[topic]``.
+
+    For example, the topic "taken" lists "used", so the heading "beds used" gives ("beds",).
+    """
     return tuple(word for word in words(column.name) if not has_topic(word, topic))
 
 
 def _has_only_topics(column: Column, *topics: str) -> bool:
-    """Return whether every word of a column's heading, apart from "of", belongs to one of ``topics``."""
+    """Return whether a column's heading consists only of words from the given vocabulary lists.
+
+    ``topics`` are keys of `vocabulary.WORDS`. The word "of" is always allowed.
+    """
     return all(word == "of" or any(has_topic(word, topic) for topic in topics) for word in words(column.name))
 
 
@@ -411,15 +429,22 @@ def _are_correlated(one: Column, other: Column) -> bool:
 
 
 def _preference_key(column: Column) -> tuple[bool, bool, int]:
-    """Return a sort key that prefers demand headings, then usage headings, then headings with fewer words."""
+    """Return a sort key that is largest for the column whose heading most plainly names demand.
+
+    Words such as "demand", "sold" and "GPUs" count most. Words such as "used" and "occupied" come next. Any
+    remaining tie goes to the heading with fewer words.
+    """
     return column.has_topic("core"), column.has_topic("taken"), -len(words(column.name))
 
 
 def _are_related(one: Column, other: Column) -> bool:
     """Return whether the headings of two columns suggest that they measure the same thing.
 
-    This is true if the heading of ``one`` has all the words of the heading of ``other``, plus more words. It
-    is also true if one heading names a consumed amount and the other heading names an instantaneous level.
+    This is true in either of two cases:
+
+    - The heading of ``one`` extends the heading of ``other``, as "net sales" extends "sales".
+    - One heading names an amount consumed, such as "kWh", and the other names an instantaneous level, such
+      as "kW".
     """
     own = {*words(one.name)}
     others = {*words(other.name)}
@@ -441,9 +466,9 @@ def _small_counts(columns: Sequence[Column]) -> list[Column]:
 def _find_variants(columns: Sequence[Column]) -> list[Column]:
     """Return the columns that are variants of other columns, such as their seasonally adjusted versions.
 
-    A variant has about the same mean as the column that it is derived from. The variant's heading is the
-    heading of that column plus a prefix or suffix, which is the same for all variants. If any of the original
-    columns lacks a variant, no columns are returned.
+    For example, given "North", "South", "North adjusted" and "South adjusted", return the last two. Each
+    variant must have about the same mean as its original column. All variants must add the same prefix or
+    suffix to the original heading. Return an empty list unless every original column has a variant.
     """
     added = dict[str, list[Column]]()
     for one, other in permutations(columns if len(columns) <= MAX_COMPARED else (), 2):

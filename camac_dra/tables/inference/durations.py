@@ -32,11 +32,13 @@ _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
 
 def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
-    """Return each row's duration (J,) in the same unit as the rows' times, and the source columns' names.
+    """Return the duration of each row (J,), and the names of the columns that the durations came from.
 
-    If the amounts are consumable, such as kWh, durations are inferred in only two cases: the rows are
-    sessions (such as EV charging sessions), or the user named an end column. For all other tables of
-    consumable amounts, the returned durations are None.
+    The durations are in the same unit as the rows' times.
+
+    Rows that record a consumed amount, such as kWh, normally get no durations, and None is returned in their
+    place. There are two exceptions: each row covers a period of use, such as one charge of an electric
+    vehicle, or the user has named a column of end times.
     """
     when = roles.when
     if not (are_held(roles) or roles.sessions):

@@ -51,7 +51,7 @@ def pairs(*codes: np.ndarray) -> int:
 def is_determined_by(codes: np.ndarray, key: np.ndarray) -> bool:
     """Return whether rows with the same ``key`` (J,) always have the same value in ``codes`` (J,).
 
-    The result is true only if keys repeat often enough to rule out a coincidence.
+    If few rows share a key, their values could agree by coincidence. The result is false in that case.
     """
     repeated_keys = len(key) - (keys := pairs(key))
     by_chance = ((np.bincount(codes + 1) / len(codes)) ** 2).sum()
@@ -105,9 +105,10 @@ def gaps_within(times: np.ndarray, series: np.ndarray) -> np.ndarray:
 
 
 def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:
-    """Return whether a value rarely equals the previous value of its series, as in a log of changes.
+    """Return whether consecutive values in a time series are equal much less often than by chance.
 
-    ``values`` (J,) holds each row's value, and ``series`` (J,) the series that the row belongs to.
+    This is typical of a log that gets a new row only when the value changes. ``values`` (J,) holds each row's
+    value. ``series`` (J,) identifies the time series that each row belongs to, such as one per agent.
     """
     _, number = np.unique(values, return_counts=True)
     by_chance = ((number / len(values)) ** 2).sum()
@@ -215,10 +216,11 @@ class Sample:
         return [] if times >= enough and self.even else None
 
     def _separates_rows(self, series: np.ndarray, enough: float) -> bool:
-        """Return whether ``series`` (J,) tells apart the rows that share a timestamp.
+        """Return whether a candidate key tells apart the rows that have the same timestamp.
 
-        ``series`` gives the series that each row belongs to. Rows with the same timestamp must belong to
-        different series far more often than they would by chance.
+        ``series`` (J,) holds each row's value of the key, as an integer code. There must be at least
+        ``enough`` distinct (timestamp, key) pairs. Duplicate pairs must also be far rarer than they would be
+        if the key's values were assigned at random.
         """
         at_once = np.bincount(self.instants)
         different = pairs(self.instants, series)
