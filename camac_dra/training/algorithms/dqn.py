@@ -36,10 +36,14 @@ ACTION_GAP_WEIGHT = 0.9  # fraction of the action gap that is subtracted from th
 class QNetworks(ReplayNetworks[QNetwork]):
     """An online `QNetwork`, its target network, and the scalers that they share.
 
-    Only the torso and the advantage layer are needed for acting, because the greedy action is the one with
-    the highest advantage. The network has one output branch for a discrete action, and one branch per
-    component for a multi-discrete action. Q-values are normalised by ``return_scaler``. If ``return_scaler``
-    is None, Q-values are in reward units.
+    The greedy action is the one with the highest advantage. Acting therefore needs only the online network's
+    torso (its hidden layers) and its advantage layer.
+
+    The outputs are grouped into branches, and each branch scores the choices of one action component. A
+    discrete action has one branch, and a multi-discrete action has one branch per component.
+
+    The networks output normalised Q-values, which ``return_scaler`` converts to reward units. If
+    ``return_scaler`` is None, the outputs are already in reward units.
     """
 
     head: EpsilonGreedyHead
@@ -92,13 +96,14 @@ class QNetworks(ReplayNetworks[QNetwork]):
 class DQN(ReplayLearner[QNetworks]):
     """DQN with a Huber loss on the chosen actions' Q-values, and decaying epsilon-greedy exploration.
 
-    If an episode is truncated within an n-step transition, the bootstrap value is discounted by the number of
-    steps actually taken. If the episode terminates, the bootstrap value is 0.
+    An episode can end partway through an n-step transition. If it is truncated after k of the n steps, the
+    bootstrap value is discounted by ``gamma ** k``. If it terminates, the bootstrap value is 0.
 
     With ``factored_credit``, each action component is trained separately on its own rewards. In that mode,
     the Q-values of different actions are very close, because delaying work by one step barely changes a long
-    return. To keep noise from hiding the best action, the targets widen the gap between its Q-value and the
-    other Q-values tenfold. This leaves the best action unchanged (advantage learning, Bellemare et al. 2016).
+    return. Noise could then hide the best action. To prevent this, the TD targets of all other actions are
+    lowered, so that their Q-values end up ten times as far below the best one. The best action stays the
+    same (advantage learning, Bellemare et al. 2016).
     """
 
     def make_policy(self, generator: torch.Generator) -> QNetworks:
@@ -175,7 +180,11 @@ class DQN(ReplayLearner[QNetworks]):
 
     @staticmethod
     def _action_gap(networks: QNetworks, batch: Batch) -> torch.Tensor:
-        """Return the Q-value gap (rows, D) between the best action and the chosen one, in reward units."""
+        """Return how far the chosen action's Q-value is below the highest Q-value, in reward units.
+
+        The result (rows, D) has one gap for each of the D action components. The Q-values come from the
+        target network.
+        """
         q = networks.by_component(networks.target(networks.scaled(batch["states"])))  # (rows, D, W)
         gap = networks.credited(q.amax(-1, keepdim=True) - q.gather(-1, batch["actions"][..., None]))
         return gap if networks.return_scaler is None else gap * networks.return_scaler.std
@@ -193,9 +202,9 @@ class EpsilonGreedyHead(CategoricalHead):
 
     @classmethod
     def of(cls, space: Any, by_component: bool = False) -> Self:
-        """Return the head for an action space.
+        """Return an epsilon-greedy head for the action space ``space``.
 
-        If ``by_component`` is true, each component of the action is trained on its own reward.
+        If ``by_component`` is true, each component of a multi-discrete action is trained on its own reward.
 
         Raises ``CapabilityError`` for continuous actions.
         """
@@ -210,7 +219,11 @@ class EpsilonGreedyHead(CategoricalHead):
         return greedy_head
 
     def distribution(self, inputs: torch.Tensor) -> EpsilonGreedyDistribution:
-        """Return the epsilon-greedy distribution for the Q-values ``inputs`` (D * W, rows)."""
+        """Return the epsilon-greedy action distribution for a batch of Q-values.
+
+        ``inputs`` holds the Q-values and has the shape (D * W, rows). D is the number of action components,
+        and W is the largest number of choices in a component.
+        """
         return EpsilonGreedyDistribution(self, inputs)
 
 

@@ -52,10 +52,10 @@ class Population(Actor):
         return nn.utils.parameters_to_vector(self.parameters())
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the network's outputs (O, rows), which are the inputs to the action head.
+        """Return the O inputs to the action head for each observation, with the shape (O, rows).
 
-        In training mode, the perturbed copies compute the result. In evaluation mode, the unperturbed policy
-        computes it.
+        In training mode, each perturbed copy of the policy processes its own share of the observations. In
+        evaluation mode, the unperturbed policy processes all of them.
         """
         if not self.training:
             return super().forward(observations)
@@ -69,9 +69,9 @@ class Population(Actor):
         return vmap(self._member, out_dims=1)(members, rows).flatten(1)
 
     def _member(self, weights: dict[str, torch.Tensor], rows: torch.Tensor) -> torch.Tensor:
-        """Return the outputs (O, rows) of one member's network, given scaled observations.
+        """Run one perturbed copy of the policy, given its ``weights`` and the scaled observations ``rows``.
 
-        These outputs are the inputs to the action head.
+        The result (O, rows) holds the O inputs to the action head for each observation.
         """
         assert self.output is not None
         parts = [
@@ -83,7 +83,10 @@ class Population(Actor):
 
 
 class Evolution(Learner[Population]):
-    """An evolution strategies learner, which moves the weights towards the members with the best returns."""
+    """An evolution strategies learner, which trains a policy by comparing randomly perturbed copies of it.
+
+    Each update moves the policy's weights towards the copies that achieved the highest returns.
+    """
 
     max_lag = 0  # returns are only meaningful for the members that produced them
     whole_episodes = True
@@ -95,7 +98,8 @@ class Evolution(Learner[Population]):
         """Use the networks in ``policies``, or create new ones.
 
         Raises:
-            CapabilityError: the observations have one row per action, in arbitrary order.
+            CapabilityError: each observation is a matrix with one row per action, and the rows are in
+                arbitrary order. This learner does not support such observations.
         """
         if team.rows and len(team.observation_shape) > 1:
             raise CapabilityError(
@@ -144,7 +148,11 @@ class Evolution(Learner[Population]):
         return metrics
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return a surrogate loss. Minimising it moves the weights towards the higher-scoring members."""
+        """Return a surrogate loss that moves the weights towards the better perturbed copies of the policy.
+
+        ``batch["direction"]`` is the direction in which the weights should move. The gradient of the loss is
+        the negative of that direction.
+        """
         return -(self.policies[name].weights() @ batch["direction"]), {}
 
     def _resample_noise(self) -> None:

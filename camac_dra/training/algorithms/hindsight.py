@@ -1,10 +1,13 @@
 """Compute, in hindsight, the cost of postponing work, given the prices that were recorded.
 
-Queued work runs in the first later step in which the price is below the work's bid. If no such step comes in
-time, the work misses its deadline. Applying this rule backwards through the recorded prices gives a
-regression target for every step and every slack (the number of steps left until the deadline). This is the
-least-squares method of Longstaff and Schwartz (2001) for optimal stopping. Both training and online learning
-fit their networks to these targets.
+A network gives each piece of queued work a bid, which is the highest price worth paying to run it now.
+Postponed work runs in the first step in which the price is below its bid. If no such step comes in time, the
+work misses its deadline.
+
+Applying this rule backwards through the recorded prices gives the cost of postponing work for every step and
+every slack (the number of steps left until the deadline). Both training and online learning use these costs
+as regression targets for their networks. This is the least-squares method of Longstaff and Schwartz (2001)
+for optimal stopping.
 
 Axes: n networks, Q price sequences per network, T steps, C observation columns, K knots (the slack values at
 which a network estimates the cost).
@@ -23,7 +26,10 @@ from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
 
 @dataclass(frozen=True)
 class ObservationHistory:
-    """A sequence of observations and the actual price in each step. Features of the queue are omitted."""
+    """Sequences of observations, together with the actual price in each step.
+
+    The features that describe an agent's queue of work are left out of the observations.
+    """
 
     columns: torch.Tensor  # (n, Q, T, C), zero in steps that are not valid
     prices: torch.Tensor  # (n, Q, T) tariff plus premium
@@ -31,7 +37,12 @@ class ObservationHistory:
 
     @classmethod
     def of(cls, observed: torch.Tensor) -> ObservationHistory:
-        """Build a history from T + 1 rows of observed columns (n, Q, T + 1, C). A row of NaN marks a gap."""
+        """Build a history of T steps from T + 1 consecutive observations.
+
+        ``observed`` has the shape (n, Q, T + 1, C): n networks, Q sequences per network, and C columns. The
+        extra observation is needed because a step's actual price is known only from the next observation. A
+        row of NaN marks a gap in a sequence.
+        """
         columns = observed[:, :, :-1]
         prices = columns[..., SlackFeature.TARIFF] + observed[:, :, 1:, SlackFeature.PREMIUM]
         plausible = columns[..., SlackFeature.TARIFF] > -columns[..., SlackFeature.LATE_COST]
@@ -47,10 +58,11 @@ class ObservationHistory:
         )
 
     def settled(self, patience: int) -> torch.Tensor:
-        """Return a mask (n, Q, T) of the steps from which all prices up to the deadline are known.
+        """Return a mask (n, Q, T) of the steps for which the cost of newly arrived work can be computed.
 
-        ``patience`` is the number of steps from the arrival of work to its deadline. A step is marked if the
-        prices are known for ``patience`` consecutive steps, starting with that step.
+        That cost depends on every price from the work's arrival to its deadline, which is a period of
+        ``patience`` steps. Step t is therefore true in the mask if the prices of steps t to
+        ``t + patience - 1`` are all known.
         """
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)
@@ -58,7 +70,7 @@ class ObservationHistory:
 
 @dataclass(frozen=True)
 class Hindsight:
-    """The costs found by replaying a network's bids against recorded prices.
+    """The costs that queued work would have incurred at the recorded prices, given a network's bids.
 
     All costs are divided by the network's ``price_scale``.
     """
@@ -70,9 +82,10 @@ class Hindsight:
 
 @torch.no_grad()
 def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hindsight:
-    """Replay a network's bids against recorded prices, and return the resulting costs.
+    """Return the costs that queued work would have incurred at the recorded prices, given a network's bids.
 
-    Where a price is missing, the network's own estimate of the cost of waiting is used instead.
+    The cost of waiting in one step is computed from the prices of the following steps. Where a price is
+    missing from ``history``, the network's own estimate of that cost is used instead.
     """
     columns = history.columns
     prices = history.prices

@@ -178,9 +178,10 @@ class Learner(ABC, Generic[PolicyT]):
 
     @staticmethod
     def watch(env: Any) -> Any:
-        """Return extra environment data to store in `Fragment.seen`.
+        """Return any extra data that this learner needs from the environment, or None by default.
 
-        The env runner calls this method before every step.
+        During sampling, the env runner calls this method before every environment step. It stores the results
+        in `Fragment.seen`.
         """
         return None
 
@@ -246,8 +247,8 @@ class Learner(ABC, Generic[PolicyT]):
     def check_weights_finite(self) -> None:
         """Raise ``TrainingDivergedError`` if a weight is not finite.
 
-        Divergence normally shows up in the next loss. No loss follows the last optimiser step of an update,
-        so the weights have to be checked directly.
+        A non-finite weight is normally detected when the next loss is computed. After the last optimiser step
+        of an update, however, no further loss is computed. This method covers that case.
         """
         for name, policy in self.policies.items():
             for parameter, value in policy.named_parameters():
@@ -258,9 +259,10 @@ class Learner(ABC, Generic[PolicyT]):
                     )
 
     def scale_observations(self, fragments: list[Fragment]) -> None:
-        """Update each policy's observation scaler with its agents' observations in these fragments.
+        """Update each policy's observation scaler with the observations of that policy's agents.
 
-        The statistics cover the whole run, and stay fixed until the next call.
+        The observations in ``fragments`` are added to running statistics that cover the whole run so far. The
+        scaler then uses these statistics unchanged until the next call.
 
         Raises:
             TrainingDivergedError: an observation is not finite.
@@ -278,9 +280,10 @@ class Learner(ABC, Generic[PolicyT]):
             self._observation_moments[name] = moments
 
     def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
-        """Return the scale of a policy's rewards, which is normally 1.
+        """Return the scale of a policy's rewards, which is 1 unless the rewards are tiny.
 
-        If the largest absolute reward is nonzero but below ``TINY_REWARD``, that value is returned instead.
+        The rewards count as tiny if the largest absolute reward in ``fragments`` is above 0 and below
+        ``TINY_REWARD``. The scale is then that largest absolute reward.
         """
         agents = self.team.members(name)
         largest = max(
@@ -289,10 +292,11 @@ class Learner(ABC, Generic[PolicyT]):
         return largest if 0.0 < largest < TINY_REWARD else 1.0
 
     def initialize_return_scale(self, name: str, fragments: list[Fragment]) -> None:
-        """Set the output scale of a policy's untrained critic to the scale of the rewards (`reward_unit`).
+        """Scale the outputs of a policy's untrained critic to match the size of the rewards (`reward_unit`).
 
-        Call this before computing values. Returns are bootstrapped from the critic, so without this scaling
-        its initial outputs would drown out tiny rewards for hundreds of iterations.
+        Call this method before the critic is used to estimate values. Bootstrapping adds the critic's
+        estimates to the rewards. If the rewards are tiny, the estimates of an unscaled critic would drown
+        them out for hundreds of iterations.
         """
         scaler = _return_scaler(self.policies[name])
         if scaler is not None and not self._return_moments[name].count:
@@ -362,7 +366,10 @@ def _return_scaler(policy: Actor) -> ReturnScaler | None:
 
 
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
-    """Return the statistics that normalise a policy's observations, from a saved learner state."""
+    """Read the observation statistics of the policy ``name`` from a saved learner state.
+
+    The policy uses these statistics to normalise its observations.
+    """
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
         return RobustMoments.from_running_moments(
             RunningMoments(**tensors_to_arrays(state["observation_moments"]))

@@ -69,7 +69,11 @@ class Bidder(Actor):
 
 
 class Market(Learner[Bidder]):
-    """A learner that trains on complete episodes, fitting the value of waiting to hindsight targets."""
+    """A learner that estimates the value of keeping one more unit of work waiting in an agent's queue.
+
+    It trains on complete episodes. The regression targets are computed in hindsight, by working out what
+    would have happened to the extra unit in the rest of the episode.
+    """
 
     whole_episodes = True
     on_gpu = False
@@ -136,7 +140,11 @@ class Market(Learner[Bidder]):
         return self.update(self._minibatches(updates), env_steps)
 
     def set_memory(self, memory: dict[str, Any] | None) -> None:
-        """Clear the buffers. A resumed run refills them by sampling the latest episodes again."""
+        """Clear the buffers of recent training data, ignoring ``memory``.
+
+        These buffers are not saved in checkpoints. A resumed run refills them by running its most recent
+        episodes again.
+        """
         for parts in self._buffers.values():
             parts.clear()
 
@@ -147,10 +155,12 @@ class Market(Learner[Bidder]):
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
 
     def _calibrate_queue_unit(self, fragment: Fragment) -> None:
-        """Choose the unit in which queue lengths are measured, if queues have no maximum length.
+        """Choose the unit in which the networks measure queue lengths, based on the queues in ``fragment``.
 
-        The unit is chosen so that 95 % of the non-empty queues are at most 8 units long. It is set before the
-        first gradient update, and stays fixed afterwards.
+        The unit is chosen so that 95 % of the non-empty queues are at most 8 units long.
+
+        This method does nothing if queues have a maximum length, because that length determines the unit. It
+        also does nothing after the first gradient update, so the unit stays fixed during training.
         """
         if self.config.environment.backlog_limit is not None or any(
             policy.learned.has_learned for policy in self.policies.values()
@@ -164,7 +174,11 @@ class Market(Learner[Bidder]):
                 policy.learned.queue_unit.fill_(unit)
 
     def remember(self, fragment: Fragment) -> None:
-        """Store a random subset of each policy's network inputs, with their hindsight targets."""
+        """Add a random subset of the fragment's training examples to each policy's buffer.
+
+        An example consists of the network's inputs in one step, and regression targets that are computed in
+        hindsight from the rest of the episode.
+        """
         self._calibrate_queue_unit(fragment)
         replayed = {name: self._inputs_and_gains(name, fragment) for name in self.policies}
         gain = np.zeros((*fragment.rewards.shape, self._constraints.unit.size, LENGTHS + 1))
@@ -196,9 +210,11 @@ class Market(Learner[Bidder]):
 
     @torch.no_grad()
     def _inputs_and_gains(self, name: str, fragment: Fragment) -> tuple[torch.Tensor, np.ndarray]:
-        """Return a policy's network inputs, and each agent's gain when one queued unit is served.
+        """Replay a fragment through a policy's network, and return its inputs and the agents' gains.
 
-        The inputs have the shape (T * B * n, R, S), and the gains have the shape (T, B, n, R, L + 1).
+        A gain is the benefit to an agent of having one unit of its queued work served now instead of later.
+        The inputs have the shape (T * B * n, R, S), with S features per resource. The gains have the shape
+        (T, B, n, R, L + 1), with one entry per queue length.
         """
         network: BiddingNetwork = self.policies[name].torso
         x = as_tensor(fragment.observations[:-1, :, self.team.members(name)])  # (T, B, n, F)
@@ -212,10 +228,14 @@ class Market(Learner[Bidder]):
         return torch.cat(inputs), torch.stack(gains).unflatten(1, x.shape[1:3]).double().numpy()
 
     def _compute_targets(self, fragment: Fragment, gain: np.ndarray) -> np.ndarray:
-        """Return the realised value of one more queued unit after each step, at each queue length.
+        """Return the regression targets: the value, in hindsight, of one extra unit of work in a queue.
 
-        ``gain`` is the agents' gain from having a unit served. Both ``gain`` and the result have the shape
-        (T, B, N, R, L + 1). Both are divided by the agents' mean weight (``environment.mean_weight``).
+        There is one target for each step and each queue length. The extra unit is added at the end of the
+        step.
+
+        ``gain`` is the benefit to each agent of having one queued unit served. Both ``gain`` and the result
+        have the shape (T, B, N, R, L + 1). Both are expressed as multiples of ``environment.mean_weight``,
+        the agents' mean weight.
         """
         targets = np.empty_like(gain)
         future = np.zeros_like(gain[0])
@@ -238,11 +258,17 @@ class Market(Learner[Bidder]):
     def _marginal_values(
         self, state: EnvironmentState, premium: np.ndarray, gain: np.ndarray | None, future: np.ndarray
     ) -> np.ndarray:
-        """Return the value (B, N, R, L + 1) of one more queued unit, at each queue length.
+        """Return the value (B, N, R, L + 1) of one extra unit of work in a queue, at each queue length.
 
-        If ``gain`` is given, queue lengths refer to the start of the step, and each agent is served according
-        to the bid that it would have made. If ``gain`` is None, queue lengths refer to the end of the step.
-        ``future`` is the value of one more queued unit in later steps.
+        ``gain`` is the benefit to each agent of having one queued unit served. It also selects the moment at
+        which the extra unit is added:
+
+        - If ``gain`` is given, the unit is added at the start of the step. Each agent is then served
+          according to the bid that it would have made with a queue of that length.
+        - If ``gain`` is None, the unit is added at the end of the step, so it cannot be served in this step.
+
+        In both cases, the queue length is measured at that same moment. ``future`` is the value of an extra
+        unit that is still in the queue in the next step.
         """
         problem = self.config.environment
         num_envs = len(state.weights)

@@ -109,9 +109,12 @@ def _total_norm(gradients: list[torch.Tensor]) -> float:
 class LearningScheduler:
     """A value that moves from ``start`` to ``end`` over ``duration`` steps, and then stays constant.
 
-    With p the completed fraction, ``linear`` is ``start + p (end - start)``, ``cosine`` is
-    ``end + (start - end) (1 + cos(pi p)) / 2`` (Loshchilov and Hutter 2017), and ``exponential`` is
-    ``start (end / start)^p``. ``constant`` stays at ``start``.
+    Let p be the fraction of ``duration`` that has elapsed. The value depends on ``kind``:
+
+    - ``linear``: ``start + p (end - start)``.
+    - ``cosine``: ``end + (start - end) (1 + cos(pi p)) / 2`` (Loshchilov and Hutter 2017).
+    - ``exponential``: ``start (end / start)^p``.
+    - ``constant``: always ``start``.
     """
 
     def __init__(self, kind: str, start: float, end: float = 0.0, *, duration: float = 1.0) -> None:

@@ -41,7 +41,8 @@ class ActorCritic(Actor):
     Attributes:
         value: the critic. Its ``output`` attribute is its final linear layer.
         return_scaler: converts the critic's outputs to returns; None if they are not normalised.
-        centralized_critic: whether the critic also sees every agent's own features.
+        centralized_critic: whether the critic sees the whole team. If so, its input includes the part of
+            each agent's observation that describes that agent.
         critic_uses_hidden_state: whether the critic's input is the policy's hidden state.
     """
 
@@ -87,11 +88,13 @@ class ActorCritic(Actor):
         return self.head.distribution(inputs), values
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
-        """Return the critic's value estimates, with the shape (rows,) or (rows, D).
+        """Return the critic's value estimates for a batch.
 
-        ``x`` holds either scaled observations or hidden states.
+        The result has the shape (rows,), or (rows, D) if each of D action components has its own reward.
 
-        For a centralised critic, ``joint`` (rows, N * F) holds every agent's own scaled features.
+        ``x`` holds the policy's hidden states if ``critic_uses_hidden_state`` is true, and scaled
+        observations otherwise. ``joint`` (rows, N * F) is given only for a centralised critic. For each of
+        the N agents, it holds the F scaled features that describe that agent.
         """
         if joint is not None:
             x = torch.cat([self_features(x, self.input_shape), joint], dim=1)
@@ -175,9 +178,9 @@ class PPO(Learner[ActorCritic]):
         return batch
 
     def _team_scaler(self) -> ObservationScaler | None:
-        """Return a scaler that normalises each agent's observations with the statistics of its policy.
+        """Return one scaler for the observations of all agents, or None if observations are not normalised.
 
-        Return None if observations are not normalised.
+        Each agent's observations are normalised with the statistics of the policy that controls that agent.
         """
         policies = [self.policies[self.team.policies[index]] for index in self.team.assignment]
         scalers = [policy.observation_scaler for policy in policies if policy.observation_scaler is not None]
@@ -253,11 +256,14 @@ def compute_targets(
     gae_lambda: float,
     team_scaler: ObservationScaler | None = None,
 ) -> Batch:
-    """Return a fragment's training columns for ``agents``, with advantages and value targets in reward units.
+    """Turn the experience of ``agents`` in a fragment into a batch with advantages and value targets.
 
-    Rows are ordered by time, environment and agent, and inactive rows are dropped. For a recurrent network,
-    the columns are sequences (B * n, T, ...) instead. ``team_scaler`` scales all agents' observations for a
-    centralised critic; if it is None, the policy's own scaler is used.
+    The advantages and value targets are in reward units. Each tensor in the batch has one row per step,
+    environment and agent, sorted in that order. Steps in which an agent is inactive are left out. For a
+    recurrent network, each tensor instead holds whole sequences, with the shape (B * n, T, ...).
+
+    A centralised critic needs the observations of all agents, which ``team_scaler`` scales. If
+    ``team_scaler`` is None, the policy's own scaler is used.
 
     Raises:
         TrainingDivergedError: rewards, observations or values are not finite.
@@ -391,16 +397,19 @@ def generalized_advantages(
 ) -> np.ndarray:
     """Return generalised advantage estimates (T, B, N) float32 (Schulman et al. 2016).
 
-    The value targets are ``advantages + values``. ``rewards``, ``terminated`` and ``active`` are (T, B, N),
-    and ``done`` is (T, B). ``values`` is (T + 1, B, N); its last row holds the bootstrap values.
-    ``final_values`` (D, N) holds the values of the final observations of the D finished episodes, ordered by
-    (t, env).
+    Adding ``values`` to the result gives the critic's training targets.
 
-    A terminated agent is not bootstrapped. A truncated agent is bootstrapped from the episode's final
-    observation, and no advantage crosses the episode boundary. Inactive steps are skipped: a row's successor
-    is the agent's next active row, with no extra discounting. If the fragment or episode ends while the agent
-    is inactive, it is bootstrapped from the observation that it would have received. The results for inactive
-    rows are undefined.
+    ``rewards``, ``terminated`` and ``active`` are (T, B, N), and ``done`` is (T, B). ``values`` is
+    (T + 1, B, N); its last row holds the bootstrap values. ``final_values`` (D, N) holds the values of the
+    final observations of the D finished episodes, ordered by (t, env).
+
+    If an agent terminates, its return is not bootstrapped. If its episode is truncated, the return is
+    bootstrapped from the episode's final observation. Advantages never carry over between episodes.
+
+    Steps in which an agent is inactive are skipped, and the results for those steps are undefined. For
+    example, if an agent acts in steps 2 and 5 only, step 5 is treated as directly following step 2, with no
+    extra discounting. If the fragment or episode ends while the agent is inactive, the return is bootstrapped
+    from the observation that the agent would have received at that point.
     """
     if rewards.ndim == 4:
         terminated = terminated[..., None]

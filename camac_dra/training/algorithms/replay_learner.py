@@ -90,9 +90,10 @@ class ReplayLearner(Learner[NetworksT]):
     @staticmethod
     @abstractmethod
     def value_layers(network: Any) -> list[list[nn.Linear]]:
-        """Return a network's output layers, in one group for each value that the network predicts.
+        """Return a network's output layers, as one list of layers for each value that the network predicts.
 
-        The outputs of a group's layers are summed to give the predicted value.
+        The outputs of the layers in one list are summed to give that value. For example, a dueling Q-network
+        gives ``[[advantage, value]]``, and twin critics give two lists of one layer each.
         """
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
@@ -136,10 +137,11 @@ class ReplayLearner(Learner[NetworksT]):
         return num_envs, steps
 
     def _updates_due(self, rows: int) -> int:
-        """Return the number of updates to run after adding ``rows`` transitions to the buffers.
+        """Return the number of gradient updates to run after adding ``rows`` transitions to the buffers.
 
-        The number is rounded to a whole number of updates, and the remainder is carried over to the next
-        call.
+        The aim is to train on each transition ``num_epochs`` times on average. This can call for a fractional
+        number of updates, such as 2.5. In that example, 2 is returned and 0.5 is carried over to the next
+        call. The result is at least 1, unless all buffers are empty.
         """
         if not any(map(len, self.buffers.values())):
             return 0
@@ -281,14 +283,16 @@ def n_step_transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, g
 
 
 def _successors(fragment: Fragment, agents: slice | np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the indices of each row's next observation and of its next active row.
+    """Return two index arrays that link each step of an agent to its next observation and its next action.
 
-    A row is one step of one agent in one environment. Both arrays have shape (T * B * m,), for T steps, B
-    environments and m agents.
+    Both arrays have the shape (T * B * m,), for T steps, B environments and m agents. Each entry, or row,
+    stands for one step of one agent in one environment.
 
-    The first array indexes the fragment's flattened observations, with the episodes' final observations
-    appended. The second array indexes the next row in which the same agent acts, and is -1 if the episode or
-    the fragment ends first.
+    The first array locates the agent's next observation. It indexes a list that consists of the fragment's
+    flattened observations, followed by the final observations of the finished episodes.
+
+    The second array holds the index of the next row in which the same agent acts. The index is -1 if the
+    episode or the fragment ends before the agent acts again.
     """
     active = fragment.active[:, :, agents]  # (T, B, m)
     terminated = fragment.terminated[:, :, agents]  # (T, B, m)

@@ -62,7 +62,7 @@ class SlackMarket(Learner[Actor]):
         return self.update(self._minibatches(sequences), env_steps)
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the mean squared error of the waiting costs."""
+        """Return the mean squared error of the network's predictions of the cost of postponing work."""
         error = squared_error(self.policies[name].torso, batch["columns"][None], batch["targets"][None])
         return error.mean(), {"waiting_cost": batch["targets"].mean()}
 

@@ -51,11 +51,14 @@ class SequentialAlgorithm(ArrayAlgorithm):
 
 
 class _TrainingCredit:
-    """Applies credit assignment to the training rewards, while the user's ``step`` sees the raw rewards.
+    """Applies credit assignment to the rewards used for training, without exposing it to the user's code.
+
+    The user's environment has a ``step`` method, which may override the built-in one. That method always sees
+    the raw rewards, meaning the rewards before credit assignment.
 
     As long as ``step`` returns the raw rewards unchanged, agents learn from the credit-assigned rewards. An
     environment subclass that only adds logging therefore gives the same training results as its base class.
-    Once ``step`` has changed a reward, agents learn from the rewards that ``step`` returns.
+    Once ``step`` has changed a reward, agents learn from the rewards that ``step`` returns from then on.
     """
 
     def __init__(self, core: VectorEnvironment, deferral_price: float | None) -> None:
@@ -129,7 +132,10 @@ def evaluate_sequentially(
 
 @contextmanager
 def held_out_data(core: VectorEnvironment) -> Iterator[None]:
-    """Switch a vector environment to the held-out days or traces for the duration of the block."""
+    """Make a vector environment use its evaluation data for the duration of a ``with`` block.
+
+    The evaluation data consists of the days or recorded traces that are held out from training.
+    """
     held_out = core.config.held_out()
     if held_out == core.config:
         yield

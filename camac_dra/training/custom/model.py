@@ -114,9 +114,10 @@ def sync_config(config: Config, env: Environment) -> Config:
 
 
 def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, float]:
-    """Return a `DQNAgent`'s own learning rate as a setting, ``{"learning_rate": rate}``.
+    """Return the learning rate that a `DQNAgent` was created with, as ``{"learning_rate": rate}``.
 
-    Return an empty dict if the model has no custom rate, or if the configuration overrides the model's rate.
+    Return an empty dict if ``model`` is not a `DQNAgent`, or if it has the default rate. Also return an empty
+    dict, with a warning, if the user's settings in ``requested`` override the model's rate.
     """
     default: float = ModelConfig().learning_rate
     rate = getattr(model, "learning_rate", default)
@@ -188,11 +189,13 @@ def wrap_model(model: BaseModel, team: PolicyMapping, seed: int) -> Actor:
 
 
 def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learner) -> Checkpoint:
-    """Convert an old `Trainer` checkpoint to the layout of the learner's networks.
+    """Convert an old `Trainer` checkpoint so that it fits the learner's networks.
 
-    Checkpoints up to version 3 were trained without calling the custom ``forward`` of a `PolicyNetwork`
-    subclass. The weights of such a checkpoint are loaded into the model. Its optimiser state is discarded,
-    because the custom ``forward`` gives different gradients.
+    This concerns only a `PolicyNetwork` subclass that overrides ``forward``. Checkpoints up to version 3 come
+    from training that did not call the override. The weights of such a checkpoint are loaded into ``model``.
+    The saved optimiser state is discarded, because the override gives different gradients.
+
+    Any other checkpoint is returned unchanged.
     """
     networks = learner.policies[SHARED]
     if not isinstance(networks, _ThroughForward) or "output.weight" not in checkpoint.weights[SHARED]:
@@ -208,7 +211,10 @@ def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learne
 
 
 class _ThroughForward(ActorCritic):
-    """Wraps a `PolicyNetwork` with a user-defined ``forward``, which expects raw observations."""
+    """Wraps a `PolicyNetwork` whose user-defined ``forward`` must be called during training.
+
+    That ``forward`` expects unscaled observations, so the wrapper passes them on without scaling.
+    """
 
     def __init__(self, model: PolicyNetwork) -> None:
         super().__init__(model.actor, model.value, model.return_scaler)
