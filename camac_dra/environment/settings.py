@@ -1,4 +1,8 @@
-"""Helpers that normalise user input: configuration sections in any accepted form, and seeds."""
+"""Helpers that turn a user's configuration and seed into the objects that an environment needs.
+
+They extract validated sections from a configuration, which may be an object or a dict. They also create
+random generators from a seed.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,9 @@ def coordination_section(config: EnvironmentConfig | Config | Mapping[str, Any])
 
 
 def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> EnvironmentConfig:
-    """Return the validated ``environment`` section, given that section, a full configuration or a dict.
+    """Extract the ``environment`` section from ``config``, and return it validated.
+
+    ``config`` is either a full configuration or just its ``environment`` section. Either may be a dict.
 
     If a full configuration specifies an agreement (a rule that reduces the agents' requests), that setting is
     copied into the returned section, so that the section can be used on its own.
@@ -51,7 +57,11 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
 
 
 def describe_trace_costs(config: EnvironmentConfig) -> str | None:
-    """Describe the prices and agent weights of the user's trace, or return None if there is no trace."""
+    """Return a message that tells the user which prices and agent weights apply to their recorded data.
+
+    The recorded data, or trace, is the file of demand or charging sessions that the scenario replays. The
+    message also warns if training and evaluation use the same data. Returns None if there is no trace.
+    """
     trace = config.dynamics.replay or config.dynamics.sessions
     if trace is None:
         return None
@@ -69,6 +79,6 @@ def describe_trace_costs(config: EnvironmentConfig) -> str | None:
 
 
 def generators(seed: int) -> dict[str, np.random.Generator]:
-    """Return an independent random generator for each of `STREAMS`."""
+    """Derive independent random generators from ``seed``, one for each name in `STREAMS`."""
     children = np.random.SeedSequence(seed).spawn(len(STREAMS))
     return {name: np.random.default_rng(child) for name, child in zip(STREAMS, children, strict=True)}

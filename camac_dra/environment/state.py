@@ -18,7 +18,9 @@ World = dict[str, np.ndarray]
 
 @dataclass(slots=True)
 class Offer:
-    """The conditions under which agents make requests in one step, in resource units.
+    """The limits and prices that a scenario presents to the agents before they request resources in a step.
+
+    Amounts are in resource units.
 
     An array's environment axis (B) or agent axis (N) may have size 1 if the values do not vary along it.
     """
@@ -39,7 +41,10 @@ class Offer:
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of applying one step's grants; each array is (B, N, R), in resource units."""
+    """The effect of one step's granted resources on demand: how much was served, left waiting or lost.
+
+    Amounts are arrays (B, N, R), in resource units.
+    """
 
     demanded: np.ndarray  # new demand in this step
     served: np.ndarray  # each unit earns the agent's weight
@@ -118,10 +123,11 @@ class StepOutcome:
 
 
 def repeated(tree: Any, copies: int, num_envs: int) -> Any:
-    """Tile an array, or a dict or dataclass of arrays, ``copies`` times along the first axis.
+    """Repeat the data of ``num_envs`` environments ``copies`` times, along the first axis.
 
-    ``num_envs`` is the length of that axis before tiling. An array whose first axis has size 1 is left
-    unchanged if it broadcasts over the environments.
+    ``tree`` is an array, or a dict or dataclass of arrays. An array of shape (num_envs, ...) becomes
+    (copies * num_envs, ...). An array of shape (1, ...) that all the environments share through broadcasting
+    is left unchanged.
     """
     if copies == 1:
         return tree

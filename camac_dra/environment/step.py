@@ -25,7 +25,10 @@ def build_state(
     world: World,
     previous: StepOutcome | None = None,
 ) -> EnvironmentState:
-    """Build the state of step ``time`` from the ``previous`` step's outcome (None in the first step)."""
+    """Build the `EnvironmentState` from which the agents decide in step ``time``.
+
+    ``previous`` is the outcome of the step before, or None in the first step of an episode.
+    """
     offer = dynamics.offer(world, draw)
     constraints = dynamics.constraints
     pending = offer.most if offer.pending is None else offer.pending
@@ -92,12 +95,14 @@ class Step:
     agree: Agree | None  # the agreement, None without one
 
     def simulate(self, requests: np.ndarray, repeats: int = 1) -> StepOutcome:
-        """Simulate the step for ``repeats`` alternative batches of requests, without side effects.
+        """Return the outcome that ``requests`` would have in this step, without side effects.
 
-        The batches are stacked along the first axis of ``requests`` (repeats * B, N, R).
+        Several alternatives can be tried in one call. To do so, stack ``repeats`` batches of requests along
+        the first axis, so that ``requests`` has shape (repeats * B, N, R).
 
-        ``requests`` may instead hold bids (repeats * B, N, P, R), which the market clears. Cleared bids
-        always fit the capacities, so the agreement that normally reduces requests is not applied to them.
+        If the agents trade in a market, ``requests`` holds bids, with shape (repeats * B, N, P, R). Clearing
+        the market turns them into requests that always fit the capacities. The agents' agreement, a rule that
+        normally reduces requests, is then skipped.
         """
         state = self.state
         world = state.world

@@ -249,7 +249,10 @@ class Topology:
             self._set_edge(int(a), int(b), weight)
 
     def _set_edge(self, a: int, b: int, weight: float) -> None:
-        """Add or update an edge, and remember its original weight."""
+        """Add the edge between agents ``a`` and ``b``, or change its weight if it exists.
+
+        The first time an edge is changed, its previous weight is saved so that the change can be undone.
+        """
         graph = self._explicit_graph()
         previous = graph.edges[a, b].get("weight", 1.0) if graph.has_edge(a, b) else None
         self._original_weights.setdefault((min(a, b), max(a, b)), previous)
@@ -279,7 +282,10 @@ class Topology:
         return self._index[agent_id]
 
     def _explicit_graph(self) -> nx.Graph:
-        """Return the NetworkX graph. A complete graph stores no edges until this method first builds it."""
+        """Return the topology as a NetworkX graph, building that graph if necessary.
+
+        A fully connected topology starts without a graph object. Its edges are created on the first call.
+        """
         if self._graph is None:
             _check_num_edges(self.num_edges)
             self._graph = nx.complete_graph(len(self.agents))
@@ -287,7 +293,11 @@ class Topology:
 
 
 def _position_in_row(row: np.ndarray) -> np.ndarray:
-    """Return each entry's position within its row, given the entries' sorted row indices."""
+    """Number the entries of each row of a sparse matrix, starting from 0 in every row.
+
+    ``row`` holds the row index of each entry, in ascending order. For example, [0, 0, 0, 2, 2] gives
+    [0, 1, 2, 0, 1].
+    """
     return np.arange(len(row)) - np.searchsorted(row, row)
 
 

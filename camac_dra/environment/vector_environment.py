@@ -55,10 +55,11 @@ class VectorEnvironment:
         config: the ``environment`` section.
         state: the state that policies may read before deciding (see `EnvironmentState`).
         observations: (B, N, *observation_shape) float32, as last returned by ``reset`` or ``step``.
-        constraints: capacity groups, limits and access.
+        constraints: the capacities that groups of agents share, each agent's own limits, and the resources
+            that each agent may use.
         topology: the communication graph.
-        agreement: the agreement applied to requests before contention, or None.
-        rewarder: computes the rewards and assigns credit.
+        agreement: a rule that reduces the agents' requests before they compete for capacity, or None.
+        rewarder: computes the rewards, including how much credit each agent gets for the team's result.
     """
 
     def __init__(
@@ -78,13 +79,15 @@ class VectorEnvironment:
             config: the ``environment`` section, or a full configuration.
             num_envs: the number of environments, B.
             seed: seed of the first ``reset``; defaults to ``config.seed``.
-            agreement: the agreement applied to requests before contention; defaults to the one in ``config``.
+            agreement: a rule that reduces the agents' requests before they compete for capacity; defaults to
+                the rule that ``config`` names.
             autoreset: start a new episode as soon as one ends (see `StepResult`). Without it, stepping past
                 the end raises ``ActionError``.
-            dynamics: a factory that builds the scenario from the problem, its constraints and ``num_envs``;
-                defaults to the scenario that ``config`` names.
-            alike: split the environments into this many consecutive batches that see identical episodes, so
-                that policies can be compared side by side.
+            dynamics: a function that builds the scenario. It receives the ``environment`` section, the
+                `Constraints` and a number of environments. The default builds the scenario in ``config``.
+            alike: the number of environments that run each episode, so that policies can be compared side
+                by side. For example, with ``num_envs=6`` and ``alike=2``, environments 3 to 5 see the same
+                episodes as environments 0 to 2.
             endless: run one episode that never ends, as when controlling a real system. ``dynamics`` must be
                 able to produce steps indefinitely. To keep memory use constant, steps are not logged, so
                 `get_state` is unavailable. Observations always report that half the episode has elapsed.
@@ -136,7 +139,11 @@ class VectorEnvironment:
         self._size = (num_envs, self.num_agents, self.num_resources, self.num_groups)
 
     def _build_observer(self) -> Observer:
-        """Create the observation builder. In an endless environment, it reports episode progress as 50 %."""
+        """Create the `Observer` that builds the agents' observations.
+
+        Observations include the share of the episode that has elapsed. If the environment runs one endless
+        episode, that share is reported as 50 %.
+        """
         config = self.config
         if self.endless:  # mid-episode is furthest from both the empty start and the final rush
             config = config.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
@@ -193,11 +200,10 @@ class VectorEnvironment:
         return replace(step, agree=None).simulate(clipped).resolution.grants
 
     def agreed(self, requests: np.ndarray) -> np.ndarray:
-        """Return the requests (B, N, R) that remain after the agents' agreement or the market reduces them.
+        """Return the requests (B, N, R) as they would be after coordination, without taking a step.
 
-        The environment does not advance.
-
-        ``requests`` is (B, N, R), or (B, N, P, R) for bids.
+        Ordinary ``requests`` (B, N, R) pass through the agents' agreement, a rule that may reduce them, if
+        one is set. Bids (B, N, P, R) are turned into requests by clearing the market.
         """
         clipped = self._reader.from_amounts(requests, self.state)
         return self._current_step(copy.deepcopy(self._rngs["mechanism"])).simulate(clipped).requests
@@ -293,18 +299,22 @@ class VectorEnvironment:
         self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
-        """Set the non-negative price that `Objective.deferring` uses to shape rewards.
+        """Set the price at which reward shaping assumes that waiting demand will be served later.
 
-        The price takes effect at the next reset. A price of None switches reward shaping off. The shaping is
-        a training aid, and affects no metric except ``reward``.
+        ``price`` must not be negative; see `Objective.deferring` for how it is used. A price of None switches
+        the shaping off. The change takes effect at the next reset. The shaping is a training aid, and affects
+        no metric except ``reward``.
         """
         self._deferral_price = price
 
     def set_rewards_by_resource(self, wanted: bool) -> None:
-        """Enable or disable per-resource rewards from the next step on; see `StepResult`.
+        """Choose whether future steps also report each agent's reward broken down by resource.
+
+        The breakdown is returned in `StepResult.rewards_by_resource`.
 
         Raises:
-            ConfigurationError: the rewards are not a sum over independently served resources.
+            ConfigurationError: the breakdown is requested, but the configuration does not allow it. Resources
+                must be served independently, and a reward must be a sum of one term per resource.
         """
         if wanted:
             self.config.must_have("for rewards by resource", **SUM_OVER_RESOURCES)
@@ -410,7 +420,10 @@ class VectorEnvironment:
         return result
 
     def _current_step(self, rng: np.random.Generator) -> Step:
-        """Return the inputs of the current step. A lottery mechanism uses ``rng`` to order the agents."""
+        """Return a `Step` that can simulate the current step for any requests.
+
+        If the allocation mechanism is a lottery, ``rng`` draws the order in which the agents are served.
+        """
         state = self.state
         agree = None
         if self.agreement is not None:

@@ -39,7 +39,11 @@ TUNING_EPISODES = 32  # simulated episodes used to compare candidate base-stock 
 
 
 class OrderWhatWasSold(Heuristic):
-    """Every stage orders the demand that it saw in the previous period, passing demand upstream."""
+    """A policy in which every stage reorders the amount that was demanded of it in the previous period.
+
+    The retailer orders the last customer demand. Every other stage orders the amount that it last shipped to
+    the stage below it. Customer demand thus moves upstream by one stage per period.
+    """
 
     name = "what_was_sold"
     description = "every stage orders the demand that it saw in the last period"
@@ -119,12 +123,14 @@ class RunOut(BaseStock):
 
 
 class Newsvendor(BaseStock):
-    """Base-stock policy that computes each stage's level from the newsvendor formula.
+    """A policy in which each stage orders up to a base-stock level given by the newsvendor formula.
 
-    A stage's risk period is the number of periods of demand that its order has to cover. The formula gives a
-    quantile of the demand during that time. It is applied once with the retailer's holding cost and once
-    with the stage's own holding cost, and the level is the mean of the two results. The cost of a lost sale
-    is the shortage cost plus the sales margin.
+    The formula returns a quantile of the total demand over a stage's risk period, which is the number of
+    periods that the stage's order has to cover. The quantile balances the cost of holding a unit against the
+    cost of being one unit short. The latter is the shortage cost, plus the sales margin if the sale is lost.
+
+    For each stage, the formula is applied twice: with the retailer's holding cost, and with the stage's own.
+    The stage's base-stock level is the mean of the two results.
 
     See Shang and Song, "Newsvendor bounds and heuristic for optimal policies in serial supply chains",
     Management Science 49, 2003.
@@ -153,7 +159,11 @@ class Newsvendor(BaseStock):
 
 
 class RollingOrderPlan(Heuristic):
-    """Replans in every period assuming mean demand, and executes the first step of the plan."""
+    """A rolling-horizon policy that plans the orders of all stages again in every period.
+
+    Each plan assumes that demand equals its mean for the rest of the episode. Only the orders for the current
+    period are placed.
+    """
 
     name = "rolling_plan"
     description = "a central planner replans in every period, assuming mean demand until the end"
@@ -208,7 +218,11 @@ class SupplyChain(Dynamics):
     num_features = 6
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Build the chain. The settings must cover every stage, and profit must be the only objective."""
+        """Build the supply chain and check its configuration.
+
+        Each list setting, such as ``lead_time``, must have one entry per stage. Profit is the only objective,
+        so the environment's general settings for agent weights, holding cost and loss cost must be neutral.
+        """
         super().__init__(problem, constraints, num_envs)
         settings = self.settings
         stages = self.num_agents
@@ -337,7 +351,9 @@ class SupplyChain(Dynamics):
         return Plan(grants, bound)
 
     def best_orders(self, world: World, env_index: int, demand: np.ndarray) -> tuple[np.ndarray, float]:
-        """Return one environment's optimal remaining orders (T, N) for ``demand`` (T,), and their profit.
+        """Solve for the most profitable orders in the remaining T periods of environment ``env_index``.
+
+        ``demand`` (T,) is the customer demand to assume. Returns the orders (T, N) and the profit they earn.
 
         Raises:
             OracleError: the solver failed.
@@ -387,7 +403,11 @@ class SupplyChain(Dynamics):
         return np.concatenate([uses.reshape(gain.size, -1), np.kron(members, np.eye(steps))]), gain.ravel()
 
     def _money_value(self, world: World) -> np.ndarray:
-        """Return the factor (B,) that discounts this period's money and converts it to objective units."""
+        """Return the factor (B,) by which this period's revenue and costs are multiplied in the outcome.
+
+        The factor discounts them to the start of the episode. It also cancels the scaling that the objective
+        applies later, so that rewards are measured in money.
+        """
         return self._unit * self.settings.discount ** world["period"]
 
     def _features(self, world: World, max_order: np.ndarray) -> np.ndarray:
@@ -396,8 +416,9 @@ class SupplyChain(Dynamics):
         A stage's risk period is the number of periods of demand that its order has to cover. Its inventory
         cover is its inventory position (see `position`) divided by the mean demand. The features are:
 
-        1. a suggested order, as the logit of its share of ``max_order``. This order covers the mean demand
-           plus one standard deviation, over the risk period or the rest of the episode if that is shorter;
+        1. a suggested order, encoded as ``logit(order / max_order) / 2``. The order raises the inventory
+           position to the mean demand over the risk period, plus one standard deviation. If the episode ends
+           before the risk period does, only the remaining periods count;
         2. the risk period minus the inventory cover;
         3. the time left in the episode minus the inventory cover;
         4. the time left in the episode minus the risk period;

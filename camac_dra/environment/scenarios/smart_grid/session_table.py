@@ -1,4 +1,9 @@
-"""Reading session and price files: each session's station, slots and demand, and each slot's price."""
+"""Reads the input files of the charging scenario: the recorded sessions and the prices.
+
+A session is one stay at a station, such as a vehicle's visit to a charger. A slot is the time interval that
+one environment step covers. The session file gives each session's station, the slots that it occupies and
+its demand. The price file gives the price in each slot.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +29,13 @@ _STAY_QUANTILE = 0.3  # the quantile that 7 of 10 sessions reach
 
 @dataclass(frozen=True, slots=True)
 class SessionTable:
-    """J sessions on D days, sorted by day, station and arrival. Days and episodes start at local midnight.
+    """A table of J charging sessions on D days, sorted by day, station and arrival time.
 
-    A session occupies the slots that lie entirely within its stay, from ``first`` (inclusive) to ``last``
-    (exclusive), truncated at the end of the episode. A session that arrives at an occupied station waits
-    until the previous session leaves.
+    Each day is one episode, which starts at local midnight and is divided into time slots of equal length.
+
+    A session occupies only the slots that lie entirely between its arrival and its departure. These run from
+    ``first`` (inclusive) to ``last`` (exclusive), and are cut off at the end of the episode. A session that
+    arrives at an occupied station waits until the previous session leaves.
     """
 
     episode: np.ndarray  # (J,) index into ``midnights``
@@ -43,10 +50,11 @@ class SessionTable:
     stations: list[str]  # one per agent
 
     def kept(self) -> np.ndarray:
-        """Estimate, for each day (D,), the ratio of a session's actual stay to its announced stay.
+        """Estimate, once per day (D,), the ratio of a session's actual stay to its announced stay.
 
-        The estimate is the ratio that 70 % of the sessions in the previous two weeks reached or exceeded.
-        If those two weeks have too few sessions, the estimate is 1.
+        A day's estimate is the 30th percentile of this ratio over the sessions of the previous two weeks. For
+        example, 0.8 means that 70 % of those sessions stayed for at least 80 % of their announced time. If
+        those two weeks have too few sessions, the estimate is 1.
         """
         has_estimate = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
         share = (self.last - self.arrival)[has_estimate] / (self.announced - self.arrival)[has_estimate]
@@ -65,16 +73,23 @@ def read_sessions(
     episode_length: int,
     stations: list[str] | None = None,
 ) -> SessionTable:
-    """Return the sessions on the configured days, truncated to episodes of ``episode_length`` slots.
+    """Read the session file, and return the charging sessions on the days that ``config`` selects.
 
-    ``stations`` lists the stations to read. If it is None, all stations in the file are read, in sorted
-    order. ``capacities`` is the site's total capacity for each resource. It is used to detect requested
-    amounts that are in the wrong unit.
+    Args:
+        config: the scenario's settings, including the path of the file.
+        capacities: the site's total capacity for each resource. It is used to detect requested amounts
+            that are too large to be in the right unit.
+        episode_length: the number of time slots in an episode. Longer stays are cut off at its end.
+        stations: the names of the stations to read. If None, all stations are read, in sorted order.
 
     Raises:
-        TraceError: a column is missing; a cell is empty, malformed, negative or not finite; a session leaves
-            before it arrives or requests more than could ever be served; UTC offsets differ and no time zone
-            is set; a station name differs in case; or no session remains.
+        TraceError: the file has one of these problems:
+
+            - a column is missing, or a cell is empty, malformed, negative or not finite;
+            - a session leaves before it arrives, or requests more than could ever be served;
+            - the timestamps have different UTC offsets, and no time zone is set;
+            - a name in ``stations`` appears in the file only with different capitalisation;
+            - the selected days and stations have no usable session.
         ConfigurationError: the time zone is unknown.
     """
     _check_timezone(config.timezone)
@@ -165,9 +180,11 @@ def _check_timezone(timezone: str | None) -> None:
 
 
 def _resolve_overlaps(rows: pd.DataFrame) -> pd.DataFrame:
-    """Delay each session until its station is free, and store the starting slot in the column ``first``.
+    """Delay the start of each charging session until the previous session at its station has left.
 
-    Returns the sessions in sorted order. Sessions that are left without a whole slot are dropped.
+    ``rows`` has one row per session. The result has a new column, ``first``, with the time slot in which
+    each session starts. It is sorted by day, station and arrival time. A session is dropped if it leaves
+    before it has had the station for one whole slot.
     """
     rows = rows.sort_values(["midnight", "agent", "arrival", "last"])
     station = [rows["midnight"], rows["agent"]]
@@ -179,9 +196,11 @@ def _resolve_overlaps(rows: pd.DataFrame) -> pd.DataFrame:
 def read_prices(
     config: SessionsConfig, midnights: pd.DatetimeIndex, episode_length: int
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return the latest price and forecasts at the start of each slot (D, T, 1 + F), and the lead times (F,).
+    """Read the price file, and return the prices and price forecasts together with the forecasts' lead times.
 
-    Lead times are in minutes, in ascending order.
+    The first array is (D, T, 1 + F), for D days of T time slots. For each slot, it holds the latest price
+    known at the start of the slot, followed by F forecasts. The second array (F,) says how many minutes ahead
+    each forecast looks, in ascending order.
 
     Raises:
         TraceError: a column is missing, a cell is malformed, a forecast or price is negative, times are out

@@ -29,7 +29,10 @@ _TIE_TOLERANCE = 1e-9  # tolerance for ties between gains; the earlier step wins
 
 @dataclass(slots=True, kw_only=True)
 class SessionsDraw(Draw):
-    """One step's queue events, plus the session information available in that step."""
+    """The exogenous events of one step (see `Draw`), with extra fields for charging sessions.
+
+    The extra fields hold information that is known in that step, such as arrival times and price forecasts.
+    """
 
     time: int
     arrived: np.ndarray  # (B, N) arrival time of each session, in steps; infinite at empty stations
@@ -45,10 +48,11 @@ class SessionsDraw(Draw):
 
     @property
     def expected_steps_left(self) -> np.ndarray:
-        """(B, N) steps until the expected departure.
+        """(B, N) the number of steps until each session is expected to leave its station.
 
-        The expected stay is the announced stay times ``kept``, the estimated ratio of actual to announced
-        stays.
+        Sessions may not stay as long as they announce. The announced stay is therefore multiplied by
+        ``kept``, the estimated ratio of actual to announced stays. For example, with an announced stay of
+        10 steps and ``kept`` = 0.8, a session that arrived 3 steps ago has 5 steps left.
         """
         assert self.announced is not None
         known = np.isfinite(self.announced)
@@ -58,7 +62,10 @@ class SessionsDraw(Draw):
 
 
 class SessionsDynamics(Queues):
-    """Replays days of recorded sessions. Each station is an agent, which is active while it has a session.
+    """A scenario that replays recorded charging sessions, one day per episode.
+
+    A session is one stay at a station, such as a vehicle's visit to a charger. Each station is an agent,
+    which is active only while a session occupies it. A slot is the time interval that one step covers.
 
     A session's whole demand arrives in its first slot. The session leaves at the end of its last slot, and
     any unserved demand is lost. The next session may start immediately afterwards. Agents observe a session's
@@ -81,7 +88,8 @@ class SessionsDynamics(Queues):
         price_days: (B,) the days that supply the prices; equal to ``days`` unless prices are shuffled.
         lead_steps: (F,) lead time of each forecast, in steps.
         slot_hours: length of a step, in hours.
-        full_rate: (N, R) a station's maximum use per step: its own limit, capped by its groups' capacities.
+        full_rate: (N, R) the most that a station can use per step. This is the station's own limit, or the
+            capacity of a group that it belongs to if that is smaller.
     """
 
     settings: SessionsConfig
@@ -171,9 +179,10 @@ class SessionsDynamics(Queues):
         )
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Let each agent request up to its session's remaining demand.
+        """Return this step's `Offer`, in which each station may request up to its remaining demand.
 
-        If the option ``plan.choices`` is set, each agent instead picks one of several charging plans.
+        If the option ``plan.choices`` is set, an agent picks one of several charging plans instead of an
+        amount. The chosen plan then determines the agent's request.
         """
         assert isinstance(draw, SessionsDraw)
         offer = super().offer(world, draw)
@@ -196,10 +205,11 @@ class SessionsDynamics(Queues):
         return replace(offer, order=order, menu=menu, features=features)
 
     def _features(self, draw: SessionsDraw, need: np.ndarray) -> list[np.ndarray]:
-        """Return the features that agents observe besides their queues, (B, N) or (B, 1) each.
+        """Return the observation features that describe each station's charging session and the prices.
 
+        Agents observe these features in addition to their queues. Each is an array (B, N) or (B, 1).
         ``need`` (B, N) is the number of steps needed to serve the remaining demand. At empty stations, only
-        the day and price features are nonzero. Times are in units of 4 hours. In order:
+        the weekend and price features can be nonzero. Times are in units of 4 hours. The features are:
 
         - the time since the session arrived;
         - whether it announced a departure, and the time until that departure;
@@ -208,10 +218,12 @@ class SessionsDynamics(Queues):
         - whether it is a weekend;
         - each forecast minus the current price, which determines whether waiting pays.
 
-        If the ``plan`` option is set, `offer` appends three features of the session's charging plan:
+        If the ``plan`` option is set, each session has a charging plan, which serves it in its most
+        profitable steps. `offer` then appends three more features:
 
-        - the share of the full rate at which the plan serves the session now;
-        - the total duration of the later steps that are more profitable than now, minus the time needed;
+        - the rate at which that plan serves the session now, as a share of the full rate;
+        - the spare time: the total duration of all later steps that are more profitable than the current
+          one, minus the time needed to serve the remaining demand;
         - how much more a unit would earn in the best later step than it earns now.
         """
         assert draw.announced is not None
@@ -230,13 +242,17 @@ class SessionsDynamics(Queues):
         ]
 
     def need(self, pending: np.ndarray) -> np.ndarray:
-        """Return the steps (B, N) needed to serve the ``pending`` demand (B, N, R) at full rate."""
+        """Return how many steps (B, N) each station needs to serve its ``pending`` demand (B, N, R).
+
+        This assumes that the station is served at its maximum rate, ``full_rate``, in every step.
+        """
         return (pending / self.full_rate).max(axis=2)
 
     def order(self, rule: str, draw: SessionsDraw, need: np.ndarray) -> np.ndarray | None:
-        """Return each station's priority (B, N) under the ``service_order`` named by ``rule``.
+        """Return sort keys (B, N) that determine the order in which the stations are served.
 
-        The station with the lowest value is served first. Returns None if ``rule`` is ``index``.
+        The station with the lowest key is served first. ``rule`` is a value of the ``service_order`` setting.
+        For the rule ``index``, the stations are served in index order, and the result is None.
         """
         if rule == "arrival":
             return draw.arrived
@@ -271,12 +287,11 @@ class SessionsDynamics(Queues):
     def waiting(
         self, draw: SessionsDraw, stays: Sequence[float], worth: float
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Compare the profit of serving each session now with the profit of serving it later.
+        """Compare the profit of serving each charging session now with the profit of serving it later.
 
-        The comparison is made once for each value of ``stay`` in ``stays`` (L,).
-
-        ``worth`` is the value of one served unit, and ``stay`` is the probability that a session remains for
-        one more step. Serving a unit h steps from now therefore earns ``stay^h * (worth - price_h)``.
+        ``worth`` is the value of one served unit. Let p be the probability that a session stays for one more
+        step. Serving a unit h steps from now then has an expected profit of ``p^h * (worth - price_h)``.
+        ``stays`` lists L values of p, and the comparison is made once for each of them.
 
         If capacities are ignored, choosing when to serve is a fractional knapsack problem, which is solved by
         filling the most profitable steps first. A session that needs n steps at full rate should therefore be
