@@ -122,7 +122,10 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
-    """Return the configuration and, separately, the deployment request, both built from the options."""
+    """Build the configuration and the deployment request from the options of the ``deploy`` command.
+
+    The `Request` says how to run the deployment, such as which checkpoint to load and for how many steps.
+    """
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, log_folder, persistent_log_folder
     from camac_dra.deployment.runtime.deployment import Options

@@ -53,10 +53,11 @@ def local_path(path: str) -> str:
 def resolve_checkpoint_and_config(
     args: argparse.Namespace, overrides: dict[str, Any]
 ) -> tuple[Path | None, Config]:
-    """Return the checkpoint folder (None if no checkpoint is given) and the configuration to use.
+    """Return the checkpoint folder and the configuration that the command-line options select.
 
-    The configuration comes from ``--config`` if that option is given. By default, it comes from the
-    checkpoint.
+    The folder is None if ``--checkpoint`` is not given. The configuration saved in the checkpoint is used by
+    default. If there is no checkpoint, or if ``--config`` or ``--size`` is given, the configuration is built
+    from the options instead.
 
     Raises:
         ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.

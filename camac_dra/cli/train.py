@@ -60,8 +60,9 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
     """Run the training, and return the exit code.
 
-    If training is interrupted, this function prints a shell command that resumes the run. The caller can
-    supply that command in ``resume``. By default, the ``resume`` subcommand for the run's folder is printed.
+    If training is interrupted, this function prints a shell command with which the user can continue the run.
+    The ``resume`` argument is the text of that command. If the argument is None, the printed command is
+    ``python -m camac_dra.run resume <run folder>``.
     """
     from camac_dra.training.training_loop import Status
 
@@ -113,7 +114,11 @@ def format_run_summary(experiment: Experiment) -> str:
 
 
 def _trust_flag(experiment: Experiment) -> list[str]:
-    """Return ``["--trust"]`` if the run refers to user code that later commands must import."""
+    """Return ``["--trust"]`` if the run's configuration refers to user code, and an empty list otherwise.
+
+    The result is added to the follow-up commands that are suggested to the user, such as ``evaluate``. Those
+    commands need the flag to import the user's code.
+    """
     from camac_dra.models.policy_loading import find_code_settings
 
     return ["--trust"] if find_code_settings(experiment.config) else []

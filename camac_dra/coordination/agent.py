@@ -154,9 +154,9 @@ class Agent:
 
     @property
     def _is_active(self) -> bool:
-        """Whether the agent is still in its environment.
+        """Whether this agent is still listed in its environment's ``agents``.
 
-        An agent that was removed from its environment counts as closed, and must not publish its state.
+        Removing an agent from ``env.agents`` counts as closing it. The agent must then not publish its state.
         """
         return self.env.agents.get(self.agent_id) is self
 

@@ -1,13 +1,14 @@
 """The exchange of demand data between the processes that host agents.
 
-A *party* is a participant in the exchange: either a process or a standalone agent. Each party keeps a table
-of every party's latest demand, and updates the table for each decision as follows:
+A *party* is a participant in the exchange: either a process or a standalone agent. A *decision* is one time
+step, in which the agents choose their resource requests. Each party keeps a table with one entry per party,
+which holds that party's latest demand. For each decision, a party updates its table as follows:
 
-1. In each round, the party publishes the table entries that belong to the current decision. It then merges
-   in the tables of the peers that the protocol selects for that round. Rounds repeat until the table is
-   complete.
-2. If an entry is still missing after the rounds, the entry is read directly from the party that owns it.
-3. If the owner has published nothing for this decision, the owner's last known demand is used.
+1. The party publishes the entries that are up to date for this decision. It then reads the tables of some
+   peers, which the agreement protocol selects, and merges them into its own. These two actions make up one
+   *round*. Rounds repeat until every entry is up to date.
+2. If another party's entry is still out of date after the rounds, it is read directly from that party.
+3. If that party has published nothing for this decision, its last known demand is used.
 
 Axes: P parties, K capacity groups, C classes of agents, L prices, R resources. Agents are in the same class
 if they use the same capacity groups (see `market.Clearing`).
@@ -55,20 +56,21 @@ class MessageFaults(Section):
 
 
 class Channel:
-    """One party's connection to the bus topic that all parties use to exchange data.
+    """One party's connection to the bus topic on which all parties exchange data.
 
-    Each party publishes on the topic once per round.
+    A *party* is one process, however many agents it hosts. For each decision (time step), the parties
+    exchange data in one or more rounds. In a round, each party publishes once, then reads from its peers.
 
-    A party is one process, however many agents the process hosts. If a party stops responding, the other
-    parties wait for it during one decision only. In later decisions they skip the silent party, until it
-    publishes again.
+    If a party stops responding, the other parties wait for it during one decision only. In later decisions
+    they skip the silent party, until it publishes again.
 
     Attributes:
         names: the mailbox names of the P parties on the bus.
         party: the index of this party.
         party_of: (N,) the party index of each agent.
         steps: (P,) for each party, the number of the latest decision for which its data has been received.
-            The caller must update this array, whether the data came directly or through another party.
+            The channel does not update this array. The caller must do so whenever it receives a party's
+            data, including data that another party passed on.
         awaited: (P,) bool, the parties to wait for in the current decision.
         clock: returns the time in seconds.
     """
@@ -84,15 +86,15 @@ class Channel:
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        """Create the endpoint for the party that hosts ``agents``.
+        """Connect this process to a bus topic, on behalf of the agents that the process hosts.
 
         Args:
             agents: the indices of the agents in this process.
-            homes: maps every agent, in index order, to its process's mailbox. This process's mailbox must be
-                registered.
+            homes: maps each agent's ID to the mailbox name of the agent's process. It must list all
+                agents, in index order. The mailbox of this process must already be registered on the bus.
             topic: the bus topic to use.
             bus: the message bus.
-            faults: the faults to inject, if any.
+            faults: the message loss and delay to inject, if any.
             clock: returns monotonic time in seconds.
             sleep: waits for a number of seconds.
         """
@@ -119,12 +121,17 @@ class Channel:
         return np.flatnonzero(self.party_of == party)
 
     def begin(self, step: int, deadline: float, cut: Collection[str] = ()) -> float:
-        """Start a decision, and return the `clock` time at which to stop waiting for other parties' data.
+        """Prepare the channel for the data exchange of a new decision (time step).
 
         Args:
             step: the number of the decision.
             deadline: the `clock` time by which the decision must be complete.
-            cut: the names of the parties on one side of a simulated network partition.
+            cut: the names of the parties (processes) to cut off in a simulated network partition. They
+                can reach each other, but not the remaining parties.
+
+        Returns:
+            The `clock` time at which to stop waiting for other parties' data. It is one fifth of the way
+                from now to ``deadline``.
         """
         self.awaited = self._answered | (self.steps >= self._step) | (self.steps > self._previous_steps)
         self._step = step
@@ -139,7 +146,10 @@ class Channel:
         self._bus.publish(self.names[self.party], self._topic, message, version=version)
 
     def hear(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
-        """Wait until the given parties have published ``version`` or later, or until time ``until``.
+        """Wait for the given parties (processes) to publish, and return their latest messages.
+
+        Every message carries a version number. The wait ends when each party has published a message
+        whose number is at least ``version``, or when `clock` reaches ``until``.
 
         Returns:
             A dict that maps each party to its latest (version, message). If the wait timed out, a returned
@@ -185,10 +195,10 @@ class Channel:
 
 @dataclass(frozen=True, slots=True)
 class CommunicationCost:
-    """The communication cost of one decision.
+    """The amount of communication that the agents needed to choose their requests for one time step.
 
-    The cost includes the messages of the agreement protocol and the messages that the agents' policies
-    have learned to send.
+    Two kinds of message are counted. The agreement protocol sends messages to fit the requests to the
+    capacity. The agents' policies may also send *learned messages*, whose content the policies produce.
     """
 
     rounds: int = 0
@@ -216,7 +226,10 @@ class CommunicationCost:
 
 
 class Exchange:
-    """One party's side of the demand exchange. Not thread-safe."""
+    """Shares this process's resource demand with the other processes, and collects their demand in return.
+
+    This class is not thread-safe.
+    """
 
     def __init__(self, channel: Channel, partners: Partners, usual: FloatArray) -> None:
         """Create the exchange.
@@ -240,10 +253,13 @@ class Exchange:
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
     ) -> Play[tuple[FloatArray, CommunicationCost]]:
-        """Exchange demand with the other parties for one decision.
+        """Exchange demand with the other parties (processes) for one decision (time step).
 
-        This is a generator; run it with `play_together`. If a party stops responding, this method waits for
-        a fifth of the time remaining until ``deadline``. Later decisions do not wait for that party.
+        This method is a generator; run it with `play_together`.
+
+        If a party stops responding, this method waits for a fifth of the time remaining until ``deadline``,
+        and then uses that party's last known demand. Later calls do not wait for the silent party, until it
+        publishes again.
 
         Args:
             step: the number of the decision.
@@ -287,7 +303,7 @@ class Exchange:
         )
 
     def _publish(self, version: int) -> None:
-        """Publish the entries of the demand table that are up to date for the current decision."""
+        """Publish the demand of every party (process) for which this process has up-to-date data."""
         step = self._step
         known = self._channel.steps >= step  # (P,)
         message = {"step": step, "parties": np.flatnonzero(known), "demand": self._demand[known]}
@@ -320,9 +336,10 @@ class Negotiator:
     """Negotiates resource requests with the other processes, on behalf of this process's n agents.
 
     Attributes:
-        level: the clearing price of each of the R resources in the last agreement, as a fractional index
-            into the list of prices (see `market.price_at`). The shape is (n, R), or (1, R) if one row
-            applies to all agents.
+        level: the clearing price of each of the R resources in the last negotiation. The clearing price is
+            the price at which the total demand fits the capacity. It is stored as a position in the list of
+            prices: for example, 1.5 lies between the prices at indices 1 and 2 (see `market.price_at`). The
+            shape is (n, R), or (1, R) if all agents have the same clearing prices.
     """
 
     def __init__(
@@ -401,7 +418,10 @@ class Negotiator:
 
 
 def play_together(plays: Iterable[Play[Result]]) -> list[Result]:
-    """Run several parties' generators round-robin in one thread.
+    """Run the generators of several message exchanges in one thread, advancing each in turn until all finish.
+
+    Each generator comes from a method such as `Negotiator.agree`. It yields after publishing a message, so
+    that the other generators can publish theirs before it waits to read them.
 
     Returns each generator's result, in the order in which the generators were given.
     """

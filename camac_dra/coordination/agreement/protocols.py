@@ -1,11 +1,13 @@
 """Agreement protocols, which reduce the agents' requests to fit the capacity.
 
 Each agent reports how much it would demand at each of a few prices. The agents then find the price at which
-their total demand equals the capacity, and each agent requests the amount that it demands at that price
-(see `PriceAgreement`). All agents end up with the same demand table, so they all compute the same price.
+their total demand equals the capacity. Each agent requests the amount that it demands at that price (see
+`PriceAgreement`).
 
-The protocols differ only in which peers exchange tables in each round. That choice determines the
-communication cost.
+To find the price, each agent collects the reports in a table. The agents exchange their tables over one or
+more rounds of communication, until they all have the same table and therefore compute the same price. The
+protocols differ only in which peers exchange tables in each round. That choice determines the communication
+cost.
 
 Axes: B parallel environments, N agents, L prices, R resources. ``...`` stands for any number of axes.
 """
@@ -37,8 +39,9 @@ OBJECTIVES = AGREEMENTS
 class ProtocolAgreement:
     """Computes the result and the cost of an agreement protocol directly, without sending messages.
 
-    An environment applies this agreement to the agents' requests before it resolves contention for
-    resources. The result is the same as if the agents had run the protocol.
+    An environment calls this object to reduce the agents' requests so that they fit the capacity. It does so
+    before it resolves contention for resources. The reduced requests are the same as if the agents had run
+    the protocol by exchanging real messages.
 
     Attributes:
         objective: the rule for reducing requests that exceed the capacity.
@@ -61,7 +64,8 @@ class ProtocolAgreement:
 def make_agreement(config: Config | Mapping[str, Any]) -> Agreement | None:
     """Build the agreement selected by a configuration's ``coordination`` section.
 
-    An agreement is stateless, so environments can share it, even across processes.
+    An *agreement* is a callable that reduces the agents' requests so that they fit the capacity. It is
+    stateless, so environments can share it, even across processes.
 
     Args:
         config: a full configuration, either validated or as a mapping.
@@ -99,7 +103,7 @@ def agreement_among(
     constraints: Constraints,
     topology: Topology | None,
 ) -> ProtocolAgreement:
-    """Build the agreement for a subset of the agents.
+    """Build an agreement (a callable that fits requests to the capacity) in which only some agents take part.
 
     The agreement's communication cost is computed as if each agent ran in its own process.
 
@@ -129,7 +133,12 @@ def agreement_among(
 
 
 def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
-    """Return two counts: the rounds that ``agents`` need for consensus, and the pairs that communicate."""
+    """Return the number of communication rounds and of agent pairs that consensus among ``agents`` needs.
+
+    In each round, every agent exchanges data with its neighbours. The first number is the count of rounds
+    until every agent's data has reached all the others. The second is the count of pairs of agents that
+    exchange data in each round.
+    """
     check_connected(topology)
     if topology.is_complete:
         return min(len(agents) - 1, 1), math.comb(len(agents), 2)
@@ -143,9 +152,10 @@ def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[
 
 
 def gossip_rounds(parties: int) -> int:
-    """Return the number of gossip rounds needed for every party's data to reach all other parties.
+    """Return the number of gossip rounds needed to spread each participant's data to all the others.
 
-    Each party reads from one peer in each round.
+    ``parties`` is the number of participants. In each round, every participant reads all the data that one
+    peer has collected so far. The data known to a participant thus doubles, so 8 participants need 3 rounds.
     """
     return math.ceil(math.log2(parties))
 
@@ -201,10 +211,10 @@ class Partners:
         )
 
     def peers_to_read(self, party: int, round_number: int, alive: Collection[int]) -> list[int]:
-        """Return the peers that ``party`` reads in a round.
+        """Return the parties (processes) whose data ``party`` must read in the given round of communication.
 
-        If a neighbour is dead, ``party`` reads from that neighbour's neighbours instead. Failures therefore
-        never split the graph.
+        If a neighbour is dead, ``party`` reads from that neighbour's neighbours instead. The live parties
+        can therefore always reach each other.
 
         Args:
             party: the index of the reading party.

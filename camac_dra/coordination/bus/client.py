@@ -1,11 +1,12 @@
 """The bus client: one process's messages and its connections to the shards.
 
-This module does no I/O and never blocks. Instead, a transport sends the result of ``collect`` to a shard,
-and passes the shard's reply to ``deliver``.
+A *shard* routes messages between processes, for a subset of the agents. This module does no I/O and never
+blocks. The I/O is done by a separate *transport* object. The transport calls ``collect`` to get the outgoing
+data, sends that data to a shard, and passes the shard's reply to ``deliver``.
 
-All failures are handled in the same way. The transport opens a new session (a numbered connection) with the
-shard, by calling ``begin_session`` and then ``activate_session``. The client then resends all of its
-unacknowledged messages.
+After any kind of failure, the transport reconnects to the shard by calling ``begin_session`` and then
+``activate_session``. Each such connection is called a *session*, and has its own number. The client then
+resends all of its unacknowledged messages.
 
 Lock order: acquire ``link.lock`` before the lock of a send queue or an inbox, never the other way round. The
 ``wake`` callback is called with none of these locks held.
@@ -113,9 +114,10 @@ class BusClient:
     # -- agents ----
 
     def open_inbox(self, agent_id: str, auto_ack: bool, offsets: Offsets, implicit: bool = False) -> Inbox:
-        """Create and return an agent's inbox.
+        """Return an inbox for an agent, creating the inbox if necessary.
 
-        If an earlier receive call has already created an inbox for the agent, that inbox is reused.
+        An agent that tries to receive messages before it registers is given an inbox at that point
+        (``implicit=True``). When the agent registers later, it keeps that inbox.
 
         Raises:
             DuplicateAgentError: the agent is already registered in this process.
@@ -135,10 +137,11 @@ class BusClient:
         return inbox
 
     def confirm_registration(self, inbox: Inbox, session: int) -> bool:
-        """Record that the shard accepted an agent's registration.
+        """Record that a shard has accepted the registration of the agent that owns ``inbox``.
 
-        The registration was sent in one session (a numbered connection) with the shard. Returns False if
-        that session has since ended.
+        The client numbers its successive connections to the shard. ``session`` is the number of the
+        connection on which the registration was sent. If that connection has since ended, the registration
+        does not count, and this method returns False.
         """
         link = self.links[inbox.shard]
         with link.lock:
@@ -231,7 +234,10 @@ class BusClient:
             self.waiters.discard(token)
 
     def reject(self, inbox: Inbox, delivery: Delivery, reason: str) -> None:
-        """Reject a delivered message, so that it becomes a dead letter in its sender's process."""
+        """Reject a message that an agent has received.
+
+        The rejection is reported to the sending process, which records the message as a dead letter.
+        """
         with inbox.lock:
             inbox.reject(delivery, reason)
         self.schedule_acks(inbox)
@@ -244,9 +250,9 @@ class BusClient:
     # -- latest values ----
 
     def publish(self, sender: str, topic: str, payload: bytes, version: int | None) -> None:
-        """Store a published value as the latest value of its topic.
+        """Store ``payload`` as the latest value of ``sender`` on ``topic``, and queue it for upload.
 
-        The new value is ignored if its ``version`` is lower than the version already stored.
+        The call is ignored if ``version`` is lower than the version of the value already stored.
         """
         self.outbox.announce(sender)
         shard = shard_of(sender, len(self.links))
@@ -298,10 +304,11 @@ class BusClient:
             return upload if upload else None
 
     def deliver(self, shard: int, download: Download) -> None:
-        """Process the data downloaded from a shard.
+        """Process the messages, acknowledgements and registration changes downloaded from a shard.
 
-        If the sequence numbers show that messages are missing, the client must start a new session, so
-        that the missing messages are resent.
+        A gap in the messages' sequence numbers means that some messages were lost. In that case, this method
+        marks the connection to the shard as not ready. The transport must then reconnect (see
+        `begin_session`), so that the lost messages are resent.
         """
         link = self.links[shard]
         with link.lock:
@@ -333,9 +340,10 @@ class BusClient:
     # -- sessions ----
 
     def begin_session(self, shard: int) -> Hello:
-        """Start a new session with a shard, and return the handshake message to send to the shard.
+        """Start a new session (a numbered connection) with a shard, and return the handshake message to send.
 
-        Any data still in flight from the previous session is discarded.
+        Any data still in flight from the previous session is discarded. Once the shard has received the
+        handshake, call `activate_session`.
         """
         link = self.links[shard]
         with link.lock:
@@ -351,9 +359,11 @@ class BusClient:
             return Hello(self.name, link.session, names, hosted, unregistered)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:
-        """Activate a new session, after the shard has received the handshake.
+        """Finish connecting to a shard, so that uploads to the shard can start.
 
-        All of the unacknowledged messages and published values for that shard are queued for resending.
+        Call this method after the shard has received the handshake message that `begin_session` returned. The
+        shard may have lost earlier uploads. All unacknowledged messages and all published values that go
+        to this shard are therefore queued to be sent again.
         """
         link = self.links[shard]
         with link.lock:
@@ -370,7 +380,7 @@ class BusClient:
         return shard_of(name, len(self.links)) == shard
 
     def suspend(self, shard: int) -> None:
-        """Stop uploading to a shard until a new session starts."""
+        """Stop uploading to a shard until the client has reconnected to it (see `activate_session`)."""
         self.links[shard].ready = False
 
     # -- housekeeping and shutdown ----

@@ -1,11 +1,14 @@
 """Pickling of classes and functions that a recipient cannot import, such as those defined in a notebook.
 
 A class or function that is defined in a script, a notebook or a function body is pickled by value, using
-Ray's copy of cloudpickle. The pickle carries the identifier that cloudpickle assigns to the definition. So if
-an actor receives the same class once through Ray and once through the bus, it gets a single class object.
+Ray's copy of cloudpickle. Cloudpickle assigns an identifier to each such definition, and the pickle carries
+that identifier.
 
-If the receiving process already has a definition with that identifier, the existing definition is reused.
-Unpickling a class again would overwrite its methods with copies that cannot see the script's globals.
+If the receiving process already has a definition with the same identifier, it reuses that definition and
+does not unpickle the new copy. For example, an actor that receives the same class once through Ray and once
+through the bus ends up with a single class object. Skipping the new copy also protects the existing class.
+Unpickling would replace the class's methods with copies, and those copies could not see the global variables
+of the script that defined the class.
 
 Ray is imported only on first use, because a local bus needs Ray for nothing else.
 """

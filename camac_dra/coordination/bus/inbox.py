@@ -94,7 +94,10 @@ class Inbox:
         self.restore_offsets(offsets)
 
     def restore_offsets(self, offsets: Offsets) -> None:
-        """Restore the read offsets and the rejection records saved by a previous instance of the agent."""
+        """Restore the record of which messages the agent has already read and which it has rejected.
+
+        ``offsets`` is a result of the `offsets` method, saved from an earlier inbox of the same agent.
+        """
         for sender_session, offset in offsets[DELIVERED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
             stream.accepted = max(stream.accepted, offset)
@@ -171,7 +174,8 @@ class Inbox:
     def reject(self, delivery: Delivery, reason: str) -> None:
         """Mark a delivered message as rejected.
 
-        The message becomes a dead letter when the rejection is sent with the message's acknowledgement.
+        The sender learns of the rejection later, together with the acknowledgement of that message. The
+        sender then records the message as a dead letter.
         """
         sender_session, number, envelope = delivery
         self._rejections[sender_session][number] = Rejection(number, reason, envelope)
@@ -207,8 +211,9 @@ class Inbox:
     def take_acks(self) -> list[Ack]:
         """Return the acknowledgements that have not been sent yet, and mark them as sent.
 
-        Each acknowledgement lists the rejected messages that it covers. Earlier rejections are repeated, in
-        case the sender missed them.
+        One acknowledgement covers all messages from one sending process, up to a sequence number. It also
+        lists which of those messages the agent rejected. A rejection that was already reported is listed
+        again, in case the sender missed the earlier acknowledgement.
         """
         acks = []
         for sender_session in self.unreported:
@@ -242,9 +247,10 @@ class Inbox:
 
 
 def normalize_offsets(offsets: Any) -> Offsets:
-    """Validate an agent's saved read offsets, and convert them to the current format.
+    """Validate an agent's saved read offsets, and convert them from any older format to the current one.
 
-    An empty mapping means that no messages have been delivered.
+    The offsets record how far the agent has read in the messages from each sending process. If ``offsets`` is
+    an empty mapping, the agent is taken to have read nothing.
     """
     if not offsets and isinstance(offsets, Mapping):
         return {DELIVERED: {}, REJECTED: []}

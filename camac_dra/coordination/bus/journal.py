@@ -194,10 +194,12 @@ class Journal:
         self._settled.append((recipient, sender_session, offset))
 
     def sync(self) -> None:
-        """Wait until all previously added messages are on disk. Concurrent callers share one write.
+        """Wait until all previously added messages are on disk.
+
+        If several threads call this method at once, a single disk write can serve them all.
 
         Raises:
-            JournalError: the write fails, or another write blocks it for 30 seconds.
+            JournalError: the write fails, or an earlier write is still unfinished after a wait of 30 seconds.
         """
         ticket = next(self._order)
         if not self._write_lock.acquire(timeout=SYNC_SECONDS):
@@ -272,11 +274,13 @@ class Journal:
                 queue.popleft()
 
     def _commit(self, added: int, settled: int) -> None:
-        """Write queued message batches and queued acknowledgement offsets in one transaction.
+        """Write pending messages and pending acknowledgements to the database in one transaction.
 
-        ``added`` is the number of batches to write, and ``settled`` is the number of offsets. Both are
-        counted from the front of their queues. Batches with the same sending process and recipient are
-        merged into one row.
+        Batches with the same sending process and the same recipient are merged into one row.
+
+        Args:
+            added: the number of message batches to write, from the front of the queue that `add` fills.
+            settled: the number of acknowledgements to write, from the front of the queue that `settle` fills.
         """
         runs: dict[tuple[str, str], tuple[int, list[RawEnvelope]]] = {}
         for recipient, sender_session, start, more in (self._added[index] for index in range(added)):
@@ -393,9 +397,14 @@ def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
 def _parse_streams(
     offsets: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]
 ) -> list[RecoveredStream]:
-    """Rebuild the streams of unacknowledged messages from the rows of the ``marks`` and ``runs`` tables.
+    """Rebuild the unacknowledged messages from a journal's rows, grouped by sending process and recipient.
 
-    The file is untrusted, so every message is checked to contain only plain data.
+    The journal file is untrusted, so every message is checked to contain only plain data.
+
+    Args:
+        offsets: the rows of the ``marks`` table. Each gives the sequence number of the last message that a
+            recipient acknowledged to a sending process.
+        rows: the rows of the ``runs`` table. Each holds a batch of consecutive messages.
     """
     settled = {(recipient, sender_session): offset for recipient, sender_session, offset in offsets}
     streams: dict[tuple[str, str], list[EnvelopeRun]] = defaultdict(list)
