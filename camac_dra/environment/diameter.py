@@ -12,11 +12,14 @@ _WORKING_BYTES = 2**22  # small enough for the CPU cache
 
 
 def diameter(edges: np.ndarray, size: int) -> int:
-    """Return the diameter of the connected graph with these edges (E, 2) between nodes 0 to ``size`` - 1.
+    """Return the diameter of a connected graph, given its ``edges`` (E, 2) and its number of nodes, ``size``.
 
-    Searches from a few nodes give bounds on the eccentricity of every node (Takes and Kosters 2011). A
-    bit-parallel breadth-first search then checks each node whose upper bound exceeds the largest
-    eccentricity found so far.
+    The nodes are numbered from 0. A node's eccentricity is its distance to the farthest node, so the diameter
+    is the largest eccentricity.
+
+    Shortest-path searches from a few nodes give bounds on every node's eccentricity (Takes and Kosters 2011).
+    A node needs its own search only if its upper bound exceeds the largest eccentricity found so far. These
+    remaining breadth-first searches run together, using one bit per start node.
     """
     if size == 1:
         return 0

@@ -1,6 +1,7 @@
-"""The interface between the core environment and a scenario.
+"""The interface between the core environment and a scenario, which is a subclass of `Dynamics`.
 
-The core decides the grants. A `Dynamics` defines the maximum requests and the effect of a grant.
+In each step, the scenario sets the maximum amounts that the agents may request. The core environment then
+decides how much of each request to grant. Finally, the scenario computes the effect of those grants.
 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
@@ -41,11 +42,13 @@ class Dynamics(ABC):
 
     Attributes:
         has_patience: whether the scenario supports deadlines (``environment.patience``).
-        Settings: the schema of ``environment.dynamics.options``, for a scenario given by its dotted path.
-        heuristics: scenario-specific subclasses of `Heuristic`, evaluated along with the general ones.
-        num_features: the size X of `Offer.features`.
-        num_choices: the number of actions L, if the features have one row per action. The last feature in
-            each row then marks whether that action is valid. Use such a scenario with
+        Settings: the schema that validates ``environment.dynamics.options`` for a custom scenario, which
+            the configuration names by its dotted path.
+        heuristics: baseline policies (`Heuristic` subclasses) specific to this scenario. They are evaluated
+            along with the baselines that apply to all scenarios.
+        num_features: the number X of extra observation features that the scenario puts in `Offer.features`.
+        num_choices: the number of actions L, if `Offer.features` has one row per action; otherwise None.
+            The last feature in each row marks whether that action is valid. Use such a scenario with
             ``observation_type: field`` and a network that compares actions (``model.type: choice``).
     """
 
@@ -80,7 +83,10 @@ class Dynamics(ABC):
 
     @abstractmethod
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Start new episodes in all environments; ``episode`` is the episode index, 0 after each seeding."""
+        """Start a new episode in every environment, and return the scenario's initial state.
+
+        ``episode`` counts the episodes since the environment was last seeded, starting from 0.
+        """
 
     @abstractmethod
     def draw(self, rng: np.random.Generator, time: int) -> Any:
@@ -99,9 +105,10 @@ class Dynamics(ABC):
         """Apply the grants (B, N, R) and return the next state and the outcome, without side effects."""
 
     def plan(self, weights: np.ndarray, draws: Sequence[Any]) -> Plan | None:
-        """Return the optimal plan for the agents' ``weights`` (B, N), given all ``draws`` in advance.
+        """Return the optimal plan for whole episodes whose random events are known in advance.
 
-        The default returns None, which means that the optimum is unknown.
+        ``draws`` holds the result of `draw` for every step. ``weights`` (B, N) holds each agent's weight in
+        the objective. The default implementation returns None, which means that the optimum is unknown.
 
         Raises:
             OracleError: the optimum cannot be computed.
@@ -125,11 +132,14 @@ class Dynamics(ABC):
     def useful(self, draw: Any, requests: np.ndarray) -> np.ndarray | None:
         """Return the demand (B, N, R) that the requests would serve if granted in full.
 
-        Marginal credit uses this result to compute each agent's effect on the others in closed form. The
-        default returns None; the effect is then computed by re-running the step without each agent in turn.
+        Marginal credit assignment needs each agent's effect on the other agents. With this result, that
+        effect can be computed in closed form. The default implementation returns None. The environment then
+        measures the effect by re-running the step once per agent, with that agent left out.
 
-        Override this method only if service is proportional to the grant, and unserved demand either waits or
-        is lost.
+        Override this method only if both of these conditions hold:
+
+        - The demand served is proportional to the grant.
+        - Unserved demand either waits or is lost.
         """
         return None
 

@@ -30,9 +30,11 @@ class EpisodeLog:
     ) -> None:
         """Record the state in which the episodes start.
 
-        That state consists of the random generators' states, the episode number, the objective weights and
-        the topology. ``preference`` holds the objective weights if the user has fixed them, and is None if
-        the user has not.
+        Args:
+            rngs: the environment's random generators, by name; their current states are recorded.
+            episode: the episode number.
+            preference: the objective weights if the user has fixed them, otherwise None.
+            topology: the graph that connects the agents.
         """
         self._rngs = {name: rng.bit_generator.state for name, rng in rngs.items()}
         self._episode = episode
@@ -43,7 +45,7 @@ class EpisodeLog:
         self._steps: list[tuple[str, np.ndarray]] = []
 
     def record(self, name: str, value: np.ndarray) -> None:
-        """Record a call of the method ``name``, with a copy of its argument."""
+        """Record that the environment's method ``name`` was called with ``value``, which is copied."""
         array = np.asarray(value)
         self._record_changes()
         self._steps.append((name, np.array(array, np.int32 if array.dtype.kind in "iu" else None)))

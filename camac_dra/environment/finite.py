@@ -33,9 +33,10 @@ def check_finite(
 ) -> None:
     """Check that observations or rewards (B, N, ...) are finite in float32.
 
-    One agent's NaN spreads to the other agents through shared features and credit assignment, which hides its
-    origin. The check therefore also searches ``state`` and ``outcome`` for a non-finite array. If there is
-    one, the error message names that array as the source.
+    A NaN in one agent's data spreads to the other agents through shared features and credit assignment, so
+    ``values`` may not show where it came from. If the check fails, the arrays that the scenario returned (in
+    ``state`` and ``outcome``) are therefore searched too. The error message names the first of those arrays
+    that is not finite, if there is one.
 
     Raises:
         ConfigurationError: a value is not finite.

@@ -37,8 +37,10 @@ class AgentClasses:
     ) -> AgentClasses:
         """Put agents into the same class if they have equal deadlines, weights and constraints.
 
-        ``patience`` (N,) holds the deadlines, and ``weights`` is (B, N). If pooling would change the optimum,
-        each agent gets a class to itself.
+        ``patience`` (N,) holds the deadlines, and ``weights`` is (B, N).
+
+        Pooling could change the optimum if the problem has a backlog limit, a usage limit for any agent, or
+        ``leontief`` coupling. In these cases, each agent gets a class to itself.
         """
         agents = weights.shape[1]
         traits = [weights, constraints.membership]
@@ -63,9 +65,10 @@ class AgentClasses:
         return self.members @ amounts
 
     def split(self, served: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
-        """Split the per-class service (T, B, C, R) into per-agent service (T, B, N, R).
+        """Divide the demand served for each class among the agents of that class.
 
-        ``arrivals`` has shape (T, B, N, R), and the queues start empty.
+        ``served`` is (T, B, C, R). ``arrivals`` and the result are (T, B, N, R). Each class's queue starts
+        empty and is served oldest first, so ``arrivals`` determines whose demand was served.
         """
         cumulative = np.concatenate(
             [np.zeros_like(arrivals[:1]), arrivals.cumsum(axis=0)]

@@ -67,8 +67,8 @@ class LeastSlack(Heuristic):
     def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
         """Return each agent's allocation (B, N) of a resource.
 
-        ``demand_by_rank`` (B, N, L + 1) is cumulative: entry k is the agent's demand in the first k priority
-        ranks.
+        Demand is divided into L priority ranks, which are served in order. ``demand_by_rank`` (B, N, L + 1)
+        is cumulative along its last axis. For example, demands of 2 and 3 in two ranks give [0, 2, 5].
         """
         return _serve_in_order(self._pools, demand_by_rank, env.state.capacity[:, :, resource])
 
@@ -82,7 +82,7 @@ class OldestFirst(LeastSlack):
 
 
 class WorthFirst(LeastSlack):
-    """Serves the most valuable work first, breaking ties by least slack."""
+    """Serves the most valuable work first; among equally valuable work, the nearest deadline comes first."""
 
     name = "worth_first"
     description = "one pool, valuable work first"
@@ -134,10 +134,11 @@ class QuotasLent(FixedQuotas):
 
 
 def _serve_in_order(pools: Pools, demand_by_rank: np.ndarray, units: np.ndarray) -> np.ndarray:
-    """Serve demand in priority order until the capacity runs out; return each agent's amount (B, N).
+    """Serve demand in priority order until the capacity runs out; return the amount (B, N) each agent gets.
 
-    ``demand_by_rank`` (B, N, L + 1) is each agent's demand, accumulated over the priority ranks.
-    ``units`` (B or 1, K) is the capacity of each group.
+    ``demand_by_rank`` (B, N, L + 1) is cumulative: entry k is the agent's total demand at the k highest
+    priority levels. ``pools`` defines K groups of agents that share capacity, and ``units`` (B or 1, K) is
+    the capacity of each group.
     """
     num_envs, agents, ranks = demand_by_rank.shape
 

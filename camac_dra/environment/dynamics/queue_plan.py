@@ -49,15 +49,17 @@ class Outlook:
 class Planner:
     """Computes optimal plans for a subset of agents and resources over a fixed number of periods.
 
-    Each resource is normally planned separately. With ``leontief`` coupling, all of an agent's resources are
-    planned as one bundle. Planning in bundles is exact if each agent demands its resources in fixed
-    proportions and no queue overflows.
+    Each resource is normally planned separately. With ``leontief`` coupling, an agent can use its resources
+    only together. Its demand is then planned in bundles, each of which contains a fixed mix of the resources.
+    This is exact if each agent always demands the same mix and no queue overflows.
 
     Attributes:
-        agents, resources: indices (N,) and (R,) of the planned agents and resources (one resource or all).
-        groups: indices (K,) of the groups that contain these agents; `Outlook.capacity` has one entry for
-            each of these groups.
-        copies: number of environments planned together; the N and K axes grow by this factor.
+        agents: indices (N,) of the agents to plan for.
+        resources: indices (R,) of the resources to plan for: either a single resource or all of them.
+        groups: indices (K,) of the capacity groups that contain these agents. `Outlook.capacity` has one
+            entry for each of these groups.
+        copies: number of environments that are planned together. With 2 copies, for example, an `Outlook`
+            must have 2 * N agents and 2 * K groups.
     """
 
     def __init__(
@@ -69,7 +71,7 @@ class Planner:
         num_periods: int,
         copies: int = 1,
     ) -> None:
-        """Precompute the structure shared by all plans."""
+        """Precompute the agents' limits and the structure of the linear programme, which all plans share."""
         self.agents = agents
         self.resources = resources
         self.copies = copies
@@ -150,11 +152,13 @@ def _min_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
 def independent_parts(
     config: EnvironmentConfig, constraints: Constraints, binds: np.ndarray, num_periods: int
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Yield independent subproblems as pairs of agent indices (N,) and resource indices (R,).
+    """Split the planning problem into parts that can be solved independently.
 
-    Agents stay in the same subproblem if they share a capacity limit. ``binds`` (K, R) is true where a
-    capacity group has a limit on a resource. With ``leontief`` coupling, all resources stay in the same
-    subproblem.
+    Yields the agent indices (N,) and the resource indices (R,) of each part. Agents that share a capacity
+    limit are in the same part. Each part has a single resource, except with ``leontief`` coupling, where each
+    part has all resources.
+
+    ``binds`` (K, R) is true where a capacity group has a limit on a resource.
     """
     all_resources = np.arange(config.num_resources)
     for resources in [all_resources] if config.coupling == "leontief" else all_resources[:, None]:
@@ -175,19 +179,20 @@ def best_plan(
     max_waiting: np.ndarray | None = None,
     leftover_price: np.ndarray | None = None,
 ) -> Plan:
-    """Return the optimal plan for agents with ``weights`` (B, N), given all ``draws`` in advance.
+    """Return the optimal plan, given the arrivals, prices and other events (``draws``) of all future steps.
 
-    ``max_waiting`` (T, B, N, R) limits the backlog to work that has not reached its deadline; None means no
-    deadlines. With a ``leftover_price`` (B, R), the final backlog counts as served at that price.
+    ``weights`` (B, N) is the value of serving one unit of each agent's demand. ``max_waiting`` (T, B, N, R)
+    is the largest backlog that the deadlines allow after each step, or None if there are no deadlines. If
+    ``leftover_price`` (B, R) is given, demand that still waits at the end counts as served at that price.
 
-    The plan includes a certified upper bound on the reward of any policy. The bound can exceed the true
-    optimum for one reason: the planner may drop demand before a queue is full, and so avoid the holding cost
-    of work that would be lost later. If no demand is lost, the bound is the exact optimum.
+    The plan includes a certified upper bound on the reward of any policy. If no demand is lost, the bound is
+    the exact optimum. Otherwise it can be higher, for one reason. A real queue keeps demand until it
+    overflows, and pays a holding cost meanwhile. The planner may avoid that cost by dropping demand early.
 
     Raises:
         OutOfTimeError: the current time limit is exceeded.
-        OracleError: the optimum could not be certified, or demand proportions vary under ``leontief``
-            coupling, which makes the problem nonlinear.
+        OracleError: the optimum could not be certified, or the problem is nonlinear. It is nonlinear if the
+            coupling is ``leontief`` and the mix of resources in an agent's demand can vary.
     """
     num_envs = len(weights)
     steps = len(draws)
@@ -233,7 +238,8 @@ def _stack_steps(steps: list[np.ndarray], num_envs: int) -> np.ndarray:
 def _check_fixed_proportions(config: EnvironmentConfig, arrivals: np.ndarray) -> None:
     """Raise `OracleError` if the mix of resources in an agent's pending demand can vary over time.
 
-    With a varying mix, the amount served is a product of two variables, so the problem is not linear.
+    With ``leontief`` coupling, the amount served is a fraction of the pending demand. If the mix varies, both
+    the fraction and the pending demand are variables. A linear programme cannot express their product.
     """
     if config.backlog_limit is not None:
         raise OracleError(

@@ -82,7 +82,10 @@ class QueueProgram:
         return served, float(worth @ arrivals - bound)
 
     def _constraints(self, data: QueueData, upper: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return ``(A, r)`` for all constraints ``A x <= r`` on x = (b, l)."""
+        """Return the matrix ``A`` and the vector ``r`` that express all constraints as ``A x <= r``.
+
+        The vector ``x`` holds all backlog variables, followed by all lost-demand variables.
+        """
         arrivals = data.arrivals.ravel()
         served = self._served
         load, capacity = self._pool_usage(data)
@@ -95,7 +98,11 @@ class QueueProgram:
         return sparse.vstack(matrices, format="csr"), np.concatenate(rights)
 
     def _pool_usage(self, data: QueueData) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return the usage matrix (rows, T * Q) and capacities (rows,) of the pools with finite capacity."""
+        """Return a matrix that converts amounts served into pool usage, and the capacities for that usage.
+
+        The matrix is (rows, T * Q), and the capacities are (rows,). There is one row for each combination of
+        period and pool that has a finite capacity.
+        """
         periods, queues = self._shape
         pools = data.capacity.shape[1]
         period = np.arange(periods)[:, None]
@@ -108,11 +115,15 @@ class QueueProgram:
         return load[binds], capacity[binds]
 
     def _loss_cuts(self, data: QueueData, max_loss: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return the constraints ``loss <= arrivals * backlog / limit``, which tighten the upper bound.
+        """Return constraints that discourage the programme from dropping demand before a queue is full.
 
-        There is one constraint for each period and queue that can lose demand and has a positive backlog
-        limit. If the limit decreases between periods, the loss can exceed the arrivals. The constraint then
-        uses ``max_loss`` in place of the arrivals.
+        Each constraint is ``loss <= arrivals * backlog / limit``, where ``limit`` is the maximum backlog. For
+        example, a half-full queue may lose at most half of its arrivals. This brings the programme's optimum
+        closer to the real one. There is one constraint for each period and queue that can lose demand and has
+        a positive ``limit``.
+
+        If ``limit`` decreases between periods, a queue can lose more than its arrivals. The constraint then
+        replaces ``arrivals`` with ``max_loss``, the largest possible loss.
         """
         arrivals = data.arrivals.ravel()
         limit = data.backlog_limit.ravel()
@@ -143,11 +154,11 @@ class QueueProgram:
 def _minimise(
     cost: np.ndarray, matrix: sparse.csr_array, right: np.ndarray, upper: np.ndarray
 ) -> tuple[np.ndarray, float]:
-    """Minimise ``cost x`` subject to ``matrix x <= right, 0 <= x <= upper``.
+    """Minimise ``cost @ x`` subject to ``matrix @ x <= right`` and ``0 <= x <= upper``.
 
-    Returns the solution and a certified lower bound on its cost. By weak duality, any vector of multipliers
-    gives a lower bound. The bound is therefore valid even if the solver is inaccurate, apart from rounding
-    errors.
+    Returns the solution and a certified lower bound on the minimum cost. The bound is computed from the
+    solver's Lagrange multipliers. By weak duality, any non-negative multipliers give a valid bound, apart
+    from rounding errors. The bound therefore holds even if the solver is inaccurate.
     """
     free = np.flatnonzero(upper > 0.0)
     x = np.zeros(len(upper))

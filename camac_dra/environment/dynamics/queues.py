@@ -73,10 +73,12 @@ class Queues(Dynamics):
 
     @cached_property
     def patience(self) -> np.ndarray | None:
-        """Each agent's deadline (N,) in steps, including the arrival step; None if there are no deadlines.
+        """The number of steps (N,) within which each agent's demand must be served; None without deadlines.
+
+        The count includes the step of arrival, so 1 means that demand cannot wait.
 
         Raises:
-            ConfigurationError: a deadline is under one step, or cannot be converted to steps.
+            ConfigurationError: a deadline is shorter than one step, or cannot be converted to steps.
         """
         setting = self.problem.patience
         if setting is None:
@@ -95,10 +97,11 @@ class Queues(Dynamics):
         return world
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Return the step's offer: each agent may request enough to serve its pending demand.
+        """Return the limits on this step's requests, along with its capacities and prices.
 
-        If only a fraction of a grant is usable (the yield), the maximum request is raised to compensate. The
-        maximum request never exceeds the agent's limit.
+        Each agent may request enough to serve its pending demand. If only a fraction of each grant is usable,
+        the agent may request correspondingly more: twice its demand if the fraction is 0.5. An agent may
+        never request more than its own usage limit.
         """
         pending = world["waiting"] + draw.arrivals
         max_request = pending if draw.service_yield is None else pending / draw.service_yield
@@ -150,9 +153,11 @@ class Queues(Dynamics):
     ) -> Plan:
         """Compute the optimal plan by solving a sparse linear programme.
 
-        If prices come from a trace, interchangeable agents are first merged to make the programme smaller.
+        If prices come from a trace, the programme is first made smaller: agents with equal deadlines, weights
+        and constraints share one queue (see `AgentClasses`).
 
-        With a ``leftover_price`` (B, R), work that still waits at the end counts as served at that price.
+        If ``leftover_price`` (B, R) is given, demand that still waits after the last step counts as served at
+        that price.
         """
         from camac_dra.environment.dynamics.queue_plan import best_plan  # SciPy is slow to load
 
@@ -181,7 +186,10 @@ class Queues(Dynamics):
 
 
 def _max_waiting(draws: Sequence[Draw], patience: np.ndarray | None) -> np.ndarray | None:
-    """Return the backlog limits (T, B, N, R) that the deadlines impose; None if there are no deadlines."""
+    """Return the largest backlog (T, B, N, R) that can remain after each step without missing a deadline.
+
+    Returns None if there are no deadlines.
+    """
     if patience is None:
         return None
     return max_waiting([draw.arrivals for draw in draws], patience, [draw.leaving for draw in draws])

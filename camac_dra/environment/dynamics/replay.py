@@ -27,7 +27,9 @@ _ROUNDING = 1e-6  # as a fraction of a step
 
 
 class ReplayDynamics(Queues):
-    """Replays windows of a recorded trace. All agents are always present.
+    """Replays a recorded trace, using one window of consecutive steps for each episode.
+
+    All agents are always present.
 
     With ``order: random``, an episode starts at any step that leaves room for a full episode. With
     ``sequential``, the windows are consecutive and do not overlap: episode e of environment b uses window
@@ -140,7 +142,12 @@ class ReplayDynamics(Queues):
         return self._select_period(trace, pd.DataFrame(table, times, copy=False))
 
     def _select_period(self, trace: Trace, demand: pd.DataFrame) -> pd.DataFrame:
-        """Return the rows from ``start`` to ``end``, which must cover an episode without gaps."""
+        """Return the rows of ``demand`` whose timestamps lie between the settings ``start`` and ``end``.
+
+        Raises:
+            TraceError: the selected rows have a gap or are too few for one episode, or ``start`` or ``end``
+                is not in the format of the timestamps.
+        """
         config = self.settings
         dates = isinstance(demand.index, pd.DatetimeIndex)
         try:
@@ -172,11 +179,13 @@ class ReplayDynamics(Queues):
     def _load_resource_trace(
         self, path: str | None, column: str, times: pd.Index, default: np.ndarray
     ) -> np.ndarray:
-        """Load a table (S + 1, R) from a file with the columns timestamp, resource_type and ``column``.
+        """Load a time series for each resource, such as its price or its capacity, as a table (S + 1, R).
 
-        The table has a row for each of the S timestamps, plus a copy of the last row for the final
-        observation. ``default`` (1, R) is used for resources missing from the file, and for all resources if
-        there is no file.
+        The file has the columns timestamp, resource_type and ``column``. The table has a row for each of the
+        S timestamps in ``times``. Its last row is repeated once, for an episode's final observation.
+
+        A resource that is missing from the file gets its value from ``default`` (1, R). If ``path`` is None,
+        all resources do.
 
         Raises:
             TraceError: the file is malformed, names an unknown resource, has a duplicate entry, or lacks a
@@ -205,12 +214,13 @@ class ReplayDynamics(Queues):
 def _pivot(
     trace: Trace, column: str, cell_of: Callable[[Trace], np.ndarray], width: int
 ) -> tuple[pd.Index, np.ndarray]:
-    """Rearrange the values in one column of a trace into a table with one row per timestamp.
+    """Pivot a trace, which has one value per row, into a table with one row per timestamp.
 
-    Returns the S sorted timestamps and the table (S, width). Missing entries are NaN.
+    Returns the S sorted timestamps and the table (S, width). The values come from the trace's field named
+    ``column``. Missing entries are NaN.
 
-    The trace is read in chunks, so memory use depends only on the size of the table. ``cell_of`` is called
-    with each chunk of J trace rows. It returns the table column (J,) to which each of those rows belongs.
+    The trace is read in chunks, so memory use depends only on the size of the table. ``cell_of`` takes a
+    chunk of J trace rows and returns J indices: the table column for each row's value.
     """
     times = _timestamps(trace)
     table = np.full((len(times), width), np.nan)
@@ -234,11 +244,13 @@ def _timestamps(trace: Trace) -> pd.Index:
 
 
 def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
-    """Return the sine and cosine of the time of day (S + 1, 2), including one step past the trace's end.
+    """Return the sine and cosine of the time of day (S + 1, 2) at the S timestamps and one step after them.
 
-    If ``day_length`` is given, a day lasts that many steps, counted from the first timestamp. If it is None,
-    the result depends on the type of the timestamps. For dates, their local time of day is used. For numeric
-    timestamps, the result is all zeros.
+    The time of day is determined by the first rule that applies:
+
+    - If ``day_length`` is given, a day lasts that many steps and begins at the first timestamp.
+    - If the timestamps are dates, their local time of day is used.
+    - Otherwise there is no time of day, and the result is all zeros.
     """
     steps = np.arange(len(times) + 1.0)
     if day_length is not None:

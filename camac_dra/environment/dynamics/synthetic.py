@@ -21,13 +21,17 @@ _CHUNK_CELLS = 1 << 16
 
 
 class SyntheticDynamics(Queues):
-    """Generates demand as ``load * fair_share * base * day * noise * burst / E[burst]``.
+    """Generates random demand with a daily cycle, noise and occasional bursts.
 
-    ``load`` sets the mean demand as a multiple of the agent's ``fair_share``. ``base`` distributes demand
-    over the N agents: it is N times a Dirichlet sample, drawn per episode and resource. ``day`` is a daily
-    sine wave, whose phase is a random value for the episode plus a random offset for each agent. ``noise``
-    and ``burst`` are drawn per agent and step, and apply to all of the agent's resources. `SyntheticConfig`
-    holds the parameters of these factors.
+    An agent's demand is ``load * fair_share * base * day * noise * burst / E[burst]``:
+
+    - ``load`` is the mean demand as a multiple of ``fair_share``, the agent's fair share of the capacity.
+    - ``base`` makes some agents demand more than others. It is a Dirichlet sample over the agents, scaled to
+      a mean of 1, and is drawn per episode and resource.
+    - ``day`` is a daily sine wave. Its phase is drawn per episode, with a random offset for each agent.
+    - ``noise`` and ``burst`` are drawn per agent and step, and apply to all of the agent's resources.
+
+    `SyntheticConfig` holds the parameters of these factors.
     """
 
     settings: SyntheticConfig
@@ -64,9 +68,10 @@ class SyntheticDynamics(Queues):
         return np.maximum(self.settings.price_base + self.settings.price_amplitude * swing, 0.0)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Sample the base demands, daily-cycle phases and yields for new episodes.
+        """Sample the random quantities that stay fixed throughout each new episode.
 
-        A yield is the fraction of a grant that is usable.
+        These are each agent's mean demand, the phase of its daily cycle, and the fraction of its grants that
+        is usable.
         """
         settings = self.settings
         shape = self.cells[:2]
@@ -106,7 +111,10 @@ class SyntheticDynamics(Queues):
         return math.sin(self._omega * time), math.cos(self._omega * time)
 
     def _draw_chunk(self, rng: np.random.Generator, start: int) -> None:
-        """Sample the demand levels for a chunk of steps that begins at ``start``."""
+        """Sample in advance the demand multipliers for a block of consecutive steps, beginning at ``start``.
+
+        Each multiplier combines the daily cycle, noise and bursts for one agent and step.
+        """
         settings = self.settings
         shape = (self._chunk_length, self.num_envs, self.num_agents)
         hours = self._omega * np.arange(start, start + self._chunk_length)[:, None, None]  # (S, 1, 1)

@@ -1,6 +1,9 @@
 """Conversion of actions to the dtype and bounds of each agent's own action space.
 
-Axes: B parallel environments, D components of the common action.
+The agents of a third-party environment may have different action spaces. Policies act in a single space for
+all agents, called the common space.
+
+Axes: B parallel environments, D components of an action in the common space.
 """
 
 from __future__ import annotations
@@ -50,9 +53,10 @@ def _float_bounds(space: spaces.Box) -> tuple[np.ndarray, np.ndarray]:
 
 
 def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) -> list[Any]:
-    """Convert actions (B,) or (B, D) from the ``common`` space to B actions in an agent's own ``space``.
+    """Convert one agent's actions from the ``common`` space, which all agents share, to its own ``space``.
 
-    With ``unit_scale``, continuous actions are rescaled from [-1, 1] to the agent's bounds.
+    ``actions`` is (B,) or (B, D), and the result is a list of B actions. If ``unit_scale`` is true,
+    continuous actions are rescaled from [-1, 1] to the agent's bounds.
     """
     if isinstance(space, spaces.Discrete):
         count = int(space.n)
@@ -78,7 +82,8 @@ def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) 
 def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
     """Rescale actions (B, D) from [-1, 1] to the bounds of a space.
 
-    The calculation uses halved bounds, so that their difference cannot overflow.
+    ``high - low`` could overflow for very large bounds. The bounds are therefore halved first, and the result
+    is doubled.
     """
     precision = np.result_type(space.dtype, np.float32)
     low = space.low.ravel().astype(precision) / 2.0

@@ -69,10 +69,11 @@ def possible_agents(env: Any) -> list[Hashable]:
 
 
 def remove_redundant_wrappers(env: Any) -> None:
-    """Speed up a turn-based (AEC) environment that was converted to a ``ParallelEnv``, as in mpe2.
+    """Speed up a ``ParallelEnv`` that wraps a turn-based (AEC) environment, as those in the mpe2 package do.
 
-    This removes PettingZoo's checking wrappers, because this module makes the same checks. It also stops the
-    converter from computing an unused observation on every turn. A step then takes 60 % of its original time.
+    PettingZoo's validation wrappers are removed, because this module makes the same checks. PettingZoo's
+    AEC-to-parallel wrapper is also stopped from computing an unused observation on every turn. Together,
+    these changes reduce the time per step by 40 %.
     """
     if type(env).__name__ == "aec_to_parallel_wrapper":
         while type(env.aec_env).__name__ in _CHECKING_WRAPPERS:
@@ -90,7 +91,9 @@ class Transition:
 
 
 class CheckedEnvironment:
-    """Runs one ``ParallelEnv`` and stores its observations and masks in the common spaces.
+    """Runs one ``ParallelEnv``, validates its results, and stores its observations and action masks.
+
+    The observations and masks are converted to one format for all agents, which `CommonSpaces` defines.
 
     An agent is present if it is in ``env.agents`` and has not been terminated or truncated. A terminated or
     truncated agent may remain in ``env.agents``. Such an agent becomes present again only when a later step
@@ -259,7 +262,11 @@ class CheckedEnvironment:
         return number
 
     def _check_other_rewards(self, rewards: ByAgent) -> None:
-        """Report nonzero rewards for absent or unknown agents; these rewards are dropped."""
+        """Report any nonzero reward that is not for an agent that acted in this step.
+
+        Such a reward is for an agent that has left or has not yet joined, or its key names no agent. It is
+        not counted.
+        """
         acted = set(self.present)
         for name, reward in rewards.items():
             if name in acted or _is_zero(reward):
@@ -277,7 +284,10 @@ class CheckedEnvironment:
     # Terminations and truncations
 
     def _read_ends(self, terminations: ByAgent, truncations: ByAgent) -> tuple[Set[Hashable], Set[Hashable]]:
-        """Return two sets of agents: those that terminated, and those that were only truncated."""
+        """Return the set of agents that terminated in this step, and the set of agents that were truncated.
+
+        An agent that is flagged as both counts only as terminated.
+        """
         try:
             if not any(terminations.values()) and not any(truncations.values()):
                 return _NO_AGENTS, _NO_AGENTS
@@ -314,11 +324,14 @@ class CheckedEnvironment:
 
     @np.errstate(over="ignore")  # a number beyond float32 is rejected below
     def _read_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
-        """Update the stored observations and masks; an agent without a new observation keeps its old one.
+        """Update the stored observations and action masks from the environment's latest result.
 
-        Training needs the observations of two sets of agents: the ``acting`` agents, which act next, and the
-        ``cut`` agents, which were truncated and whose values are bootstrapped. Keys that do not name an agent
-        are skipped, since PettingZoo allows extra keys.
+        An agent without a new observation keeps its old one. Keys that do not name an agent are skipped,
+        since PettingZoo allows extra keys.
+
+        Args:
+            acting: the agents that act in the next step. Their policies need their observations.
+            cut: the agents that were just truncated. Their observations are needed to bootstrap values.
         """
         self._check_complete(acting, cut)
         for name, observation in self.observations.items():
@@ -361,8 +374,8 @@ class CheckedEnvironment:
     def _check_finite(self, participants: list[Hashable]) -> None:
         """Check that the stored observations are finite.
 
-        A non-finite observation raises an error if its agent is one of the ``participants``. For any other
-        agent, the observation is replaced with zeros.
+        ``participants`` are the agents whose observations are used in training. A non-finite observation of
+        one of these agents raises an error. For any other agent, it is replaced with zeros.
         """
         for name, row in zip(self._index, self.rows, strict=True):
             if all_finite(row):
@@ -375,10 +388,10 @@ class CheckedEnvironment:
     # Messages
 
     def _report_unknown(self, label: str, key: Hashable, entries: ByAgent) -> None:
-        """Report that ``key``, a key of the dict ``entries``, is not the name of any agent.
+        """Report that the environment returned a dict, ``entries``, with a ``key`` that names no agent.
 
-        If a present agent is also missing from ``entries``, the report is an error. If every present agent
-        has an entry, the report is only a warning.
+        If ``entries`` has a value for every agent that acted, the extra key only causes a warning. Otherwise
+        the key may be a misspelt agent name, so a `ConfigurationError` is raised.
         """
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
@@ -409,9 +422,10 @@ class CheckedEnvironment:
 
 
 def _check_mapping(label: str, part: Any) -> ByAgent:
-    """Check that one part of a ``reset`` or ``step`` result is a mapping, and return that part.
+    """Check that ``part``, one element of the tuple from ``reset`` or ``step``, is a mapping, and return it.
 
-    The infos may also be any empty value, such as None, which is converted to an empty dict.
+    ``label`` names the element, such as "rewards". Only the "infos" element may instead be an empty value,
+    such as None. An empty dict is then returned.
     """
     if isinstance(part, Mapping):
         return part

@@ -50,9 +50,9 @@ class ForeignVectorEnvironment:
     Attributes:
         copies: the B environments, with their latest raw observations and infos.
         spaces: the agents' own spaces, and their conversion to and from the common spaces.
-        shows_rows: how to interpret a two-dimensional observation. If true, it is a list of rows whose last
-            column marks the valid rows, as in the built-in `graph` and `field` observations. If false, it is
-            a grid. The value is copied from the wrapped environment's attribute of the same name.
+        shows_rows: whether a two-dimensional observation is a list of rows (true) or a grid (false). In a
+            list, the last number in each row says whether that row is valid, as in the built-in `graph` and
+            `field` observations. The value is copied from the wrapped environment's ``shows_rows``.
     """
 
     def __init__(
@@ -184,7 +184,10 @@ class ForeignVectorEnvironment:
         )
 
     def _advance(self, actions: Sequence[dict[Hashable, Any]]) -> StepResult:
-        """Step each running environment with valid actions in the agents' own spaces."""
+        """Step each environment whose episode is not over, and combine the results.
+
+        ``actions`` has one dict per environment. The actions must already be valid in the agents' own spaces.
+        """
         active = self._present.copy()
         rewards = np.zeros(active.shape)  # (B, N)
         terminated = np.zeros(active.shape, bool)  # (B, N)
@@ -238,12 +241,13 @@ class ForeignVectorEnvironment:
         }
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Restore a state from `get_state` by replaying the running episodes.
+        """Restore a state from `get_state` by replaying the episodes that were running when it was saved.
 
         Raises:
             CheckpointError: the state has a different number of environments. Nothing is changed.
-            EpisodesLostError: the replay diverged. The generator is still restored, so `reset` continues
-                with the episodes that would have followed.
+            EpisodesLostError: the replay did not reproduce the saved episodes. The random generator for
+                episode seeds is restored even so. Calling `reset` then starts the episodes that would have
+                followed the saved ones.
         """
         if len(state["seeds"]) != self.num_envs:
             raise CheckpointError(
