@@ -162,7 +162,11 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
 def _transfer_obstacle(
     trained: Config, team: PolicyMapping, problem: EnvironmentConfig, new_shape: tuple[int, ...]
 ) -> str | None:
-    """Return the reason why a policy cannot transfer to other agents, or None if it can."""
+    """Return the reason why a trained policy cannot control a different set of agents, or None if it can.
+
+    ``trained`` and ``team`` describe the training run. ``problem`` is the new environment, and ``new_shape``
+    is the shape of its observations.
+    """
     if trained.environment.factory is not None or problem.factory is not None:
         return "environment.factory must be null, since third-party observations may depend on the agents"
     kinds = (trained.environment.observation_type, problem.observation_type)
@@ -270,10 +274,12 @@ def saved_config(
 ) -> Config:
     """Return the configuration stored in a checkpoint, with overrides applied.
 
-    A stored setting may name code to import. Such a setting is accepted only in these cases:
+    A stored setting may hold an import path, and importing it would run code. Such a setting is accepted only
+    if one of these conditions holds:
 
     - ``trust`` is True.
-    - The user named the code too, in ``overrides`` or in a configuration passed as ``trust``.
+    - The user supplied the setting in ``overrides``.
+    - ``trust`` is a configuration that has the same value for the setting.
     - The code is a model class that is already imported.
     - The setting or its section is listed in ``unused``, meaning that the caller will not import the code.
 
@@ -307,7 +313,11 @@ def _value_at(data: Any, path: str) -> Any:
 
 
 def find_code_settings(config: Config) -> dict[str, Any]:
-    """Return the settings that may contain an import path, with their values."""
+    """Return the settings that may make the program import code, as a mapping from setting name to value.
+
+    A setting from `CODE_SETTINGS` is included if its value contains a dot, as in ``package.module.Class``.
+    If the options for that code, such as ``model.options``, contain any string, they are included too.
+    """
     settings = {}
     for path, options in CODE_SETTINGS.items():
         value = config.value_at(path)

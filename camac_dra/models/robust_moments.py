@@ -1,9 +1,12 @@
 """Running moments of observations, computed without outliers.
 
-Each feature has a typical value, called the pivot. Values are binned by the order of magnitude of their
-distance from the pivot. No bin is ever discarded, so the outliers are identified afresh from all the data
-seen so far. If a feature shifts permanently to a new level, the new values are treated as outliers only while
-they are still rare. If there are no outliers, the result is the ordinary mean and variance.
+For each feature, one typical value is chosen as a reference point, called the pivot. Observed values are
+summed in bins, according to the order of magnitude of their distance from the pivot.
+
+The bins that hold outliers are skipped when the moments are computed, but they are never deleted. A value
+that is an outlier now can therefore be included later. For example, if a feature shifts permanently to a new
+level, the new values are included once they are no longer rare. If there are no outliers, the result is the
+ordinary mean and variance.
 
 Axes: F features, K orders of magnitude.
 """
@@ -30,14 +33,15 @@ _MIN_ROWS = 256  # minimum size of a chunk, and of the sample used to choose the
 class RobustMoments:
     """Immutable sums of observations, from which `without_outliers` computes the mean and variance.
 
-    Values are binned by the order of magnitude of their distance from the feature's typical value, the pivot.
-    A value is an outlier if both of these conditions hold:
+    For each feature, one typical value is chosen as a reference point, called the pivot. Values are binned by
+    the order of magnitude (in base 4) of their distance from the pivot. Outliers begin at the first non-empty
+    bin that meets both of these conditions:
 
-    - A gap of at least `GAP` orders of magnitude separates it from the values closer to the pivot.
-    - Values this far from the pivot are rare.
+    - It is at least `GAP` orders of magnitude above the previous non-empty bin.
+    - Few values lie in this bin or beyond it, compared with the number of values in the lower bins.
 
-    Values equal to the pivot are ignored in both conditions. The 1s of a sparse 0/1 feature are therefore
-    never outliers.
+    Values equal to the pivot belong to no bin. For example, a sparse 0/1 feature has a pivot of 0. Its 1s are
+    never outliers, because there is no lower bin to compare them with.
     """
 
     count: float  # rows
@@ -52,7 +56,7 @@ class RobustMoments:
 
     @classmethod
     def from_running_moments(cls, moments: RunningMoments) -> RobustMoments:
-        """Reconstruct the sums from plain moments, assuming that the data had no outliers."""
+        """Convert an ordinary mean and variance to `RobustMoments`, assuming data without outliers."""
         size = len(moments.mean)
         varied = moments.count * (moments.squares > 0.0)
         reach = 4.0 * np.sqrt(moments.squares / max(moments.count, 1.0))  # a guess at the largest distance
@@ -109,9 +113,10 @@ class RobustMoments:
 
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
-        """Two arrays (K, F): the number of values at each magnitude, and the number at or above it.
+        """Two arrays (K, F): the number of values in each bin, and the number in that bin or above it.
 
-        Values that differ from the pivot only by a rounding error are not counted.
+        Values are binned by their distance from ``pivot``, the feature's typical value. Values whose distance
+        is only a rounding error are not counted.
         """
         varied = self.sums[0] * (
             4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING_TOLERANCE * np.abs(self.pivot)
@@ -119,23 +124,24 @@ class RobustMoments:
         return varied, varied[::-1].cumsum(0)[::-1]
 
     def _safe_distance(self) -> np.ndarray:
-        """Return the distance (F,) from the pivot below which values cannot be outliers."""
+        """Return the distance (F,) from each feature's typical value within which no value is an outlier."""
         _, beyond = self._counts
         common = beyond > max(RARE_COUNT, RARE_SHARE * self.count)
         reach = (common * 4.0 ** (self.magnitudes[:, None] + GAP - 1)).max(0, initial=0.0)
         return np.maximum(reach, ROUNDING_TOLERANCE * np.abs(self.pivot))
 
     def _add_first_rows(self, rows: torch.Tensor) -> RobustMoments:
-        """Add the first batch of rows (n, F). A subsample of the rows is used to choose the pivots."""
+        """Add the first ``rows`` (n, F), using a subsample of them to choose each feature's typical value."""
         is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
         sample = rows[is_sampled]
         started = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)
         return started._add_chunk(sample).add(rows[~is_sampled])
 
     def _add_chunk(self, rows: torch.Tensor) -> RobustMoments:
-        """Return these moments with ``rows`` (n, F) added.
+        """Return a copy of these moments with ``rows`` (n, F) added.
 
-        Values that could be outliers are binned individually. All other values are summed per feature.
+        A value far from its feature's typical value (``pivot``) could be an outlier, so it is assigned to a
+        bin individually. The remaining values of each feature are summed, and go into a single bin together.
         """
         deviations = rows.to(torch.float64, copy=True).sub_(torch.from_numpy(self.pivot))
         near = _summarize(deviations)  # (4, F)
@@ -154,10 +160,14 @@ class RobustMoments:
     def _add_entries(
         self, rows: float, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
     ) -> RobustMoments:
-        """Return a copy of these moments with m entries added to the bins.
+        """Return a copy of these moments with m entries added, each summarising some values of one feature.
 
-        ``sums`` (3, m) holds each entry's count, sum and sum of squares. ``features`` (m,) and ``magnitudes``
-        (m,) identify each entry's bin. ``rows`` is the number of observations that the entries come from.
+        Args:
+            rows: the number of observations that the entries were computed from.
+            features: (m,) the feature index of each entry.
+            magnitudes: (m,) the order of magnitude of each entry. Together with the feature, it selects the
+                bin that the entry is added to.
+            sums: (3, m) the count, sum and sum of squares of each entry's values.
         """
         size = len(self.pivot)
         added_magnitudes, added = _bin_entries(size, features, magnitudes, sums)
@@ -184,9 +194,10 @@ def _summarize(deviations: torch.Tensor) -> np.ndarray:
 def _bin_entries(
     size: int, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Sum the m entries in ``sums`` (3, m) into bins by magnitude and feature.
+    """Add up the columns of ``sums`` (3, m) that have the same order of magnitude and the same feature.
 
-    Returns the magnitudes (K,) that occur, and the totals (3, K, F) of the bins.
+    Column i has the order of magnitude ``magnitudes[i]`` and belongs to feature ``features[i]``. ``size`` is
+    the number of features, F. Returns the K distinct orders of magnitude, and the totals (3, K, F).
     """
     lowest = magnitudes.min(initial=0)
     span = magnitudes.max(initial=0) - lowest + 1
@@ -202,18 +213,19 @@ def _magnitude(distances: np.ndarray) -> np.ndarray:
 
 
 def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
-    """Return ``magnitudes`` plus `GAP`: for each magnitude, the lowest magnitude that outliers can have.
+    """Return the lowest order of magnitude that counts as far above each entry of ``magnitudes``.
 
-    A magnitude that is not finite marks an empty bin, and its result is infinity.
+    The result is the entry plus `GAP`. An entry that is not finite means that there are no values to compare
+    with. Its result is infinity, so that nothing counts as far above it.
     """
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 
 def _robust_median(values: np.ndarray) -> np.ndarray:
-    """Return a median (F,) of each feature that a single outlier cannot determine.
+    """Return a median (F,) of each feature that is not affected by the size of a single outlier.
 
-    A row of zeros is first added to ``values``, so that a lone outlier is never the middle value. Each
-    feature's values are then sorted by absolute value, and the middle one is returned with its original sign.
+    Each feature's values are sorted by absolute value, and the middle one is returned with its sign. One zero
+    is added to the values before sorting. An outlier is therefore not chosen even if it is the only value.
     """
     _check_finite(np.abs(values).max(0))
     sample = np.concatenate([np.zeros_like(values[:1]), values])

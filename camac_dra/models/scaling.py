@@ -56,9 +56,10 @@ class RunningMoments:
 
     @classmethod
     def from_pretrained(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
-        """Return moments with a pretrained scaler's ``mean`` and ``std`` (F,), and a count of 10,000 rows.
+        """Return moments that reproduce the ``mean`` and ``std`` (F,) of an already trained scaler.
 
-        If the scaler is the identity (mean 0 and standard deviation 1), the returned moments are empty.
+        The scaler's sample count is unknown, so the moments are given a count of 10,000 rows. A mean of 0 and
+        a standard deviation of 1 for all features indicate an unfitted scaler. The result is then empty.
         """
         if (mean == 0.0).all() and (std == 1.0).all():
             return cls.empty(len(mean))
@@ -136,7 +137,7 @@ class ObservationScaler(nn.Module):
         return x
 
     def moments(self) -> RunningMoments:
-        """Return this scaler's mean and variance as moments, which are empty for an identity scaler."""
+        """Return this scaler's mean and variance as `RunningMoments`, which are empty if it is unfitted."""
         return RunningMoments.from_pretrained(self.mean, 1.0 / self.scale)
 
     @torch.no_grad()
@@ -180,8 +181,8 @@ def stack_scalers(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
 class ReturnScaler(nn.Module):
     """Converts between the value network's outputs and actual returns: ``return = value * std + mean``.
 
-    Changing the moments rescales the last layers so that predictions in real units are preserved
-    (PopArt, van Hasselt et al. 2016).
+    Changing ``mean`` and ``std`` alone would change the predicted returns. `set_moments` therefore also
+    rescales the value network's output layers to compensate (PopArt, van Hasselt et al. 2016).
     """
 
     mean: torch.Tensor
@@ -193,7 +194,7 @@ class ReturnScaler(nn.Module):
         self.register_buffer("std", torch.ones(()))
 
     def moments(self) -> RunningMoments:
-        """Return this scaler's mean and variance as moments, which are empty for an identity scaler."""
+        """Return this scaler's mean and variance as `RunningMoments`, which are empty if it is unfitted."""
         return RunningMoments.from_pretrained(self.mean[None], self.std[None])
 
     def to_returns(self, values: torch.Tensor) -> torch.Tensor:

@@ -73,9 +73,10 @@ class PolicyMapping:
     def resets_absent_agents(self) -> bool:
         """Whether an agent's hidden state is reset when the agent joins the episode after being absent.
 
-        This is true in third-party environments, where absent agents receive no observations. Policies from
-        checkpoints older than format version 4 are an exception. They were trained with stale observations
-        for absent agents, so they are still given those observations.
+        This is true in third-party environments, where absent agents receive no observations.
+
+        It is false for policies from checkpoints older than format version 4. During their training, an
+        absent agent kept receiving a stale observation. That behaviour is kept when these policies act.
         """
         return self.own_spaces is not None
 
@@ -105,10 +106,10 @@ class PolicyMapping:
         return messages or self._space_differences(other)
 
     def _space_differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Describe the first difference between an agent's spaces in this mapping and in ``other``.
+        """Describe the first agent whose observation or action space differs between this and ``other``.
 
-        Each agent's observation and action spaces are compared without padding, because different spaces can
-        look equal after padding.
+        The agents' original spaces are compared, before they are padded to a common size. Padding could make
+        different spaces look equal.
         """
         if self.own_spaces is None or other.own_spaces is None:
             return {}

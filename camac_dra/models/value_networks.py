@@ -56,12 +56,14 @@ class QNetwork(_FullyConnected):
 
     With ``dueling``, a Q-value is the state value plus the mean-centred advantage (Wang et al. 2016).
 
-    ``branches`` is the number of action components. All components have the same number of choices, and each
-    has its own block of Q-values on a shared torso (Tavakoli et al. 2018). If there is a single reward for
-    all components, the value of an action is the mean of its components' Q-values (Seyde et al. 2023).
+    An action may consist of several components, each with the same number of choices. ``branches`` is the
+    number of components. They share the hidden layers, but each has its own Q-values (Tavakoli et al. 2018).
+    If there is a single reward for all components, the value of an action is the mean of its components'
+    Q-values (Seyde et al. 2023).
 
-    If ``columns`` is given, there is one action component per resource, and each observation starts with
-    ``columns`` values for every resource. A shared `ResourceTorso` then evaluates each resource separately.
+    ``columns`` is optional, and gives the number of observed features per resource. These features must come
+    first in each observation, and there must be one action component per resource. With ``columns``, a
+    `ResourceTorso` evaluates each resource separately, using the same weights for all resources.
     """
 
     def __init__(
@@ -111,11 +113,11 @@ class QNetwork(_FullyConnected):
 
 
 def best_values(next_target: torch.Tensor, next_online: torch.Tensor | None) -> torch.Tensor:
-    """Return the value (..., 1) of the best next action, taken from the target Q-values (..., A).
+    """Return the target network's Q-value (..., 1) for the best action in the next state.
 
-    If ``next_online`` is given, the online network selects the action and the target network evaluates it
-    (double Q-learning, van Hasselt et al. 2016). Without ``next_online``, the target network also selects the
-    action.
+    ``next_target`` and ``next_online`` (..., A) are the Q-values of the target and online networks. The best
+    action is the argmax of ``next_online`` (double Q-learning, van Hasselt et al. 2016). If ``next_online``
+    is None, it is the argmax of ``next_target``.
     """
     selector = next_target if next_online is None else next_online
     return next_target.gather(-1, selector.argmax(-1, keepdim=True))

@@ -46,10 +46,11 @@ def reporting_inexact_migration(name: str) -> Iterator[None]:
 def migrate_parts(
     old_parts: Mapping[str, Any], settings: dict[str, Any], name: str, problem: EnvironmentConfig | None
 ) -> dict[str, Any]:
-    """Migrate the parts of a version 1 `Checkpoint` to the current format, for `read_checkpoint`.
+    """Convert the fields of a version 1 `Checkpoint` to the current format, for `read_checkpoint`.
 
-    Agents that shared a policy in version 1 may have observations in different units in the current format.
-    In that case the policy is copied, and each copy is assigned to the agents that use the same units.
+    The current format scales observations differently, and the scale can vary between agents. A policy's
+    weights can be converted for only one scale. If the agents that shared a policy have different scales, the
+    policy is therefore split into one copy per scale.
 
     Raises:
         CheckpointError: the checkpoint is corrupt or cannot be migrated exactly.
@@ -115,10 +116,11 @@ def _with_policies(team: PolicyMapping, config: Config) -> PolicyMapping:
 def _observation_parameters(
     trained: EnvironmentConfig, target: EnvironmentConfig, settings: dict[str, Any]
 ) -> Problem:
-    """Return the parameters that determine what the trained agents observe when they act in ``target``.
+    """Return the environment properties, such as capacities, that are needed to convert observations.
 
-    ``trained`` is the training environment, and ``target`` is the environment that the policies will act in.
-    No code that the checkpoint names is imported.
+    ``trained`` is the training environment, which determines the kind of observation. ``target`` is the
+    environment that the policies will act in, which determines the capacities, groups and neighbours. No code
+    that the checkpoint names is imported.
     """
     constraints = Constraints.from_config(target)
     topology = Topology.generate(target.topology, target.agent_ids, target.topology_options)

@@ -113,7 +113,10 @@ class ResourcePlan:
 
     @property
     def never_used(self) -> float:
-        """Current capacity in excess of peak demand, which would always be idle in a shared pool."""
+        """The amount by which current capacity exceeds peak demand, or 0 if it does not.
+
+        This much capacity would always be idle if the teams shared one pool.
+        """
         return max(self.today - self.peak, 0.0)
 
     @property
@@ -204,10 +207,10 @@ def plan_resource(
 
 
 def _billing_periods_per_year(case: Case, resource: str, question: Question) -> float:
-    """Return the number of billing periods in a year.
+    """Return the number of billing periods in a year, for converting ``--cost`` to a yearly cost.
 
-    A reusable resource, such as GPUs, is billed per hour. A consumable resource is billed per step, or per
-    the period that its unit names.
+    A reusable resource, such as GPUs, is billed per hour. A consumable resource is billed per time step,
+    unless its unit includes a period. For example, a resource measured in GB per day is billed per day.
     """
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
@@ -230,10 +233,13 @@ def _billing_periods_per_year(case: Case, resource: str, question: Question) -> 
 def _compare_sharing_rules(
     pausable: PausableWork, question: Question, progress: StageProgress
 ) -> tuple[dict[str, Need], dict[str, float]]:
-    """Return each sharing rule's required capacity and its score under a shortage, as two dictionaries.
+    """Compare the rules for sharing capacity between teams, and return two dictionaries keyed by rule name.
 
-    To compute the score, the held-out part of the workload is simulated with a capacity equal to its mean
-    demand. The score is the value of the work finished on time, divided by the value of all the work.
+    The first holds the capacity that each rule needs to meet the service level.
+
+    The second shows how well each rule copes with a shortage. The last third of the workload is simulated
+    with a capacity that only equals its mean demand. The entry is the value of the work finished on time,
+    divided by the value of all the simulated work.
     """
     recent = _held_out_work(pausable.work)
     worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
@@ -252,7 +258,10 @@ def _compare_sharing_rules(
 
 
 def _held_out_work(work: Work) -> Work:
-    """Return the last third of the workload, which is not used for training the bidding policy."""
+    """Return the last third of the workload, on which the rules for sharing capacity are scored.
+
+    One of these rules is a learned bidding policy, which is trained only on the first two thirds.
+    """
     return replace(work, amounts=work.amounts[round(TRAINING_FRACTION * len(work.amounts)) :])
 
 
@@ -275,7 +284,8 @@ def _capacity_by_deadline(
 def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
     """Return the capacity to recommend if demand grows by ``percent`` percent.
 
-    The result is large enough for every job that fits into the currently recommended capacity, ``enough``.
+    ``enough`` is the capacity recommended for today's demand. If a job fits into ``enough``, the result is
+    never smaller than that job.
     """
     units = (need.enough or math.inf) * (1.0 + percent / 100.0)
     if isinstance(simulator, WholeJobs):

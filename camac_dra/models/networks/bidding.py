@@ -1,9 +1,12 @@
-"""A network that estimates the value of waiting and derives bids from that value.
+"""A network that derives an agent's bids from the estimated value of letting work wait.
 
-For each resource and queue length, the network estimates the marginal value of leaving a unit of work in the
-queue. Serving the unit now instead earns the agent's weight (its value per served unit) minus the tariff. The
-agent's highest bid for the unit is the value of serving it now minus the value of leaving it in the queue.
-These highest bids determine how much the agent demands at each price.
+An agent can serve a unit of work now or leave it in the queue. Serving it now earns the agent's weight (its
+value per served unit) minus the tariff (the resource's base price). The value of leaving it in the queue is
+estimated by the network, for each resource and queue length.
+
+The difference between these two values is the most that the agent will bid for the unit. For example, with a
+weight of 1, a tariff of 0.2 and a waiting value of 0.5, the agent bids up to 0.3. At each price, the agent
+requests the units for which it would bid more than that price.
 
 All inputs come from the agent's own `partial` observation and from moving averages of earlier observations.
 
@@ -46,11 +49,15 @@ _SOFTPLUS_OFFSET = 3.0  # softplus offset that makes the initial values nearly f
 
 
 class BiddingNetwork(nn.Module):
-    """Maps observations to bids (n, P * R), expressed as fractions of the pending work.
+    """Maps observations to bids (n, P * R) for R resources at P prices.
+
+    A bid is the fraction of its pending work that the agent requests at one price.
 
     Attributes:
-        queue_unit: the unit of queue length, in fair shares.
-        mean_weight: the mean weight over all agents, which is the unit of prices and values.
+        queue_unit: the amount of work that counts as a queue length of 1. It is given as a multiple of the
+            agent's fair share of the capacity.
+        mean_weight: the mean of all agents' weights. An agent's weight is the value that it earns per served
+            unit of work. Prices and values are expressed as multiples of this mean.
         scaler: normalizes the input features.
     """
 
@@ -67,8 +74,8 @@ class BiddingNetwork(nn.Module):
     ) -> None:
         """Build the layers.
 
-        ``make_body(S)`` returns a module that maps per-resource features (..., R, S) to
-        (..., R, ``output_size``).
+        ``make_body`` creates the hidden layers. It is called with S, the number of features per resource.
+        It must return a module that maps (..., R, S) to (..., R, H) and has ``output_size`` equal to H.
         """
         super().__init__()
         self.num_resources = num_resources
@@ -86,7 +93,7 @@ class BiddingNetwork(nn.Module):
 
     @property
     def has_learned(self) -> bool:
-        """Whether the input scaler has been fitted."""
+        """Whether training has begun, judged by whether the input scaler has been fitted to data."""
         return bool(self.scaler.mean.any())
 
     def recurrent_step(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
@@ -124,17 +131,18 @@ class BiddingNetwork(nn.Module):
     def waiting(self, features: torch.Tensor) -> torch.Tensor:
         """Return the marginal value (..., R, L + 1) of leaving a unit of work queued, for each queue length.
 
-        The values are expressed as multiples of the agent's weight. They decrease as the queue gets longer.
-        The entry for the longest queue length also applies to all longer queues.
+        The values decrease as the queue gets longer. The last entry also applies to all longer queues.
+        A value of 1 equals the agent's weight, which is the amount that it earns by serving one unit.
         """
         first, raw_drops = self.output(self.body(self.scaler(features))).split([1, LENGTHS], -1)
         drops = nn.functional.softplus(raw_drops - _SOFTPLUS_OFFSET).cumsum(-1)
         return torch.cat([first, first - drops], -1)
 
     def gain(self, x: torch.Tensor, waiting: torch.Tensor) -> torch.Tensor:
-        """Return the gain (n, R, L + 1) from serving a unit now instead of waiting.
+        """Return the gain (n, R, L + 1) from serving a unit of work now instead of leaving it queued.
 
-        The gain is expressed as a multiple of the agents' mean weight.
+        Serving the unit earns the agent's weight (its value per served unit). The gain is that weight, minus
+        the tariff, minus the value of ``waiting``. It is expressed as a multiple of `mean_weight`.
         """
         weight = x[:, PARTIAL_PER_RESOURCE * self.num_resources + WEIGHT, None, None]
         tariff = self._by_resource(x)[:, :, PRICE, None] / self.mean_weight
@@ -156,9 +164,10 @@ class CrossResourceTorso(nn.Module):
     """Adapts an entity network so that each resource is encoded in the context of all other resources."""
 
     def __init__(self, torso: Any) -> None:
-        """Wrap the entity network ``torso``, which maps entity rows (n, R, S + 1) to features (n, H).
+        """Wrap ``torso``, a network that encodes a set of rows (n, R, S + 1) as one feature vector (n, H).
 
-        Each row describes one resource. The first row is the resource being encoded.
+        Each row holds the S features of one resource, followed by a mask column. ``torso`` is applied once
+        per resource. Each time, the resource to encode is placed in the first row.
         """
         super().__init__()
         self.torso = torso
@@ -173,15 +182,15 @@ class CrossResourceTorso(nn.Module):
 
 
 def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> torch.Tensor:
-    """Return the amount of work (...) in each queue whose gain from being served now exceeds ``price``.
+    """Return the amount of work (...) in each queue that is worth serving now at ``price``.
 
-    The amount is in multiples of `BiddingNetwork.queue_unit`. The comparison with the price is smoothed by a
-    sigmoid.
+    A unit of work is worth serving if its ``gain`` exceeds ``price``. A sigmoid smooths this comparison.
+    The result is in multiples of `BiddingNetwork.queue_unit`.
 
     Args:
-        gain: (..., L + 1) gain from serving a unit instead of waiting, at each queue length.
-        price: (...) unit price.
-        pending: (...) queue length.
+        gain: (..., L + 1) the gain from serving a unit now instead of waiting, at each queue length.
+        price: (...) the price of one unit.
+        pending: (...) the current length of each queue.
     """
     share = torch.sigmoid((gain - price[..., None]) / _TEMPERATURE)  # (..., L + 1) at each length
     between = torch.cat([(share[..., :-2] + share[..., 1:-1]) / 2.0, share[..., -1:]], -1)  # (..., L)

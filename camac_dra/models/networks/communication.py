@@ -34,12 +34,12 @@ class CommunicationNetwork(EntityModel):
     by attention, with its own row as the query. Messages do not depend on the receiver, and the output does
     not depend on the order of the messages.
 
-    During training, messages are computed from the neighbours' rows in ``graph`` observations. Each such row
-    holds a neighbour's features from the time when the row was sent. A message is therefore delayed or lost
-    whenever its row is delayed or lost.
+    During training, the receiver computes the messages itself, from its ``graph`` observation. That
+    observation has one row per neighbour, holding the features that the neighbour sent. If the environment
+    delays or drops such a row, the corresponding message is delayed or dropped too.
 
-    A message consists of ``message_size`` values between -1 and 1. ``width`` is the total width of all
-    ``num_heads`` heads.
+    A message consists of ``message_size`` values between -1 and 1. ``width`` is the combined size of the
+    ``num_heads`` attention heads.
     """
 
     def __init__(
@@ -142,7 +142,7 @@ class MessagingPolicy:
         return cls(policy) if communicates else None
 
     def traffic_per_decision(self, env: Any) -> tuple[int, int]:
-        """Return the number of messages and the total bytes that the agents send per decision."""
+        """Return the number of messages and the total bytes that are sent when all agents act once."""
         neighbors, _ = env.topology.neighbor_arrays(env.config.max_neighbors)  # (N, M), -1 for none
         messages = int((neighbors >= 0).sum())
         return messages, messages * self.message_size * np.float32().itemsize

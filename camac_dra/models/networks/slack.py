@@ -1,13 +1,14 @@
-"""Slack-based bidding: a network estimates the cost of deferring work, and the agent bids that cost.
+"""A network that estimates the cost of deferring work, and turns this *waiting cost* into an agent's bid.
 
-This *waiting cost* depends on the work's slack, the number of steps left until its deadline. With more slack,
-a step with a low price is more likely to occur before the deadline. For work with no slack, the agent bids
-the cost of missing the deadline.
+The waiting cost depends on the work's *slack*, the number of steps left until its deadline. More slack makes
+waiting cheaper, because the price is more likely to drop at some step before the deadline. Work with no slack
+cannot wait, so the agent bids the cost of missing the deadline.
 
-Observations come from `SlackObserver`. All prices are expressed as multiples of the agents' mean weight.
+Observations come from `SlackObserver`. Prices are expressed as multiples of the mean agent weight. An agent's
+weight is the value that it earns per served unit of work.
 
-Axes: n stacked networks, R resources, C columns, S slacks, K knots (the slacks at which the network estimates
-costs), P prices.
+Axes: n stacked networks, R resources, C observation columns, S slack values, P prices, K knots. The knots are
+the slack values at which the network estimates a cost.
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ _NUM_FEATURES = NUM_COLUMNS - SlackFeature.PREMIUM
 
 
 def slack_knots(num_slacks: int) -> np.ndarray:
-    """Return the slack values (K,) at which the network estimates waiting costs, starting at 1.
+    """Return the K slack values at which the network estimates the cost of deferring work.
 
-    The costs at all other slack values are interpolated.
+    Slack is the number of steps left until a deadline. The returned values start at 1. Costs for the slack
+    values between them are interpolated.
     """
     longest = max(num_slacks - 1, 1)
     if longest <= _MAX_KNOTS:
@@ -45,15 +47,16 @@ def slack_knots(num_slacks: int) -> np.ndarray:
 
 
 class SlackNetwork(nn.Module):
-    """Maps observations to bids, expressed as fractions of the pending work.
+    """Maps observations to bids, each of which is the fraction of pending work to request at one price.
 
-    Every weight has a leading axis of size n, so that `stack` can run many agents' networks in one batched
-    matrix product. The stacked networks are independent. A single policy's network has n = 1.
+    An instance holds n independent networks, and every parameter has a leading axis of size n. A single
+    policy has n = 1. `stack` combines many agents' networks, so that they run in one batched matrix product.
 
     Attributes:
-        price_scale: (n,) the typical tariff during training. The prices that the layers take and return are
-            expressed as multiples of this tariff.
-        knots: (K,) the slack values at which waiting costs are estimated rather than interpolated.
+        price_scale: (n,) the typical tariff during training. Prices are divided by this value before they
+            enter the layers, and the layers' outputs are multiplied by it.
+        knots: (K,) the slack values (steps until a deadline) at which the network estimates the cost of
+            waiting. Costs for other slack values are interpolated.
     """
 
     price_scale: torch.Tensor
@@ -104,7 +107,8 @@ class SlackNetwork(nn.Module):
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
         """Return bids (rows, P * R) for observations (rows, F).
 
-        The observations must form n consecutive blocks of equal size, one for each stacked network.
+        If this instance holds n networks (see `stack`), the rows are split into n consecutive blocks of equal
+        size. The first network processes the first block, and so on.
         """
         tables = self.tables(observations).reshape(len(self.price_scale), -1, NUM_COLUMNS + self.num_slacks)
         columns, queue = tables.split([NUM_COLUMNS, self.num_slacks], -1)
@@ -130,7 +134,11 @@ class SlackNetwork(nn.Module):
         return torch.baddbmm(self.output_bias, torch.cat([hidden, features], -1), self.output_weight)
 
     def waiting_costs(self, columns: torch.Tensor) -> torch.Tensor:
-        """Return the waiting costs (n, rows, K) used for bids: positive and non-increasing in the slack."""
+        """Return the costs (n, rows, K) of deferring work, adjusted for use as bids.
+
+        The outputs of `estimate` are made positive, and are capped at the cost of missing the deadline. They
+        are also lowered where needed, so that having more time until the deadline never raises the cost.
+        """
         costs = self.estimate(columns).clamp(min=_MIN_COST) * self.price_scale[:, None, None]
         return torch.minimum(costs, columns[..., SlackFeature.LATE_COST, None]).cummin(-1).values
 
