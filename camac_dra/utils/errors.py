@@ -1,7 +1,8 @@
-"""CAMAC-DRA's exceptions, one per cause, and argument checks that raise them.
+"""CAMAC-DRA's exception classes, and helper functions that validate arguments.
 
-Every message names the argument, the rule, the actual value and the remedy. All exceptions are built from
-their message alone, so that they can be pickled and sent between Ray processes.
+There is one exception class for each cause of failure. Every error message names the argument, the rule that
+it breaks, its actual value and the remedy. Each exception's constructor takes only the message, so that the
+exception can be pickled and sent between Ray processes.
 """
 
 from __future__ import annotations
@@ -65,7 +66,10 @@ class ResourceError(CamacError, ValueError):
 
 
 class ProtocolError(CamacError, ValueError):
-    """The agents cannot be coordinated with each other, or the coordination strategy is unknown."""
+    """A coordination protocol cannot run with the given agents or strategy.
+
+    For example, the agents do not share one environment and one message bus, or the strategy is unknown.
+    """
 
 
 class AgentError(CamacError, ValueError):
@@ -119,7 +123,10 @@ class CheckpointError(CamacError, RuntimeError):
 
 
 class EpisodesLostError(CheckpointError):
-    """The running episodes of a third-party environment cannot be restored and must be restarted."""
+    """The episodes that were in progress in a third-party environment cannot be restored from saved state.
+
+    New episodes must be started instead.
+    """
 
 
 class OutputError(CamacError, OSError):
@@ -215,8 +222,8 @@ def check_integer(
 ) -> Any:
     """Check that ``value`` is an integer no smaller than ``least``, and return it.
 
-    If ``optional`` is given, None is accepted too. ``optional`` is the phrase that explains the meaning of
-    None in the error message.
+    To accept None too, pass a phrase that explains its meaning as ``optional``. For example, with
+    ``optional="for no limit"``, the error message includes "or None for no limit".
     """
     if isinstance(value, Integral) and not isinstance(value, bool) and int(value) >= least:
         return int(value)
@@ -231,7 +238,8 @@ def check_number(
 ) -> float:
     """Check that ``value`` is a number, is not NaN and is at least ``least``; return it as a float.
 
-    ``of`` is the phrase for the expected quantity in the error message, such as ``"a number"``.
+    The argument ``of`` describes the expected value in the error message. For example,
+    ``of="a number of seconds"`` gives "timeout must be a number of seconds, got ...".
     """
     if isinstance(value, int | float) and not math.isnan(value) and value >= least:
         return float(value)
@@ -256,9 +264,10 @@ def check_array(
 
 
 def check_each(name: str, values: np.ndarray, fits: np.ndarray, rule: str, error: type[Exception]) -> None:
-    """Raise ``error`` unless the boolean mask ``fits`` is true for every element of ``values``.
+    """Raise ``error`` if any element of ``values`` is invalid.
 
-    The message shows the first element for which the mask is false.
+    ``fits`` is a boolean array that is True where the corresponding element is valid. The error message shows
+    the first invalid element and its position.
     """
     if not fits.all():
         position = tuple(int(index) for index in np.argwhere(~fits)[0])
@@ -276,7 +285,8 @@ def check_instance(name: str, value: Any, kind: type[_T], error: type[Exception]
 def check_list(name: str, value: Any, of: str, error: type[Exception]) -> list[Any]:
     """Convert an iterable to a list; raise ``error`` if ``value`` is a string or is not iterable.
 
-    ``of`` is the phrase that describes the expected items in the error message.
+    The argument ``of`` describes the expected items in the error message. For example, ``of="names"`` gives
+    "agents must be a list of names, got ...".
     """
     if isinstance(value, Iterable) and not isinstance(value, str | bytes):
         return list(value)

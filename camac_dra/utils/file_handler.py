@@ -179,8 +179,8 @@ def _arrays_bytes(arrays: Mapping[str, Any]) -> bytes:
 def json_bytes(value: Any) -> bytes:
     """Encode plain data and arrays as indented JSON; NaN and infinities become null.
 
-    Each entry of a mapping normally gets its own line. A list of plain values is written on one line. In a
-    list of mappings, each mapping without nested containers is written on one line.
+    A list of plain values is written on one line. A mapping is written with one line per entry, with one
+    exception: in a list of mappings, a mapping that holds only scalars is written on a single line.
     """
     return (_json(value, "\n") + "\n").encode()
 

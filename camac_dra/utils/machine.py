@@ -177,11 +177,12 @@ def _memory_limit() -> float:
 
 
 def _cgroup_folders(controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's cgroup and of its ancestor cgroups.
+    """Yield the folders that may hold the limits of this process's cgroup and of its ancestor cgroups.
 
-    For cgroups v2, pass an empty string as ``controller``. Some of the folders may not exist. Inside a
-    container, the reported path may be the path on the host, although the container's cgroup is mounted as
-    the root.
+    For cgroups v2, pass an empty string as ``controller``.
+
+    Some of the folders may not exist. For example, inside a container the kernel may report the cgroup's path
+    on the host, while the container sees that same cgroup at the root of its cgroup file system.
     """
     yield CGROUPS / controller
     for line in _read_text(OWN_CGROUPS).splitlines():
@@ -193,9 +194,10 @@ def _cgroup_folders(controller: str) -> Iterator[Path]:
 
 
 def _is_limit(words: list[str], count: int) -> bool:
-    """Return whether the ``words`` read from a cgroup file are exactly ``count`` positive integers.
+    """Return whether the contents of a cgroup file, split into ``words``, specify a resource limit.
 
-    The result is False for ``max`` and ``-1``, which both mean that there is no limit.
+    A limit consists of exactly ``count`` positive integers. A file that contains ``max`` or ``-1`` sets no
+    limit, so the result is False.
     """
     return len(words) == count and all(word.isdecimal() and int(word) > 0 for word in words)
 

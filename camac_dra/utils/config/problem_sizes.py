@@ -14,14 +14,16 @@ from camac_dra.utils.schema import EnvironmentConfig
 
 @dataclass(frozen=True)
 class ProblemSizes:
-    """The dimensions that determine a problem's memory use. Sizes are those of the largest agent.
+    """The dimensions that determine a problem's memory use.
+
+    If agents have observations or actions of different sizes, the largest sizes are recorded.
 
     Attributes:
         agents: number of possible agents.
         groups: approximate number of policies if ``training.policies`` is ``by_group``.
         observation: length of a flattened observation.
         row: length of one row of a two-dimensional observation, such as a graph with one row per agent.
-        own: number of features per agent that a centralised critic reads.
+        own: number of features that describe one agent. A centralised critic reads this many for each agent.
         action: number of choices of a discrete action, or number of components of a continuous action.
     """
 
@@ -40,8 +42,8 @@ def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
     """Return the number of agents in a problem, and the sizes of their observations and actions.
 
     If ``environment.factory`` is set, the factory is imported and called once per process, so it must be
-    trusted code. If the factory fails, the sizes of the default problem are returned. The factory's error is
-    suppressed here, and surfaces later when the caller builds the environment.
+    trusted code. If the factory fails, the sizes of the built-in allocation environment are returned instead.
+    The factory's error is suppressed here, and surfaces later when the caller builds the environment.
     """
     if problem.factory is not None:
         with suppress(Exception):  # third-party code can raise anything
@@ -81,9 +83,9 @@ def _measure(factory: Callable[..., Any], options: Mapping[str, Any]) -> Problem
 
 
 def _sizes_of_spaces(env: Any) -> ProblemSizes:
-    """Return the sizes of a PettingZoo environment, using the largest observation and action spaces.
+    """Return the `ProblemSizes` of a PettingZoo environment, based on its observation and action spaces.
 
-    The spaces of all other agents are padded to those sizes.
+    If the agents' spaces differ in size, the largest are used, because smaller ones are padded to match.
     """
     from gymnasium.spaces import flatdim  # slow to load, and checking a configuration does not need it
 

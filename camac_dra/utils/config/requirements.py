@@ -58,7 +58,11 @@ class ResourceEstimate:
     seconds: float = 0.0
 
     def excess(self) -> float:
-        """Return the larger of two ratios: ``memory / memory limit`` and ``time / time limit``."""
+        """Return the estimate as a multiple of its limit, so that a result above 1 means a limit is exceeded.
+
+        Memory and time each have a limit. The result is the larger of ``memory / memory limit`` and
+        ``time / time limit``.
+        """
         memory = memory_bytes()
         return max(
             0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
@@ -67,7 +71,8 @@ class ResourceEstimate:
     def check_requirements(self, cause: str, to_lower: Sequence[str] = ()) -> None:
         """Raise ``ConfigurationError`` if the estimate exceeds the memory limit or the time limit.
 
-        The message names ``cause`` and suggests lowering the settings in ``to_lower``.
+        The error message starts with ``cause``, which names the setting or argument that is to blame. The
+        message also advises the user to lower the settings named in ``to_lower``.
         """
         if self.excess() > 1.0:
             memory = memory_bytes()
@@ -158,8 +163,8 @@ def estimate_training(
 
     Args:
         config: the whole configuration.
-        sizes: a function that returns the algorithm's number of environments and its fragment length. If
-            None, the function `sampled` is used.
+        sizes: a function that takes the configuration and returns two numbers: the environments per sampling
+            process, and the steps per rollout fragment. The default is `sampled`.
         on_cluster: whether sampling processes may run on other machines. If so, their memory is left out of
             the estimate.
     """
@@ -220,9 +225,10 @@ def _row_bytes(problem: ProblemSizes) -> int:
 
 
 def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: int) -> float:
-    """Return the memory in bytes for one iteration's rollout fragments and their copies.
+    """Estimate the memory in bytes that the learner needs to hold and process one iteration's samples.
 
-    ``fragment`` is the size of one rollout fragment in bytes.
+    The estimate includes the copies of the samples that are made during learning. ``fragment`` is the size in
+    bytes of one worker's rollout fragment. ``rows`` is the number of agent steps in the iteration.
     """
     fragments = fragment * max(1, config.training.num_workers)
     joint = 4 * problem.agents * problem.own if config.training.critic == "centralized" else 0
@@ -231,7 +237,10 @@ def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: 
 
 
 def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float:
-    """Return the size of the replay buffers in bytes, counting only the rows that the run will fill."""
+    """Estimate the memory in bytes that the replay buffers will use.
+
+    A short run may never fill its buffers, so normally only the transitions that it will store are counted.
+    """
     training = config.training
     size = training.replay_buffer_size
     steps = training.num_episodes * config.environment.max_episode_length

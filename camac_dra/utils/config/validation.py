@@ -84,7 +84,9 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
 def checked(
     kind: type[_Section], options: Mapping[str, Any], path: str, origin: Origin | None = None
 ) -> _Section:
-    """Validate ``options`` against ``kind``, a section class that is not part of the main schema.
+    """Validate the settings in ``options`` against the pydantic class ``kind``, and return an instance of it.
+
+    Use this for groups of settings that `Config` does not validate, such as a file's ``about`` section.
 
     In error messages, the name of each setting is prefixed with ``path``.
 
@@ -175,9 +177,10 @@ def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
 
 
 def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[str], Node | None]:
-    """Convert a pydantic error location to a setting's path; return the path and its schema node.
+    """Find the setting that a pydantic validation error refers to.
 
-    The tags that pydantic inserts for the members of a union are left out of the path.
+    Returns the setting's path as a list of names, and the setting's node in the JSON schema. If a setting has
+    a union type, pydantic adds a tag such as ``int`` to ``location``. Such tags are left out of the path.
     """
     names: list[str] = []
     for i, key in enumerate(location):

@@ -115,7 +115,11 @@ def _draw(axes: Axes, panel: Panel) -> None:
 
 
 def _draw_bands(axes: Axes, lines: Mapping[str, np.ndarray]) -> None:
-    """Draw the median, the 10-90 % band, the full range and the series with the highest mean."""
+    """Summarise many series in one plot, instead of drawing a line for each.
+
+    At each step, the plot shows the median across the series, a band from the 10th to the 90th percentile,
+    and a band from the minimum to the maximum. The series with the highest mean is also drawn as a line.
+    """
     steps = max(map(len, lines.values()))
     stacked = np.full((len(lines), steps), np.nan)
     for row, values in zip(stacked, lines.values(), strict=True):
@@ -208,10 +212,12 @@ def _is_uniform_complete_graph(topology: Any) -> bool:
 
 
 def _compute_layout(topology: Any) -> np.ndarray:
-    """Return agent positions (N, 2) whose distances approximate the shortest-path lengths.
+    """Return the position (N, 2) at which to draw each agent in a plot of the network.
 
-    A uniform, fully connected topology is laid out on a circle. Others use pivot MDS (Brandes and Pich 2007),
-    refined by stress majorisation (Gansner, Koren and North 2004) unless the network is too large.
+    Distances in the plot approximate the shortest-path lengths in the graph. A fully connected graph with
+    uniform weights is laid out on a circle. Other graphs are laid out by pivot multidimensional scaling
+    (Brandes and Pich 2007). Unless the graph is too large, that layout is then refined by stress majorisation
+    (Gansner, Koren and North 2004).
     """
     from scipy import sparse
     from scipy.sparse.csgraph import shortest_path

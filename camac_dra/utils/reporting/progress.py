@@ -150,11 +150,11 @@ def format_clock_time(seconds: float) -> str:
 
 
 class StopRequest:
-    """A context manager that turns Ctrl-C, SIGTERM and SIGHUP into a stop request.
+    """A context manager that records Ctrl-C, SIGTERM or SIGHUP, so that the caller can stop cleanly.
 
-    The caller checks for the request between steps. Inside the block, the first signal only sets
-    ``signal_number``. A further Ctrl-C or a second SIGTERM raises `KeyboardInterrupt` at once. SIGHUP never
-    raises that exception. Under ``nohup``, SIGHUP is ignored entirely.
+    The first signal does not interrupt the block. It sets ``signal_number``, which the caller should check
+    between units of work. After that, a Ctrl-C or a second SIGTERM raises `KeyboardInterrupt` at once. SIGHUP
+    never raises that exception. Under ``nohup``, SIGHUP is ignored entirely.
 
     Only the main thread can handle signals, so this class has no effect in other threads.
     """
@@ -196,9 +196,9 @@ class EventWriter:
     torch's ``SummaryWriter`` writes from a background thread, where a full disk causes a traceback and a
     blocked queue. With this class, the call that fails to write raises ``OutputError`` instead.
 
-    ``purge_step`` tells TensorBoard to discard the events that earlier files hold for that step and all later
-    steps. A run that resumes from a checkpoint logs those steps again, so the purge prevents duplicates in
-    TensorBoard.
+    A run that resumes from a checkpoint may repeat steps that it has already logged. To avoid duplicates,
+    pass the first repeated step as ``purge_step``. TensorBoard then discards the previously logged events
+    from that step onwards.
     """
 
     def __init__(self, folder: Path, purge_step: int | None = None) -> None:
@@ -223,9 +223,12 @@ class EventWriter:
             self._write(Event(wall_time=time.time(), step=step, summary=Summary(value=entries)))
 
     def add_settings(self, settings: Mapping[str, Any], text: str, measures: Sequence[str]) -> None:
-        """Log all settings as text, and the scalar ones as hyperparameters.
+        """Log a run's configuration to TensorBoard, both as text and as hyperparameters.
 
-        ``measures`` are the tags of the metrics on which TensorBoard compares runs.
+        Args:
+            settings: the settings by name. Those with scalar values are logged as hyperparameters.
+            text: the whole configuration as text.
+            measures: the tags of the metrics to show next to the hyperparameters, for comparing runs.
 
         Raises:
             OutputError: the disk is full or the file cannot be written.

@@ -106,8 +106,8 @@ class MetricsExporter:
 
         The statistics are ``mean``, ``std``, ``min``, ``max``, ``last`` and ``count``.
 
-        Scalars are included under their own names. Non-finite values are excluded from all statistics except
-        ``last`` and ``count``.
+        ``last`` and ``count`` take non-finite values into account, but the other statistics skip them. A
+        metric that is a single number rather than a series is returned unchanged, under its own name.
         """
         summary: dict[str, float] = {}
         for name, values in collect_series(metrics).items():

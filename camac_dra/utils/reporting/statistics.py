@@ -48,12 +48,12 @@ def interquartile_mean(scores: np.ndarray, axis: int) -> np.ndarray:
 def stratified_bootstrap_interval(
     scores: ArrayLike, rng: np.random.Generator, *, statistic: Statistic = interquartile_mean
 ) -> Interval:
-    """Return a statistic of the pooled scores, with its percentile bootstrap interval.
+    """Compute ``statistic`` over the scores of all runs and tasks, with a percentile bootstrap interval.
 
     ``scores`` has shape (runs,) or (runs, tasks).
 
-    Runs are resampled with replacement, independently within each task (the strata). A single run gives no
-    estimate of uncertainty, so its interval has zero width.
+    The bootstrap is stratified by task: for each task separately, the runs are resampled with replacement. If
+    there is only one run, the uncertainty cannot be estimated, and the interval has zero width.
 
     Raises:
         StatisticsError: there are no scores, or one is not finite.

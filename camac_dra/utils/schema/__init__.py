@@ -114,10 +114,10 @@ class Config(Section):
 
     @property
     def agreement(self) -> str | None:
-        """The rule by which agents reduce their requests to fit a capacity, or None if no rule applies.
+        """The name of the rule by which agents reduce their resource requests to fit the available capacity.
 
-        The value has the same form as ``environment.agreement``, but takes the ``coordination`` section into
-        account.
+        Without a coordination protocol, this is ``environment.agreement``. With a protocol, it is
+        ``coordination.objective``, or None if the agents' actions are bids. None means that no rule applies.
         """
         if self.coordination.protocol == "none":
             return self.environment.agreement
@@ -125,9 +125,10 @@ class Config(Section):
 
     @property
     def learns(self) -> str:
-        """The name of the learning algorithm, expressed as a value of ``model.type``.
+        """The name of the learning algorithm in use, such as ``dqn``.
 
-        With RLlib's DQN, the name is ``dqn`` even if ``model.type`` names a network architecture.
+        This is normally the value of ``model.type``. However, with RLlib's DQN or SAC, the result is ``dqn``
+        or ``sac``, even if ``model.type`` names a network architecture.
         """
         rllib_types = RLLIB_TYPES if self.training.trainer == "rllib" else {}
         return rllib_types.get(self.training.algorithm, self.model.type)
@@ -191,9 +192,10 @@ class Config(Section):
             self._set("model.type", replays)
 
     def without_effect(self, path: str, governor: str) -> str:
-        """Return a message that the setting at ``path`` has no effect because of another setting.
+        """Return a message saying that the setting at ``path`` has no effect, given another setting's value.
 
-        ``governor`` is the dotted path of that other setting.
+        ``governor`` is the dotted path of that other setting. The message has the form "VALUE has no effect
+        with OTHER_SETTING OTHER_VALUE".
         """
         if governor == "model.network":
             governor = "model.type" if self.model.body is None else "model.body"
@@ -211,15 +213,16 @@ class Config(Section):
             self._allow_full_requests()
 
     def _allow_full_requests(self) -> None:
-        """Apply the defaults for runs with a coordination protocol: unlimited requests and a deferral price.
+        """Apply two defaults for runs with a coordination protocol: no request limit, and a deferral price.
 
-        The protocol reduces requests to fit the capacity, so agents can safely request their whole queue.
+        Agents can safely request enough to serve their whole queue, because the protocol reduces the requests
+        to fit the capacity.
 
-        The deferral price gives an agent an immediate reward for postponing work. That reward solves two
-        problems. First, an agent that waits for a cheap hour would otherwise be rewarded too late to learn
-        from the reward. Second, when agent A leaves capacity to agent B, A would otherwise get credit for all
-        the demand that B serves with that capacity. That credit is too high, because B's demand would have
-        been served later anyway.
+        The deferral price gives an agent an immediate reward for postponing work. This solves two problems:
+
+        - Without it, an agent that waits for a cheap hour is rewarded too late to learn from the reward.
+        - Without it, an agent A that leaves capacity to an agent B gets credit for all the demand that B
+          serves with that capacity. That is too much credit, because B would have served it later anyway.
         """
         environment = self.environment
         if self._is_default("environment.max_multiple") and environment.action_type != "bids":
@@ -229,10 +232,13 @@ class Config(Section):
             self._set("training.deferral_price", DEFERRAL_PRICE)
 
     def _factor_dqn_by_resource(self) -> None:
-        """Let DQN learn a separate request for each resource, if rewards are sums over resources.
+        """Configure DQN to choose a separate request level for each resource.
 
-        A single request level for all resources works badly when their queues differ in length. A low level
-        lets the long queue overflow. A high level serves the short queues even in expensive hours.
+        This applies only if the reward is a sum of one term per resource.
+
+        Using one level for all resources works badly when their queues differ in length. If the level is low,
+        the long queues overflow. If it is high, the short queues are served even in expensive hours, when it
+        would be better to wait.
         """
         environment = self.environment
         training = self.training
@@ -257,11 +263,13 @@ class Config(Section):
                 self._set(name, self.value_at(other))
 
     def _clear_agreement(self) -> dict[str, str]:
-        """Clear ``environment.agreement`` if ``coordination.protocol`` was set explicitly, even to ``none``.
+        """Reset ``environment.agreement`` to None if the user has set ``coordination.protocol``.
+
+        An explicit protocol overrides ``environment.agreement``, even if the protocol is ``none``.
 
         Returns:
-            A dict of warnings, keyed by setting path. It holds one warning if the cleared value conflicts
-            with the ``coordination`` section. If there is no conflict, the dict is empty.
+            ``{"environment.agreement": warning}`` if the discarded value conflicts with the
+            ``coordination`` section, and an empty dict otherwise.
         """
         path = "environment.agreement"
         coordination = self.coordination
@@ -288,9 +296,11 @@ class Config(Section):
     def _check_rllib_support(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each setting that RLlib's algorithms do not support.
 
-        RLlib can train this project's networks, but cannot run this project's algorithms. RLlib's DQN and SAC
-        do not support third-party environments, because they replay only the data stored in RLlib's episode
-        objects.
+        With RLlib, ``model.type`` may name one of this project's network architectures. It may not name an
+        algorithm other than the one that RLlib runs.
+
+        RLlib's DQN and SAC cannot be used with a third-party environment (``environment.factory``). The
+        reason is that their replay buffers keep only the data stored in RLlib's episode objects.
         """
         model = self.model
         algorithm = self.training.algorithm

@@ -62,7 +62,10 @@ class Curves:
     backdrop: Line | None = None  # a shaded area behind the lines, over the same x, with an axis on the right
 
     def layout(self, max_points: int = _MAX_CHART_POINTS) -> dict[str, Any]:
-        """Return the chart's template data, with coordinates in per cent from the top left corner."""
+        """Return the data that the HTML and SVG templates need to draw this chart.
+
+        Coordinates are percentages of the chart's width and height, measured from its top left corner.
+        """
         lines = [_downsample(line, max_points) for line in self.lines]
         y_values = np.concatenate([np.concatenate(line[1:]) for line in lines])
         x_values = np.concatenate([line[0] for line in lines])
@@ -122,7 +125,10 @@ class PageTable:
     curves: Sequence[Line] = ()  # one sparkline per row, each scaled independently
 
     def pictures(self) -> list[dict[str, Any]]:
-        """Return the template data for each row's plot, with coordinates in per cent."""
+        """Return the data that the HTML template needs to draw each row's dot plot or sparkline.
+
+        Coordinates are percentages of the plot's width and height.
+        """
         if self.curves:
             return [Curves("", "", [line]).layout(_MAX_SPARKLINE_POINTS)["lines"][0] for line in self.curves]
         values = [value for row in self.dots for value in row.values()]
@@ -144,7 +150,10 @@ class PageTable:
 
 @dataclass(frozen=True)
 class PageSection:
-    """A section of the page. The section's heading states the conclusion of that section."""
+    """A section of a report page, with a heading and optional paragraphs, chart and table.
+
+    The heading should state the section's conclusion.
+    """
 
     heading: str
     paragraphs: Sequence[str] = ()
@@ -209,7 +218,9 @@ class Page:
 def make_agent_table(
     caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]
 ) -> PageTable:
-    """Build a table with one row per agent, sorted by the plotted values in descending order.
+    """Build a table with one row per agent, in which each row has a dot plot of two of its values.
+
+    Rows are sorted by the larger of those two values, in descending order.
 
     Only the first `MAX_ROWS` rows are kept.
 
@@ -228,7 +239,11 @@ def make_agent_table(
 
 
 def make_dot_entry(value: float, ends: Sequence[float] = (), *, is_main_series: bool) -> dict[str, float]:
-    """Return a `PageTable.dots` entry for a value and the optional bounds of its confidence interval."""
+    """Return the data for one table row's dot plot, as an item for `PageTable.dots`.
+
+    ``value`` is drawn as a dot. ``ends`` optionally gives the lower and upper bounds of its confidence
+    interval.
+    """
     return {
         MAIN_SERIES if is_main_series else OTHER_SERIES: value,
         **dict(zip(("low", "high"), ends, strict=False)),
@@ -271,9 +286,10 @@ def _keep_units_attached(text: str) -> Markup:
 
 
 def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int) -> dict[str, Any]:
-    """Return the template data for a chart's backdrop, which is the area between ``line`` and zero.
+    """Return the data that the template needs to draw a shaded area behind a chart's curves.
 
-    The data includes the area's outline and its y-axis ticks, with coordinates in per cent.
+    The area lies between ``line`` and zero, and has its own y-axis. The data includes the area's outline and
+    the ticks of that axis. Coordinates are percentages of the chart's width and height.
     """
     x, y, *_ = _downsample(line, max_points)
     low = float(y.min(initial=0.0))
