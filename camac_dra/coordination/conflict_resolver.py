@@ -37,8 +37,9 @@ class ConflictResolver:
         Args:
             strategy: one of the names returned by `get_available_strategies`.
             capacity: one capacity for all resources, or a mapping from resource name to capacity. If None,
-                the capacity equals the largest single claim. The `weighted_random` strategy then acts as a
-                lottery that decides which agents receive that capacity.
+                each resource's capacity is the largest amount that any one agent requests. For example,
+                requests for 2 and 5 compete for a capacity of 5. With `weighted_random`, a random draw
+                then decides which agents are served.
             seed: seed for `weighted_random`; None gives different draws in every run.
 
         Raises:

@@ -48,7 +48,11 @@ _NOT_REPORTED = NoPrice(
 
 
 def base_price(problem: EnvironmentConfig) -> float:
-    """Return the constant price that applied in training to any resource that had no price series."""
+    """Return the default price of a resource, as it was set in training.
+
+    In training, a resource's price could come from a recorded time series. Any resource without such a
+    series had this constant price.
+    """
     replay = problem.dynamics.replay
     return 0.0 if replay is None else replay.price_base
 
@@ -57,10 +61,10 @@ class LivePrice:
     """Tracks the last valid price and counts the failed readings.
 
     Attributes:
-        value: the last valid price of each resource, shape (R,). Before the first reading, the price is
-            the mean value of one unit of work (the configuration's ``mean_weight``).
+        value: the last valid price of each resource, shape (R,). Before the first reading, it is set to
+            the configuration's ``mean_weight``, which is how much one unit of work is worth on average.
         known: whether the most recent reading was valid.
-        expected: whether a price is required, so that a missing price counts as a fault.
+        expected: whether every step must supply a price. If true, a missing price counts as a fault.
         incidents: the number of bad readings for each kind of fault.
     """
 

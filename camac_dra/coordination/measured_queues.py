@@ -25,12 +25,14 @@ from camac_dra.utils.schema.traces import DynamicsConfig
 class MeasuredQueues(Queues):
     """Work queues that follow the measurements of a real system.
 
-    The newly arrived work in each step is the measured demand minus the backlog that the model already
-    holds. If the measured demand is below that backlog, the newest work is assumed to have been withdrawn.
+    The real system reports only its total pending demand. This class infers the new arrivals by subtracting
+    the backlog left from the previous step. For example, a backlog of 3 and a measured demand of 5 mean that
+    2 units arrived. If the measured demand is below the backlog, the newest work is assumed to have been
+    withdrawn.
 
-    Work may have a deadline: the `patience` setting gives the number of steps that it may wait. In that
-    case, the model never underestimates how long work has waited. Overdue work stays at the head of its
-    queue. It is reported as ``lost`` only once, in the step in which its deadline passes.
+    If the `patience` setting is given, work has a deadline, and may wait only that many steps. Waiting times
+    are then inferred as well, and are never underestimated. Overdue work is reported as ``lost`` once, in the
+    step in which its deadline passes. It is not removed, however, and stays at the head of its queue.
 
     Attributes:
         interval: seconds between measurements.
@@ -48,11 +50,15 @@ class MeasuredQueues(Queues):
         constraints: Constraints,
         num_envs: int,
     ) -> None:
-        """Create the queues. The ``training`` clock supplies the number of steps per day and the time zone.
+        """Create the queues.
 
-        Converting a deadline to a number of steps requires a step length. If the observation type is
-        ``slack`` (time left until a deadline), the step length from training is used. For all other
-        observation types, the step length is ``interval``.
+        ``training`` describes how time was measured in training. It supplies the number of steps per day and
+        the time zone.
+
+        Deadlines are converted to numbers of steps, which requires the length of a step in seconds. Normally,
+        this length is ``interval``, the time between measurements. The exception is the observation type
+        ``slack``, in which agents observe the time left until a deadline. For that type, the step length from
+        training is used if it is known.
         """
         # The options of the problem's configured dynamics do not apply to this class.
         super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)
@@ -102,14 +108,18 @@ class MeasuredQueues(Queues):
 
 
 def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
-    """Reconcile the modelled queues with the measured demand.
+    """Work out how much work arrived or was withdrawn, by comparing a measurement with the modelled queues.
 
-    If the measured demand is below the modelled backlog, the shortfall counts as withdrawn work.
+    If the measured demand is below the modelled backlog, the difference counts as withdrawn work.
+
+    Args:
+        world: the state of the modelled queues, which includes the backlog.
+        draw: the measurement. Its ``arrivals`` field holds the total pending demand.
 
     Returns:
-        Two values. The first is the queue state, with any withdrawn work removed from its record of recent
-            arrivals. The second is a copy of ``draw`` whose ``arrivals`` field holds the measured demand
-            minus the modelled backlog. This difference is negative if work was withdrawn.
+        Updated versions of ``world`` and ``draw``. In ``world``, any withdrawn work is removed from the
+            record of recent arrivals. In ``draw``, ``arrivals`` now holds the measured demand minus the
+            backlog, which is negative if work was withdrawn.
     """
     arrivals = draw.arrivals - world["waiting"]
     if "recent" in world:

@@ -149,10 +149,10 @@ class MessageBus(OpenBus):
         )
 
     def _register_inbox(self, inbox: Inbox) -> None:
-        """Register an inbox with its shard.
+        """Register an inbox with the shard that routes messages to the inbox's agent.
 
-        If another process had registered the agent, this method retries while the shard checks whether that
-        process is still alive.
+        The agent may already be registered in another process. The shard then checks whether that process is
+        still alive, and this method keeps retrying until the check is complete.
         """
         deadline = time.monotonic() + max(self._settings.timeout, 5.0)
         taken_before = False  # ask twice: a killed process's last call may arrive after the ping
@@ -419,10 +419,14 @@ class MessageBus(OpenBus):
         self._client.schedule_acks(inbox)
 
     def reject(self, envelope: Envelope, reason: str) -> None:
-        """Turn a message that could not be handled into a dead letter in its sender's process.
+        """Report that a received message could not be handled.
 
-        In `manual` mode, the rejection is sent with the message's acknowledgement. In `auto` mode the message
-        is already acknowledged, so the dead letter is lost if this process crashes right afterwards.
+        The process that sent the message then records it as a dead letter.
+
+        If the recipient was registered with ``acknowledge="manual"``, the rejection is sent together with the
+        message's acknowledgement. With ``acknowledge="auto"``, the message was already acknowledged on
+        delivery, so the rejection is sent separately. If this process crashes before that happens, no dead
+        letter is recorded.
 
         Args:
             envelope: an envelope returned by `receive_envelopes`.

@@ -85,7 +85,8 @@ class LocalTransport:
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
         """Register an agent with the shard.
 
-        Returns the status from `Shard.register`, and the number of the client's session with the shard.
+        Returns the status from `Shard.register`, and a session number. The session number identifies the
+        client's current connection to the shard, and increases whenever the client reconnects.
         """
         name = self.client.name
         link = self.client.links[0]
@@ -107,10 +108,10 @@ class LocalTransport:
         )
 
     def handle(self) -> int:
-        """Return this process's ID (PID), which serves as the bus's handle.
+        """Return this process's ID (PID), to identify the bus when the bus is pickled.
 
-        Other processes cannot join a local bus. If another process tries to join, the error message that it
-        gets includes this PID.
+        A local bus works only in the process that created it. If another process unpickles the bus, it gets
+        an error, whose message includes this PID.
         """
         return os.getpid()
 

@@ -71,7 +71,8 @@ class BusSettings:
     def join(self, handle: Any) -> Transport:
         """Return a transport that connects to a bus that another process created.
 
-        ``handle`` identifies the bus. The other process gets this value from its transport's `handle` method.
+        The ``handle`` argument identifies the bus. It is the value that ``transport.handle()`` returns in a
+        process where the bus is already open.
         """
         if self.backend == "local":
             raise BusClosedError(
@@ -282,9 +283,9 @@ class OpenBus:
 def _rejoin(
     bus_class: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
 ) -> OpenBus:
-    """Return this process's instance of a pickled bus. This function is called during unpickling.
+    """Unpickle a bus, by returning the object that represents the same bus in this process.
 
-    If the bus is not yet open in this process, the function connects to the bus first.
+    If the bus is not yet open in this process, this function first connects to it.
     """
     with LOCK:
         bus = OPEN_BUSES.get(identity)

@@ -1,11 +1,12 @@
 """The sending side of the bus: a bounded log of outgoing messages for each recipient.
 
-A message stays in the log until the recipient has handled it or it has become a dead letter. The code calls
-such a message *settled*. A message that is still in the log is resent whenever it may have been lost.
+A message stays in the log until it is *settled*. A message is settled when the recipient has handled it, or
+when it has become a dead letter. A message that is still in the log is resent whenever it may have been lost.
 
-In the main thread, Ctrl-C can interrupt a method at any function call, but not between simple assignments.
-Each method therefore updates its state with simple assignments first, followed by a single function call
-that finishes the update. As a result, an interrupted update happens either completely or not at all.
+Updates to the log are written so that Ctrl-C cannot leave them half done. In the main thread, Python can
+raise `KeyboardInterrupt` at any function call, but not between simple assignments. Each update is therefore
+a series of simple assignments with a single function call at the end, such as ``list.append``. The update
+then happens either completely or not at all.
 """
 
 from __future__ import annotations
@@ -120,7 +121,10 @@ class SendQueue:
         return bool(self._unpacked) or self._sent < len(self._runs)
 
     def admit(self, envelope: RawEnvelope) -> bool:
-        """Append an envelope to the log; return False if the queue is full."""
+        """Append an envelope (a sender ID and a pickled message) to this queue, unless the queue is full.
+
+        Returns whether the envelope was appended.
+        """
         if self.full:
             return False
         if self._unpacked_bytes > RUN_BYTES:
@@ -180,8 +184,9 @@ class SendQueue:
     def rejected(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
         """Yield (sequence number, reason, envelope) for each message that ``ack`` marks as rejected.
 
-        The queue no longer has a copy of a message that was acknowledged earlier. Such a message is yielded
-        only if ``ack`` carries a copy of the message's envelope.
+        The envelope normally comes from this queue. However, a recipient may reject a message after
+        acknowledging it, and by then the queue has dropped the message. In that case, the envelope must come
+        from ``ack``. If ``ack`` does not include the envelope, the message is skipped.
         """
         reasons = {}
         for number, reason, envelope in ack.rejections:
@@ -296,7 +301,8 @@ class Outbox:
     def _has_room(self) -> bool:
         """Return whether all send queues together hold less than `MAX_PROCESS_BYTES`.
 
-        A large message is accepted only while the total is below this limit.
+        If they do not, `send` refuses messages larger than `LARGE_BYTES`. Smaller messages are exempt from
+        this limit.
         """
         return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 

@@ -39,9 +39,10 @@ class RayConnection:
     """
 
     def __init__(self, interrupt: Callable[[], None]) -> None:
-        """Store the ``interrupt`` callback, which must make all threads exit their `in_use` blocks.
+        """Start tracking the threads of one bus.
 
-        The callback is called when Ray shuts down.
+        ``interrupt`` is a callback that runs when Ray shuts down. It must make all of those threads leave
+        their ``with in_use():`` blocks.
         """
         self.ended = False
         self._interrupt = interrupt
@@ -50,9 +51,10 @@ class RayConnection:
 
     @contextlib.contextmanager
     def in_use(self) -> Iterator[None]:
-        """Mark this thread as using Ray, so that `ray.shutdown` waits until the ``with`` block ends.
+        """Mark this thread as using Ray for the duration of a ``with`` block.
 
-        If this same thread calls `ray.shutdown`, the shutdown does not wait for the block to end.
+        If another thread calls `ray.shutdown`, that call waits for the block to end. A `ray.shutdown` call
+        made from inside the block, for example by a signal handler, does not wait for the block.
         """
         thread = threading.get_ident()
         try:

@@ -52,7 +52,10 @@ class ShardActor:
         self._ticker: asyncio.Task[None] | None = None
 
     async def hello(self, hello: Hello) -> str:
-        """Start a client's session, and return an ID that changes whenever this actor restarts."""
+        """Process the handshake with which a client connects or reconnects to this shard.
+
+        Returns an ID that changes whenever this actor restarts, so that the client can detect restarts.
+        """
         if self._ticker is None:
             self._ticker = asyncio.create_task(self._tick())
         self._shard.hello(time.monotonic(), hello)
@@ -60,7 +63,11 @@ class ShardActor:
         return self._incarnation
 
     async def push(self, upload: Upload) -> bool:
-        """Process an upload; return False if the client must start a new session first."""
+        """Process a client's upload, and return whether it was accepted.
+
+        False means that the shard does not recognize the connection on which the upload was sent. The client
+        must then reconnect by calling `hello`.
+        """
         published = self._shard.published
         known = self._shard.push(time.monotonic(), upload)
         self._wake()
@@ -70,10 +77,10 @@ class ShardActor:
         return known
 
     async def poll(self, client: str, session: int, seconds: float) -> Download | str | None:
-        """Wait up to ``seconds`` for data for a client, and return the data, or None if there is none.
+        """Return the next download for a client, or None if no data arrives within ``seconds``.
 
-        Returns `HELLO_REQUIRED` if the shard does not know the client's session. The client must then start
-        a new session.
+        ``session`` is the number of the client's connection to this shard. If the shard does not recognize
+        that connection, the result is `HELLO_REQUIRED`. The client must then reconnect by calling `hello`.
         """
         if not self._shard.alive(time.monotonic(), client, session):
             return HELLO_REQUIRED
@@ -213,7 +220,8 @@ class RayTransport:
     def _wait_for_push(self, pushed: Any, index: int, session: int, seconds: float) -> bool:
         """Wait for a shard's reply to an upload, and return whether the shard accepted the upload.
 
-        Returns False if the wait times out, or if the client's session with the shard ends first.
+        ``session`` is the number of the connection on which the upload was sent. Returns False if that
+        connection ends, or the wait times out, before the reply arrives.
         """
         deadline = time.monotonic() + seconds
         link = self.client.links[index]
@@ -284,7 +292,7 @@ class RayTransport:
         self._stop_threads()
 
     def _stop_threads(self) -> None:
-        """Signal the threads to stop, and end the sessions with the shards."""
+        """Signal the background threads to stop, and tell each shard that this client has disconnected."""
         running = bool(self._threads) and not self._stopped
         self._stopped = True
         self._closing.set()
@@ -352,7 +360,8 @@ class RayTransport:
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
         """Register an agent with a shard.
 
-        Returns the status from `Shard.register`, and the number of the session that carried the request.
+        Returns the status from `Shard.register`, and a session number. The client numbers its successive
+        connections to the shard, and the session number says on which connection the request was sent.
         """
         session = self.client.links[index].session
         actor = self._actors[index]

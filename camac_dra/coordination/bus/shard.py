@@ -2,12 +2,14 @@
 
 Agents are assigned to shards by a hash of their names. This module does no I/O and never reads the clock.
 
-A shard does not store messages. Instead, each sender keeps its messages until they are acknowledged.
-Messages may be lost when a recipient registers or moves, when a connection breaks, or when the shard dies.
-After any of these events, senders resend all unacknowledged messages, and recipients drop the duplicates.
+A shard only forwards messages, and keeps no copy of them. A message in transit may be lost when its
+recipient registers or moves to another process, when a connection breaks, or when the shard dies. Each
+sender therefore keeps its messages until they are acknowledged. After any of these events, senders resend
+all unacknowledged messages, and recipients drop the duplicates.
 
-A client has one session (a numbered connection) with a shard at a time. Uploads from an older session are
-ignored, and uploads within a session arrive in order.
+Each process talks to the shards through a *client*. A client numbers its successive connections to a shard,
+and each connection is called a *session*. The shard accepts uploads only from the client's latest session.
+Uploads within a session arrive in order.
 """
 
 from __future__ import annotations
@@ -52,11 +54,13 @@ class _Session:
 
 @dataclass(slots=True)
 class _Recipient:
-    """The routing state of one agent.
+    """The information that a shard needs to route messages to one agent.
 
-    The agent's *host* is the client that holds its inbox. ``senders`` maps each client that has sent
-    messages to the agent to a flag. The flag is true if all of those messages were forwarded to the host.
-    If the flag is false, the client is asked to resend its messages as soon as the agent has a host.
+    Attributes:
+        host: the client (process) that holds the agent's inbox, or None if there is no such client.
+        senders: a flag for each client that has sent messages to the agent. True means that all of that
+            client's messages were forwarded to ``host``. False means that some may be missing. The shard asks
+            such a client to resend its messages as soon as the agent has a host.
     """
 
     host: str | None = None  # the client that holds the agent's inbox
@@ -70,9 +74,9 @@ class Shard:
     def __init__(self, *, now: float, grace: float = 0.0) -> None:
         """Create an empty shard.
 
-        During the first ``grace`` seconds, the shard does not assign an agent to a new client, and does not
-        reject messages to unregistered agents. This gives the existing clients time to reconnect after the
-        shard restarts.
+        The shard may be replacing one that crashed, so it gives the existing clients ``grace`` seconds to
+        reconnect. During that time, new registrations of agents are told to wait. Messages to agents that
+        were unregistered are not rejected until that time has passed.
         """
         self.woken: set[str] = set()
         self.topics = TopicStore()
@@ -87,10 +91,10 @@ class Shard:
     # -- sessions ----
 
     def hello(self, now: float, hello: Hello) -> None:
-        """Start a new session for a client.
+        """Process the handshake with which a client connects or reconnects to this shard.
 
-        The shard discards the state of the client's previous session, and records which agents the client
-        hosts.
+        The shard discards the state of the client's previous connection. It then records which agents have
+        their inboxes in that client.
         """
         client = hello.client
         self.forget(client)
@@ -110,11 +114,14 @@ class Shard:
                 self._pending_download(client).fenced.append(name)
 
     def knows(self, client: str, session: int) -> bool:
-        """Return whether ``session`` is the client's current session."""
+        """Return whether ``session`` is the number of the client's current connection to this shard."""
         return client in self._sessions and self._sessions[client].number == session
 
     def alive(self, now: float, client: str, session: int) -> bool:
-        """Record a heartbeat; return whether ``session`` is the client's current session."""
+        """Record a heartbeat from a client, and return whether the heartbeat was accepted.
+
+        It is accepted only if ``session`` is the number of the client's current connection to this shard.
+        """
         if known := self.knows(client, session):
             self._sessions[client].last_seen = now
         return known
@@ -166,7 +173,9 @@ class Shard:
     # -- recipients ----
 
     def register(self, now: float, client: str, session: int, name: str) -> str:
-        """Try to make a client the host of an agent, that is, the client that receives the agent's messages.
+        """Try to make a client the *host* of an agent, so that the client receives the agent's messages.
+
+        ``session`` is the number of the connection on which the client sent this request.
 
         Returns one of these statuses:
 
@@ -174,7 +183,7 @@ class Shard:
         - ``taken``: another live client is the host.
         - ``wait``: the client should try again. Either the shard is checking whether the current host is
           alive, or the shard has just restarted and is waiting for its clients to reconnect.
-        - ``hello``: ``session`` is out of date, so the client must start a new session.
+        - ``hello``: the connection is out of date, so the client must reconnect by calling `hello`.
         """
         if not self.alive(now, client, session):
             return "hello"
@@ -214,7 +223,7 @@ class Shard:
         self._request_resend(name)
 
     def _drop_queued(self, name: str) -> None:
-        """Drop an agent's incoming messages that its client has not downloaded yet."""
+        """Discard the messages to an agent that are still waiting in this shard to be downloaded."""
         session = self._sessions.get(self._recipient(name).host or "")
         if session is not None:
             session.segments = deque(segment for segment in session.segments if segment.recipient != name)
@@ -247,7 +256,11 @@ class Shard:
     # -- uploads ----
 
     def push(self, now: float, upload: Upload) -> bool:
-        """Process a client's upload; return False if the client must start a new session first."""
+        """Process a client's upload, and return whether it was accepted.
+
+        An upload is refused if it was not sent on the client's current connection to this shard. The client
+        must then reconnect by calling `hello`.
+        """
         client = upload.client
         if not self.alive(now, client, upload.session):
             return False
@@ -274,7 +287,8 @@ class Shard:
     def _forward(self, client: str, segment: Segment) -> None:
         """Forward a batch of messages to the client that holds the recipient's inbox.
 
-        If earlier messages may be missing, the batch is dropped, and the sender resends it later.
+        Messages must arrive in order. The batch is therefore dropped if any earlier message from the same
+        sending client may have been lost. That client later resends all of its unacknowledged messages.
         """
         recipient = self._recipient(segment.recipient)
         host = self._sessions.get(recipient.host or "")
@@ -312,7 +326,10 @@ class Shard:
         return {"recipients": len(self.recipients()), "queued": queued, "topics": len(self.topics)}
 
     def _pending_download(self, client: str) -> Download:
-        """Return the download being assembled for a client, and mark that client as having new data."""
+        """Return the `Download` in which this shard collects the data that a client will fetch next.
+
+        The caller is expected to add data to it, so the client is also marked as having new data.
+        """
         session = self._sessions.get(client)
         if session is None:
             return Download(-1)

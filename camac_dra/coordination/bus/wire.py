@@ -56,9 +56,10 @@ class Segment(NamedTuple):
 
 
 class Rejection(NamedTuple):
-    """The reason why a message was not handled.
+    """A record that a recipient did not handle a message, with the reason.
 
-    If the sender may already have discarded its copy of the message, ``envelope`` holds the message.
+    ``envelope`` is an optional copy of the message. The copy is included when the sender may no longer have
+    its own, because senders discard messages once they are acknowledged.
     """
 
     number: int
@@ -127,7 +128,8 @@ class TopicStore:
     def forget_sender(self, sender: str, keep_client: str = "") -> None:
         """Drop the values that the agent ``sender`` has published.
 
-        Values that were published through the client ``keep_client`` are kept.
+        An agent can move between processes, so its values may have come from different bus clients. If
+        ``keep_client`` names a client, the values that came from that client are kept.
         """
         topics = self._senders.pop(sender, OrderedDict())
         if kept := OrderedDict(
@@ -147,7 +149,7 @@ class TopicStore:
 
 @dataclass(slots=True)
 class Hello:
-    """The handshake that starts a client's session with a shard.
+    """The handshake message that a client sends to a shard whenever it connects or reconnects.
 
     After the handshake, the client resends its unacknowledged messages and its published values.
     """
