@@ -1,6 +1,6 @@
 """Convert configurations and stored files from earlier versions to the current formats.
 
-Migrations map plain data (mappings, tensors, table rows) to plain data. They import nothing else from
-the package, so later code changes cannot break them. Any facts about a problem are passed in as
-arguments.
+Migrations take and return plain data (mappings, tensors, table rows). They import nothing else from the
+package, so later code changes cannot break them. If a migration needs facts about the environment, such as
+its capacities, the caller passes them in as arguments.
 """

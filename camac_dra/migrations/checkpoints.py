@@ -31,9 +31,10 @@ Tensors = dict[str, torch.Tensor]  # by name
 
 
 def convert_manifest(record: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the manifest in the current format, without the mapping from agents to policies.
+    """Convert a version 1 checkpoint's manifest to the current format.
 
-    If the manifest is damaged, this function may raise any exception.
+    The result does not yet say which policy controls each agent: its list of policies is empty. If the
+    manifest is damaged, this function may raise any exception.
     """
     environment = record["environment"]
     interface = environment.get("interface") or {
@@ -68,11 +69,14 @@ def _parse_integers(text: str) -> list[int]:
 def drop_retired_settings(
     settings: Mapping[str, Any], *, to_act: bool = False
 ) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return the migrated settings, and a mapping from each dropped setting's path to advice about it.
+    """Convert a checkpoint's settings to the current format, dropping those that are no longer supported.
 
-    A retired setting is one that the current version no longer supports. Retired training settings can always
-    be dropped. If ``to_act`` is true (the policy is loaded only for inference), retired environment and
-    coordination settings can also be dropped, provided that they do not affect observations.
+    Such settings are called retired. Retired training settings can always be dropped. Retired environment and
+    coordination settings can be dropped only if ``to_act`` is true and they do not affect observations.
+    ``to_act`` means that the policy is loaded only for inference.
+
+    Returns:
+        The converted settings, and advice for the user about each dropped setting, keyed by its dotted path.
 
     Raises:
         InexactError: a retired setting cannot be dropped.
@@ -93,10 +97,15 @@ def drop_retired_settings(
 def split_policies(
     policies: Sequence[str], assignment: Sequence[int], problem: Problem | None
 ) -> dict[str, tuple[str, Sequence[int]]]:
-    """Split each old policy so that agents share a policy only if their observations use the same units.
+    """Decide which agents can still share a policy after a version 1 checkpoint is converted.
 
-    ``assignment`` (N,) gives the index in ``policies`` of the policy that each agent was trained with. If all
-    agents shared one policy, ``problem`` may have a different number of agents than the training run had.
+    Conversion rescales a policy's inputs to the current observation units, and the scale factors can differ
+    between agents. An old policy is therefore split into one copy for each group of agents with equal
+    factors.
+
+    ``assignment`` (N,) gives the index in ``policies`` of the policy that each agent was trained with.
+    ``problem`` describes the environment that the policies will act in. If all agents shared one policy, that
+    environment may have a different number of agents than the training run had.
 
     Returns:
         A mapping from each converted policy's name to (name of the old policy, agent indices).
@@ -169,7 +178,10 @@ class LegacyPolicy:
 
     @property
     def _has_scaler(self) -> bool:
-        """Whether the policy has an observation scaler, which can be adjusted for any change of units."""
+        """Whether the policy normalises its observations with a stored mean and scale.
+
+        If it does, a change of observation units is handled by adjusting those two, not the network weights.
+        """
         return "observation_scaler.scale" in self.weights
 
     def migrate(self) -> Tensors:
@@ -207,7 +219,12 @@ class LegacyPolicy:
         return {"state": by_weight, "param_groups": [{**group, "params": [*range(len(learned))]}]}
 
     def _convert_tensors(self, tensors: Tensors, power: float) -> Tensors:
-        """Give weights (or their optimiser moments) their current names and input column order."""
+        """Convert a network's version 1 weights, or their optimiser moments, to the current format.
+
+        Each tensor gets its current name. In input layers, the columns are also rearranged to match the
+        current order of the observation features. Unless the policy has an observation scaler, each column is
+        multiplied by its feature's unit conversion factor raised to ``power``.
+        """
         result = {}
         for name, tensor in tensors.items():
             name = re.sub(r"^(online|critics)\.", "valued.", name.removeprefix("policy."))
@@ -230,7 +247,10 @@ class LegacyPolicy:
 
 
 def _split_vector(vector: torch.Tensor, weights: Tensors) -> Tensors:
-    """Split a flat vector into one tensor per weight. Each tensor starts at a multiple of 16 elements."""
+    """Split a flat vector of optimiser state into tensors with the names and shapes of ``weights``.
+
+    The vector contains padding: each tensor's data starts at an offset that is a multiple of 16.
+    """
     result = {}
     start = 0
     for name, weight in weights.items():

@@ -1,8 +1,11 @@
-"""Convert journals of earlier message buses to rows of the current ``marks`` and ``runs`` tables.
+"""Convert message journals written by earlier versions of the message bus to the current database format.
 
-An old journal has one message stream for each pair of sender and recipient. A current journal has one stream
-for each pair of sending process and recipient, and identifies the process by a session name. Each old stream
-is converted as if a separate process had sent it, under the name that `session_name` returns.
+A journal stores messages so that they survive the death of a process. The current format has two tables:
+``marks`` records how far each recipient has acknowledged its messages, and ``runs`` holds pending messages.
+
+Messages are numbered within streams. An old journal has one stream for each pair of sender and recipient. A
+current journal has one for each pair of sending *process* and recipient. Each old stream is converted as if a
+separate process had sent it. `session_name` makes up the name of that process.
 
 Reading a journal runs no code: anything other than plain data raises `pickle.UnpicklingError`.
 """
@@ -52,7 +55,10 @@ _DATA = {
 
 
 class _Parcel(NamedTuple):
-    """A legacy message wrapper that carries out-of-band arrays, an expiry time, or both."""
+    """The wrapper that old journals put around a pickled message that has extra data.
+
+    The extra data is an expiry time, array buffers that are stored outside the pickle, or both.
+    """
 
     head: bytes
     arrays: tuple[Any, ...]
@@ -86,15 +92,19 @@ def _read(data: bytes, arrays: Iterable[Any] = ()) -> Any:
 
 
 def session_name(sender: str, client: str) -> str:
-    """Return the name that identifies an old message stream's sender in a current journal.
+    """Return the name under which a current journal stores the messages of a sender from an old journal.
 
-    ``client`` identifies the sender's process.
+    The name is ``"<client>/<sender>"``, where ``client`` identifies the process that the sender ran in.
     """
     return f"{client}/{sender}"
 
 
 def convert_offsets(marks: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a recipient's saved record of acknowledged message offsets to the current format."""
+    """Convert a recipient's saved record of the messages that it has acknowledged to the current format.
+
+    The record holds offsets, which are message sequence numbers. The old format keys them by sender and then
+    by the sender's process. The current format uses one combined key, from `session_name`.
+    """
     handed: dict[str, Any] = {}
     for name, mark in marks["handed"].items():
         if isinstance(mark, Mapping):  # old format: one offset per client of this sender
@@ -106,7 +116,9 @@ def convert_offsets(marks: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
-    """Read the journal files of dead processes; return the acknowledged offsets and pending messages.
+    """Convert old journal files, left by dead processes, to rows of the ``marks`` and ``runs`` tables.
+
+    The ``marks`` rows hold the acknowledged offsets, and the ``runs`` rows hold the pending messages.
 
     ``files`` maps file names to file contents. Pass all files together, because a message and its
     acknowledgement may be in different files.
@@ -146,7 +158,10 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
 
 
 def _stream_age_key(stream: tuple[tuple[str, str], Any]) -> str:
-    """Return a key that sorts streams by age; client names start with their creation time."""
+    """Return a key that sorts message streams from the oldest sending process to the newest.
+
+    The key is the stream's `session_name`, which starts with the time at which its bus client was created.
+    """
     return stream[0][1]
 
 
@@ -188,7 +203,11 @@ def _read_records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
 def _pending_envelopes(
     sender: str, block: Any, first: int, settled: int, now: float = 0.0
 ) -> Iterator[tuple[int, Envelope]]:
-    """Yield the sequence number and envelope of each unacknowledged message in a block."""
+    """Yield ``(sequence number, (sender, pickled message))`` for each unacknowledged message in ``block``.
+
+    ``block`` is a batch of consecutive messages from an old journal, numbered from ``first``. Messages with
+    numbers up to and including ``settled`` have been acknowledged.
+    """
     for number, payload in enumerate(_read(block) if isinstance(block, bytes) else block, first):
         if number > settled:
             yield number, (sender, _convert_message(payload, now))

@@ -73,5 +73,8 @@ def migrate(record: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def renumber_layers(name: str) -> str:
-    """Return a weight's current name. Layer indices are doubled, because activations now count as layers."""
+    """Convert the name of a weight tensor from version 1 to the current format.
+
+    Activations now count as layers, so layer indices double: ``layers.1.weight`` becomes ``2.weight``.
+    """
     return re.sub(r"\blayers\.(\d+)\.(?=weight|bias)", lambda match: f"{2 * int(match[1])}.", name)

@@ -72,7 +72,10 @@ MOVED = {  # {old module: {new module: names}}
 
 
 def moved_from(module: str) -> Callable[[str], Any]:
-    """Return a module ``__getattr__`` that resolves moved names and warns about their new location."""
+    """Return a module-level ``__getattr__`` that keeps names importable after they have left ``module``.
+
+    It imports each such name from its new module, and issues a deprecation warning with the new location.
+    """
     new_modules = {name: new_module for new_module, names in MOVED[module].items() for name in names.split()}
 
     def __getattr__(name: str) -> Any:  # noqa: N807 (a module's own, PEP 562)
@@ -97,7 +100,11 @@ def keep_importable(module: str) -> None:
 
 
 def keep_old_names(**new_names: str) -> Callable[[_Class], _Class]:
-    """Return a class decorator that adds a deprecated, read-only alias for each ``old="new"`` argument."""
+    """Return a class decorator that keeps renamed attributes readable under their old names.
+
+    For example, ``keep_old_names(size="length")`` adds a read-only property ``size``, which issues a
+    deprecation warning and returns ``length``.
+    """
 
     def add_aliases(cls: _Class) -> _Class:
         for old, new in new_names.items():

@@ -61,7 +61,10 @@ class Problem:
         return (self.rows, size + 1) if self.observation_type == "graph" else (size,)
 
     def group_by_units(self, agents: Sequence[int]) -> list[list[int]]:
-        """Group agents by the units of their observations; each group needs its own converted policy."""
+        """Split ``agents`` into groups whose observations convert to the current units by the same factors.
+
+        The factors are built into a policy when it is converted, so each group needs its own copy of it.
+        """
         if self.observation_type == "graph":  # a row may describe any agent
             return [[*agents]]
         units = np.stack([*self._unit_factors().values()], axis=1)[[*agents]]  # (n, ...)
@@ -72,12 +75,13 @@ class Problem:
         ]
 
     def layout(self, agents: Sequence[int], *, by_row: bool) -> FeatureMap:
-        """Return the mapping from old to current features for one group of agents from `group_by_units`.
+        """Return the `FeatureMap` from the version 1 observations of ``agents`` to the current format.
 
-        If ``by_row``, the mapping covers one row of a graph observation instead of all rows.
+        ``agents`` must be one of the groups that `group_by_units` returns. A graph observation has one row
+        per observed agent. If ``by_row`` is set, the map covers a single row instead of all rows.
 
         Raises:
-            InexactError: the rows of a graph observation would need different units.
+            InexactError: the rows of a graph observation would need different unit conversion factors.
         """
         old_labels, new_labels = (
             self._feature_labels(current=current, by_row=by_row) for current in (False, True)
@@ -127,7 +131,11 @@ class Problem:
         return columns + [("padding", number, None) for number in range(min_size - len(columns))]
 
     def _unit_factors(self) -> dict[tuple[str, int], np.ndarray]:
-        """Return each agent's conversion factor (N,) for the features whose unit may have changed."""
+        """Return the factors that convert observation features from version 1 units to current units.
+
+        The result maps (feature name, resource index) to an array (N,) with one factor per agent. It covers
+        only the features whose unit may have changed.
+        """
         sizes = np.broadcast_to(np.maximum(self.sizes, 1.0), self.capacity.shape)  # (K, R)
         inside = self.membership[:, :, None] > 0
         shares = np.where(inside, (self.capacity / sizes)[:, None], np.inf)  # (K, N, R)
@@ -161,7 +169,11 @@ class Problem:
 
 @dataclass(frozen=True)
 class FeatureMap:
-    """Maps an old observation to the current format: each feature's old index and unit conversion factor."""
+    """A mapping that converts a version 1 observation to the current format.
+
+    For each current feature, it stores the feature's index in the old observation, and the factor that
+    converts the feature to its current unit.
+    """
 
     size: int  # number of old features
     source: list[int]  # (F,) old index; ``size`` for a new feature
@@ -184,8 +196,8 @@ class FeatureMap:
     def places(self) -> torch.Tensor:
         """The position of each old feature in the current observation, as a tensor (size,).
 
-        An old feature that no longer exists is mapped to the position of a newly added feature. This is safe
-        because both features are always 0.
+        A feature that has been removed has no position of its own, so it borrows the position of a newly
+        added feature. This is safe: the removed feature was always 0, and so is the added one.
         """
         new = [place for place, source in enumerate(self.source) if source == self.size]
         return torch.tensor(

@@ -159,9 +159,10 @@ def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
 def _keep_old_defaults(settings: dict[str, Any]) -> None:
     """Adjust a configuration saved by commit 05a069e so that its values keep their original meaning.
 
-    That commit saved every setting, including default values. If a coordination protocol is set, three of
-    those defaults are interpreted differently today and are replaced: ``max_multiple: 3``,
-    ``deferral_price: null`` and, for DQN models, ``factored_credit: null``.
+    That commit wrote every setting to the file, even those left at their defaults. Three of those default
+    values mean something else today: ``max_multiple: 3``, ``deferral_price: null`` and, for DQN models,
+    ``factored_credit: null``. If the configuration sets a coordination protocol, they are replaced with
+    values that give the old behaviour.
 
     ``epsilon_decay`` is also converted, from a decay per finished episode to a decay per vectorised step.
     """
@@ -206,10 +207,11 @@ def _name_agents_by_station(settings: dict[str, Any]) -> None:
 
 
 def _drop_unused_weights(settings: dict[str, Any]) -> None:
-    """Drop the settings for sampling agent weights if these settings have no effect.
+    """Drop ``weight_values`` and ``weight_probabilities`` from a configuration in which they have no effect.
 
-    That is the case if the weights are fixed. It is also the case if a trace is replayed and the only
-    possible weight is 1.
+    These two settings define the distribution from which agent weights are sampled. They have no effect if
+    ``environment.weights`` fixes the weights. Nor do they if the scenario replays recorded data and
+    ``weight_values`` is just ``[1.0]``.
     """
     environment, _ = _section_of(settings, "environment.weights")
     dynamics, _ = _section_of(settings, "environment.dynamics.kind")
@@ -238,10 +240,10 @@ def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
 
 
 def _keep_bids_by_queue(settings: dict[str, Any]) -> None:
-    """Make ``queue`` the default of ``model.bidding`` for old runs whose model type is ``market``.
+    """Keep the agents of an old ``market`` model bidding according to their queue lengths.
 
-    The agents of those runs then still base their bids on their queue lengths. An old run is recognised
-    because its saved configuration sets ``action_type`` explicitly.
+    To do so, ``model.bidding`` is set to ``queue`` unless the configuration already sets it. A configuration
+    counts as old if it explicitly sets ``action_type: bids``, ``observation_type: partial`` and ``patience``.
     """
     environment, _ = _section_of(settings, "environment.patience")
     model, _ = _section_of(settings, "model.bidding")
@@ -266,7 +268,10 @@ def _copy_nested(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _section_of(settings: dict[str, Any], path: str) -> tuple[dict[str, Any], str]:
-    """Return a setting's section (an empty dict if it is missing) and the setting's name in it."""
+    """Split a setting's dotted ``path`` into the dict that holds the setting and its key in that dict.
+
+    For example, ``"model.type"`` gives ``(settings["model"], "type")``. A missing dict is returned empty.
+    """
     *sections, name = path.split(".")
     for section in sections:
         below = settings.get(section)

@@ -44,7 +44,7 @@ class Policy(Protocol):
 
 
 class JointPolicy:
-    """The policies of N agents behind a single observations-to-actions interface.
+    """The policies of N agents, combined into one object that maps their observations to their actions.
 
     This object holds references to the actor networks, not copies, so weight updates take effect immediately.
     It also stores the hidden state of recurrent networks for each agent and environment, until `reset` or
@@ -176,11 +176,11 @@ class JointPolicy:
     def _sample_actions(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: torch.Tensor | None
     ) -> torch.Tensor:
-        """Return sampled actions (B, n, *action_shape).
+        """Sample actions (B, n, *action_shape) for the n agents in ``agents``.
 
-        Actions are sampled for all agents, and only the requested agents' actions are returned. This is
-        needed because agents in different processes have identically seeded generators. If each process
-        sampled only for its own agents, all processes would use the same random numbers.
+        The method draws actions for all N agents, and then discards those that were not requested. The reason
+        is that agents in different processes have identically seeded generators. If each process drew only
+        for its own agents, different agents would get the same random numbers.
         """
         if agents is not None and self.team is not None:
             size = len(self.team.agent_ids)
@@ -219,7 +219,11 @@ class JointPolicy:
         return parts
 
     def _agents_by_actor(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
-        """Yield ``(batch indices, global agent indices, actor)`` for each actor needed for ``agents``."""
+        """Group ``agents`` by the actor network that controls them, and yield one tuple per group.
+
+        The tuple holds the group's positions within ``agents``, its indices among all N agents, and its
+        actor. If ``agents`` is None, all agents are grouped.
+        """
         if len(self.actors) == 1:
             yield slice(None), slice(None) if agents is None or self.team is None else agents, self.actors[0]
             return
@@ -247,7 +251,7 @@ class JointPolicy:
         return self.memory
 
     def remembered(self, copies: int) -> torch.Tensor:
-        """An alias of `hidden_state`, in which ``copies`` is the number of environments."""
+        """Return ``hidden_state(copies)``; ``copies`` is the number of parallel environments."""
         return self.hidden_state(copies)
 
     def reset(self, agent_id: Hashable | None = None) -> None:
@@ -261,9 +265,10 @@ class JointPolicy:
             self.memory[:, self._agent_index(self.team, agent_id)] = 0.0
 
     def forget(self, copies: np.ndarray) -> None:
-        """Clear the hidden states where the mask ``copies`` is True; its shape is (B,) or (B, N).
+        """Clear the recurrent hidden state of selected environments or agents.
 
-        A mask (B,) selects whole environments, and a mask (B, N) selects individual agents.
+        ``copies`` is a boolean mask that is True for the states to clear. With shape (B,), it selects whole
+        environments. With shape (B, N), it selects individual agents.
         """
         if self.memory is not None and copies.any():
             self.memory[torch.from_numpy(copies)] = 0.0
@@ -347,8 +352,9 @@ class JointPolicy:
     ) -> np.ndarray:
         """Return a mask of the actions that both ``possible`` and ``action_mask`` allow.
 
-        ``action_mask`` may cover either the agent's own action space or the action space that all agents
-        share.
+        Agents with different action spaces are mapped onto one common action space, which the network uses.
+        ``possible`` and the result are masks over that common space. ``action_mask``, which the user
+        supplies, may be a mask over either the common space or the agent's own.
         """
         head = self.actors[0].head
         allowed = None if spaces is None else spaces.common_mask(index, action_mask)
@@ -417,9 +423,10 @@ class JointPolicy:
 
 
 def action_mode_notes(action_mode: str | None) -> list[str]:
-    """Return a list with one note that tells the user that the agents sample their actions.
+    """Return the lines of text that tell the user how the trained agents select their actions.
 
-    The list is empty if the agents take the most likely action, which is the default.
+    There is one line if the agents sample their actions. The list is empty if they take the most likely
+    action, because that is the default.
     """
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 

@@ -17,7 +17,9 @@ from camac_dra.utils.errors import CheckpointError
 
 @keep_old_names(acting_weights="inference_weights", load_acting_weights="load_inference_weights")
 class Actor(nn.Module):
-    """Scales observations, encodes them as features, and outputs the action distribution's parameters.
+    """A policy network, which maps observations to the parameters of an action distribution.
+
+    It normalises the observations, encodes them as features, and computes the parameters from those features.
 
     Algorithms extend this class with critics and other networks. ``INFERENCE_PREFIXES`` lists the name
     prefixes of the weights needed for inference. Only those weights are sent to sampling processes, or loaded
@@ -25,8 +27,9 @@ class Actor(nn.Module):
 
     Attributes:
         head: turns network outputs into action distributions.
-        input_shape: shape of one network input: (F,), or (E, F + 1) for entity rows with a mask in the last
-            column. An empty shape passes observations through without reshaping.
+        input_shape: the shape of one network input. It is (F,) for a vector of F features. It is (E, F + 1)
+            for E entities, such as neighbouring agents, where the extra column marks the valid rows. If the
+            shape is empty, observations are not reshaped.
         torso: maps scaled observations (rows, *input_shape) to features (rows, H).
         output: maps features to the head's inputs. If None, the features are used directly.
     """
@@ -61,11 +64,14 @@ class Actor(nn.Module):
         return getattr(self.torso, "memory_size", 0)
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the head's inputs (O, rows) for raw observations (rows, *shape) float32."""
+        """Map raw float32 observations (rows, *shape) to the action distribution's parameters (O, rows)."""
         return self.from_features(self.torso(self.scaled(observations)))
 
     def step(self, observations: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return the head's inputs (O, rows) and the next hidden state (rows, M) for raw observations."""
+        """Run one step of a recurrent network on raw observations and the hidden state ``memory``.
+
+        Returns the action distribution's parameters (O, rows) and the next hidden state (rows, M).
+        """
         features, memory = self.torso.recurrent_step(self.scaled(observations), memory)
         return self.from_features(features), memory
 
@@ -75,7 +81,7 @@ class Actor(nn.Module):
         return x if self.observation_scaler is None else self.observation_scaler(x)
 
     def from_features(self, features: torch.Tensor) -> torch.Tensor:
-        """Return the head's inputs (O, rows) for features (rows, H)."""
+        """Map encoded observations (rows, H) to the action distribution's parameters (O, rows)."""
         if type(self.output) is nn.Linear:  # a tall product is faster than a wide one and a transposed copy
             outputs = torch.addmm(self.output.bias[:, None], self.output.weight, features.t())
         else:

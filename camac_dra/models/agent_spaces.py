@@ -13,13 +13,16 @@ from camac_dra.utils.errors import ConfigurationError, ModelError
 
 
 class AgentSpaces:
-    """A converter between each agent's own spaces and the shared spaces that the network uses.
+    """Converts observations and actions between each agent's own format and the one that the network uses.
 
-    The conversion works without the environment.
+    The agents of a third-party environment may have different observation and action spaces. The network uses
+    one common observation space and one common action space for all of them. This class builds the spaces
+    from saved descriptions, so it does not need a running environment.
 
     Attributes:
         descriptions: each agent's ``observation`` and ``action`` space, as plain data.
-        same_observations, same_actions: whether all agents have the same space.
+        same_observations: whether all agents have the same observation space.
+        same_actions: whether all agents have the same action space.
     """
 
     def __init__(self, agent_ids: Sequence[str], descriptions: Sequence[Mapping[str, Description]]) -> None:

@@ -120,7 +120,9 @@ class BaseModel(nn.Module, ABC):
         self.load_training_state(content["training"])
 
     def act_as(self, trained: TrainedPolicy) -> None:
-        """Load the weights of a policy trained with this class. On failure the model is unchanged.
+        """Load a trained policy's weights into this model, so that the model acts like that policy.
+
+        The policy must have been trained with this model class. If loading fails, the model is unchanged.
 
         Raises:
             CheckpointError: the policy has a different architecture or preprocesses observations differently.

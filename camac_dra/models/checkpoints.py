@@ -323,10 +323,13 @@ class TrainedPolicy:
     def check_compatible(
         self, model: str, types: Sequence[str], sizes: Mapping[str, tuple[Any, Any]]
     ) -> None:
-        """Raise `CheckpointError` if this policy cannot be loaded into the model named ``model``.
+        """Raise `CheckpointError` if this policy's weights cannot be loaded into a given model.
 
-        The policy's ``model.type`` must be one of ``types``. ``sizes`` maps the name of each size to a pair
-        (the model's value, the policy's value), and the two values must be equal.
+        Args:
+            model: the model's name, for error messages.
+            types: the values of the setting ``model.type`` whose weights the model can load.
+            sizes: the architecture settings that must match, such as layer widths. Each setting's name maps
+                to the pair (the model's value, the policy's value).
         """
         if (kind := self.settings["model"]["type"]) not in types:
             raise CheckpointError(

@@ -130,7 +130,10 @@ class CategoricalDistribution(ActionDistribution):
         return components[0] if self.head.scalar else components.t()
 
     def _reduce_components(self, log_probs: torch.Tensor) -> torch.Tensor:
-        """Sum component log-probabilities (D, rows) to (rows,), or return (rows, D) if ``by_component``."""
+        """Combine the log-probabilities (D, rows) of an action's D components into a joint one (rows,).
+
+        If the head's ``by_component`` flag is set, they are instead kept separate and returned as (rows, D).
+        """
         return log_probs.t() if self.head.by_component else log_probs.sum(0)
 
 
@@ -391,7 +394,9 @@ def squashed_head(space: spaces.Space) -> SquashedGaussianHead:
 
 
 def factored_head(space: spaces.Space) -> CategoricalHead:
-    """Return the head for factored credit assignment, which has one log-probability per action component.
+    """Return an action head that reports a separate log-probability for each component of an action.
+
+    Factored credit assignment needs this, because it credits each component of an action separately.
 
     Raises:
         ConfigurationError: the space is not a zero-based MultiDiscrete.
