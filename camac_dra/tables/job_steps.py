@@ -89,9 +89,10 @@ def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
 
 
 def _check_one_row_per_job(name: str, ids: Column) -> None:
-    """Raise `TraceError` if a log lists only job steps and not the jobs themselves.
+    """Raise `TraceError` if a Slurm log lists only job steps, such as 4000.batch, and not their parent jobs.
 
-    The log is accepted if its dotted ids could be the ids of whole jobs, as 4000.1 is in HTCondor.
+    A dot in an id does not always indicate a job step. In HTCondor, for example, 4000.1 is a whole job. A log
+    is therefore accepted if all of its ids could belong to whole jobs.
     """
     jobs = {text.partition(".")[0] for text in ids.texts.to_pylist()}
     if _matches(ids, _NAMED_STEP).any() and len(jobs) < ids.distinct:
@@ -130,13 +131,16 @@ def _add_truncated_steps(
 def _classify_by_times(
     fields: dict[str, Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Use submit, start and end times to tell job steps from jobs when their ids are truncated.
+    """Tell Slurm job steps from jobs by their submit, start and end times, when their ids are truncated.
 
-    A job step runs between the start and end of the job listed above it. Its submit time equals its own start
-    time.
+    A job step can be recognized by two properties. It runs between the start and the end of the job listed
+    above it, and it starts as soon as it is submitted.
 
-    Return three masks (J,): the rows that are certainly job steps, the rows that have the same start and end
-    as the job above them, and the rows that cannot be classified.
+    Return three masks (J,):
+
+    1. Rows that are certainly job steps.
+    2. Rows with the same start and end as the job above them, which could be either job steps or jobs.
+    3. Other rows that cannot be classified.
     """
     submit, start, end = (_seconds(fields.get(field), len(cut)) for field in ("submit", "start", "end"))
     if "end" not in fields:

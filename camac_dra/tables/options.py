@@ -29,11 +29,22 @@ UNITS = {"microseconds": 1e-6, "milliseconds": 1e-3} | {
 
 @dataclass(frozen=True)
 class Columns:
-    """The columns to use for each role, by name or number. A role that is None is inferred.
+    """The user's choice of table columns for the time, agent, resource and amount.
 
-    ``time`` and ``amount`` may list several columns with commas between them. ``agent`` and ``resource`` may
-    be "none". ``amount`` may be "rows", and may begin with "sum:", "mean:", "increase:", "held:" or "free:".
-    ``time`` may begin with "dmy:" or "mdy:", or with the unit of plain numbers, such as "hours:".
+    Each column is given by its heading or its number. A field that is None is inferred from the table.
+
+    - ``time`` may list several columns, separated by commas. The prefix "dmy:" or "mdy:" says whether dates
+      begin with the day or the month. A prefix such as "hours:" gives the unit of numeric times.
+    - ``agent`` and ``resource`` may be "none" if the table has no such column.
+    - ``amount`` may list several columns too, or may be "rows" to count each row as 1.
+
+    A prefix on ``amount`` says how to read the values:
+
+    - "sum:" for events, which are added up;
+    - "mean:" for measurements, which are averaged;
+    - "increase:" for a cumulative counter;
+    - "held:" for units that a job occupies until it ends;
+    - "free:" for unused units, which are subtracted from a capacity column.
     """
 
     time: str | None = None

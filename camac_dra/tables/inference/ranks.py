@@ -118,7 +118,11 @@ def by_heading(column: Column) -> Rank:
 
 
 def _rank_time_or_status(column: Column) -> Rank | None:
-    """Return the rank of a column whose heading and values indicate a time or a status, or else None."""
+    """Return a rank for a column that appears to hold a time or a status rather than a quantity.
+
+    Examples are a month, a number of hours worked and a status code. Both the heading and the values are
+    examined. Return None for all other columns.
+    """
     low = np.nanmin(column.values)
     high = np.nanmax(column.values)
     if is_calendar(column.name) and (
@@ -215,7 +219,11 @@ def _penalty_reason(
 
 
 def _unrecognized_penalty_reason(column: Column, sample: Sample, *, readings: bool) -> str:
-    """Return the reason why a column with an unrecognized heading is unlikely to be demand, or ""."""
+    """Return a short reason to doubt that a column holds demand, or "" if there is no reason.
+
+    These extra checks of the values are for columns whose heading has no recognized meaning. For example, a
+    column that contains only 0 and 1 gives the reason "yes or no".
+    """
     if {*column.values} <= {0.0, 1.0}:
         return "yes or no"
     if sample.is_calendar(column):

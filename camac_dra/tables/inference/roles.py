@@ -1,6 +1,8 @@
 """Choose the time, agent, resource and amount columns, and decide whether rows are readings or events.
 
-If a second choice is nearly as good as the best, it is recorded as an alternative to offer to the user.
+A reading is one of a series of measurements, such as the number of GPUs in use each hour. An event is a
+single occurrence, such as one request. If a second choice is nearly as good as the best, it is recorded as an
+alternative to offer to the user.
 
 Some tables have no column that holds the demand directly:
 
@@ -250,13 +252,14 @@ def _drop_resource(roles: Roles) -> None:
 
 
 def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column], *, keyed: bool) -> float:
-    """Return the confidence, from 0 to 1, that the rows are repeated readings rather than events.
+    """Return the confidence, from 0 to 1, that the rows are periodic measurements rather than events.
 
-    A series consists of the rows of one agent and resource. Each of these signs indicates readings:
+    The rows are grouped into series, one for each combination of agent and resource. Each of these signs
+    suggests periodic measurements ("readings"):
 
-    - Each series has one row per timestamp. The caller passes this fact as ``keyed``.
+    - Each series has one row per timestamp. The caller checks this and passes the result as ``keyed``.
     - The rows of a series come at nearly even intervals.
-    - The values look like measurements of a level, such as the number of GPUs in use.
+    - The values look like a level that persists over time, such as the number of GPUs in use.
     """
     series = combined(
         np.zeros(len(sample.times), int), *(one.codes for one in (roles.agent, roles.resource) if one)
@@ -295,9 +298,10 @@ def _levels_confidence(
 ) -> float:
     """Return the confidence, at most 1, that the amounts measure a level rather than the sizes of events.
 
-    An example of a level is the number of GPUs in use. The confidence is 1 if the table has a capacity
-    column, or if the headings of the amounts suggest a gauge. Otherwise, the confidence is the
-    autocorrelation of the amounts within each series. ``series`` (J,) gives each row's series.
+    A level persists over time, as the number of GPUs in use does. The confidence is 1 if the table has a
+    capacity column, or if the amount columns have headings such as "load" or "occupancy". Otherwise, it is
+    the autocorrelation of the amounts within each time series. ``series`` (J,) identifies the time series
+    that each row belongs to.
     """
     ranks = {one: rank_of(one, sample, agent, readings=True) for one in numbers}
     top = max(rank.points for rank in ranks.values())
@@ -384,10 +388,11 @@ def _implicit_amounts(
 
 
 def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
-    """Convert a column that alternates between on and off to 1 and 0; return None for other columns.
+    """Convert a column that alternates between "on" and "off" into a column of 1 and 0.
 
-    The values may alternate over the whole table, or within each group of rows that share a name (such as a
-    device name) in one of the columns ``others``.
+    Return None if the column holds other values, or if its values do not alternate. A log of several devices
+    may alternate only within the rows of each device. The check is therefore repeated with the rows grouped
+    by each column of names in ``others``.
     """
     if column.kind is not Kind.NAME or not 1 < column.distinct <= 4:
         return None

@@ -42,9 +42,13 @@ _MIN_PERIODS = 3  # days or weeks needed to detect a daily or weekly pattern
 
 
 class Form(Enum):
-    """The meaning of a table's rows: time steps, readings, events, jobs, or consumption over a period.
+    """The kind of record that each row of a table is.
 
-    The value of each member is a format string that describes the amounts in the summary shown to the user.
+    A row may be one time step (``STEPS``), a measurement at an irregular time (``LEVELS``) or a single event
+    (``EVENTS``). It may also be a job that occupies resources from start to end (``JOBS``), or an amount
+    consumed over a period (``SPREAD``).
+
+    Each member's value is a format string, used to describe the amounts in the summary shown to the user.
     """
 
     STEPS = "{mean} each {step} on average"
@@ -98,14 +102,14 @@ class Grid:
         return list(stamps.strftime(form))
 
     def gaps(self, empty: np.ndarray, total: np.ndarray) -> np.ndarray:
-        """Return a mask (T,) of the ``empty`` steps whose demand is unknown rather than zero.
+        """Return a mask (T,) of the steps whose demand is unknown because data is missing.
 
-        An empty step is a step without rows. Its demand is taken to be zero in these cases:
+        ``empty`` (T,) marks the steps that have no rows, and ``total`` (T,) is the demand in each step. An
+        empty step counts as missing data, except in these cases, where its demand is taken to be zero:
 
         - The table is a log of events or jobs.
-        - The step is at a time of the day or week that usually has no row, such as at night or on a Sunday.
-        - The table never records a 0, and the ``total`` demand (T,) is usually low at that time of the day or
-          week.
+        - The same time of day or week usually has no rows, as may happen at night or on Sundays.
+        - Demand is usually low at that time of day or week, and the table never records a total of 0.
         """
         unknown = empty & (self.form in (Form.STEPS, Form.LEVELS))
         low = 0.0 if (total[~empty] == 0.0).any() else _LOW_DEMAND_SHARE * total.mean()
@@ -124,8 +128,9 @@ class Grid:
 def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
     """Convert dates (J,) to months since 1970, or return None if the rows are not whole months apart.
 
-    Gaps between rows are measured within each series; ``series`` (J,) gives each row's series. The day of
-    the month may vary, as it does for bills.
+    ``series`` (J,) identifies the time series that each row belongs to, such as one per agent. Each date is
+    compared only with the previous date in its own series. The intervals need not be exact, because monthly
+    bills, for example, do not always fall on the same day of the month.
     """
     gaps = gaps_within(times, series) / DAY
     gaps = gaps[gaps > 1]
@@ -140,11 +145,14 @@ def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
 
 
 def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float, readings: bool) -> Grid:
-    """Return a grid of steps for ``times`` (J,), which are dates or numbers in units of ``unit`` seconds.
+    """Return a grid of evenly spaced time steps that suits the rows' ``times`` (J,).
 
-    ``series`` (J,) identifies each row's agent and resource. If the rows are unevenly spaced ``readings``,
-    the step is about as long as the typical interval between readings. If the rows are events, the step
-    length is chosen to give a few hundred steps.
+    The times are either dates or plain numbers. ``unit`` is the length of one unit of time, in seconds.
+    ``series`` (J,) identifies each row's agent and resource.
+
+    If the times are already evenly spaced, that spacing is the step length. Otherwise, ``readings`` tells
+    whether the rows are repeated measurements or events. For measurements, a step is about as long as the
+    typical interval between them. For events, the step length is chosen to give a few hundred steps.
     """
     seen, rows = np.unique(times, return_counts=True)
     usual, share = usual_gap(seen)

@@ -1,7 +1,8 @@
 """Detect columns or agents whose amounts are sums, products, ratios or multiples of other amounts.
 
-A supposed sum need not match its parts exactly. The absolute differences, added up over all rows, may reach a
-tolerance. The tolerance is 0.5 % of the total of the parts, not counting the largest part in each row.
+A total need not equal the sum of its parts exactly. Its error is the absolute difference between the two,
+added up over all rows. This error may be up to 0.5 % of the sum of the parts, leaving out the largest part in
+each row. For example, the parts 1000, 150 and 50 allow an error of 0.5 % of 200, which is 1.
 
 Shapes: A columns or agents, J rows.
 """
@@ -24,10 +25,10 @@ _FEW_ROWS = 8  # this many rows or fewer are inconclusive
 
 
 def total_of(amounts: np.ndarray) -> int | None:
-    """Return the index of the series in amounts (A, J) that is the sum of all other series, or None.
+    """Return the index of the series in ``amounts`` (A, J) that is the sum of all the other series.
 
-    The result is also None if all series are proportional to each other (for example, all constant), because
-    the sum could then be a coincidence.
+    Return None if there is no such series. Also return None if the series keep the same proportions
+    throughout, as constant series do. One of them could then equal the sum of the others by coincidence.
     """
     amounts = amounts if np.isfinite(amounts).all() else np.nan_to_num(amounts)  # no copy of a large table
     place = int(amounts.sum(axis=1).argmax())
@@ -78,9 +79,10 @@ def sums_among(amounts: np.ndarray) -> dict[int, list[int]]:
 
 
 def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
-    """Return the indices of the series in amounts (A, J) that add up to the series at index ``total``.
+    """Return the indices of the series in ``amounts`` (A, J) that add up to ``amounts[total]``.
 
-    A series is omitted if the sum matches much better without it.
+    The result normally lists every other series. A series is left out if the remaining ones match
+    ``amounts[total]`` much more closely without it.
     """
     excess = amounts.sum(axis=0) - 2 * amounts[total]  # (J,)
     error = np.abs(excess).sum()
@@ -90,13 +92,13 @@ def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
 
 
 def _adjacent_parts(amounts: np.ndarray, one: int) -> list[int]:
-    """Find consecutive series in amounts (A, J) that add up to the series at index ``one``.
+    """Find a run of adjacent series in ``amounts`` (A, J) that add up to ``amounts[one]``.
 
-    The series must lie directly before or directly after index ``one``. Return their indices, or an empty
-    list if there are no such series.
+    The run must end directly before index ``one``, or begin directly after it. Return the indices of the
+    run, or an empty list if there is none.
 
-    This search is needed because the least-squares search for sums fails on collinear columns, such as costs
-    that are each a multiple of another column.
+    This is a fallback for `sums_among`, which first looks for the parts of a sum by least squares. Least
+    squares fails on collinear columns, such as costs that are each a multiple of another column.
     """
     for run in ([*range(one - 1, -1, -1)], [*range(one + 1, len(amounts))]):
         error = np.abs(np.cumsum(amounts[run], axis=0) - amounts[one]).sum(axis=1)
@@ -107,9 +109,9 @@ def _adjacent_parts(amounts: np.ndarray, one: int) -> list[int]:
 
 
 def products_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
-    """Return the indices (quantity, price, product) of series in amounts (A, J) that form a product.
+    """Find triples of series in ``amounts`` (A, J) in which a quantity times a price equals a third series.
 
-    In each triple, the quantity is an integer, and the quantity times the price equals the product.
+    Return each triple as the indices (quantity, price, product). The quantity must consist of whole numbers.
     """
     amounts = amounts[:_MAX_PRODUCT_COLUMNS, :_SAMPLE]
     triples = []
@@ -125,9 +127,9 @@ def products_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
 
 
 def shares_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
-    """Return the indices (part, whole, ratio) of series in amounts (A, J) that form a ratio.
+    """Find triples of series in ``amounts`` (A, J) in which one series divided by another equals a third.
 
-    In each triple, the part divided by the whole equals the ratio, which may be written in percent.
+    Return each triple as the indices (part, whole, ratio). The ratio may be a fraction or a percentage.
     """
     amounts = amounts[:_MAX_PRODUCT_COLUMNS, :: 1 + amounts.shape[1] // _SAMPLE]
     triples = []

@@ -56,7 +56,10 @@ _CLOSE_MARGIN = 0.15  # points between the best time and one that is nearly as g
 
 @dataclass(eq=False)
 class TimeCandidate:
-    """A candidate interpretation of the rows' times, with its score."""
+    """One possible source of the rows' timestamps, with a score for how plausible it is.
+
+    The source is a single column, or a combination of columns such as a date and a time of day.
+    """
 
     names: list[str]  # of the columns that form it
     times: np.ndarray  # (J,) seconds since 1970 for dates, else in their own unit
@@ -73,17 +76,20 @@ class TimeCandidate:
     utc_offset: float = 0.0  # seconds by which dates are ahead of UTC, unless they are local
 
     def has_topic(self, topic: str) -> bool:
-        """Return whether the heading of any of the candidate's columns contains a keyword for ``topic``."""
+        """Return whether any source column has a heading with a word from ``vocabulary.WORDS[topic]``."""
         return any(has_topic(name, topic) for name in self.names)
 
 
 def find_time(
     columns: Sequence[Column], selection: Sequence[str] = (), *, plain: bool = False
 ) -> TimeCandidate | None:
-    """Return the best time candidate, including each row's end if there is one, or None if there is no time.
+    """Choose the column or columns that most likely hold the rows' timestamps.
 
-    ``selection`` lists the columns that the user named for the time, and possibly for the end.
-    If ``plain`` is true, numbers are not interpreted as dates.
+    Return them as a `TimeCandidate`, or return None if no column holds times. If the table also has end
+    times, the result includes each row's duration.
+
+    ``selection`` lists any columns that the user named as the start time or the end time. If ``plain`` is
+    true, numbers such as 20240301 are not interpreted as dates.
     """
     candidates = list(
         _candidates([column for column in columns if column.kind is not Kind.NOTHING], selection, plain=plain)
@@ -156,9 +162,10 @@ def _candidates(
 
 
 def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandidate | None:
-    """Return the time candidate that a single column forms, or None if the column holds no times.
+    """Interpret one column as the rows' timestamps, or return None if it does not appear to hold times.
 
-    If the user ``selected`` the column, any numbers in it are accepted as times.
+    ``selected`` is true if the user named this column as the time. Numbers are then accepted as times even
+    if neither the heading nor the values suggest a time.
     """
     if column.kind is Kind.TIME:
         durations = None if column.until is None else column.rows(column.until - column.values)
@@ -252,9 +259,10 @@ def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
 
 
 def _part_of_date(column: Column, part: str) -> np.ndarray | None:
-    """Return a column's numbers (J,) if the column holds the date field ``part``, such as the month.
+    """Return a column's values as numbers (J,) if it holds one field of a date, or None if it does not.
 
-    The column is recognised by its heading or by the range of its values. Other columns give None.
+    ``part`` names the field to look for: "year", "quarter", "month", "week" or "day". The column is
+    recognised by its heading, or by the range of its values, such as 1 to 12 for months.
     """
     first, last = _PARTS[part]
     named = column.has_topic(part)
@@ -282,9 +290,12 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
 def _combine_with_times_of_day(
     day: TimeCandidate, days: Sequence[TimeCandidate], columns: Sequence[Column], selection: Sequence[str]
 ) -> Iterator[TimeCandidate]:
-    """Yield a time candidate for each time-of-day column that can be combined with the date ``day``.
+    """Yield the timestamps formed by adding each suitable time-of-day column to the dates in ``day``.
 
-    A time-of-day column is skipped if it belongs to another of the date columns in ``days``.
+    ``days`` lists all the date columns of the table, including ``day``. Each time-of-day column is paired
+    with only one of them, judging by headings and column order. For example, "End time" is paired with "End
+    date", so it is skipped when ``day`` is "Start date". A pair that the user named in ``selection`` is
+    always tried.
     """
     place = {column.name: number for number, column in enumerate(columns)}
 
@@ -334,7 +345,11 @@ def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.nd
 
 
 def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
-    """Convert hours, period numbers or clock numbers such as 1530 to seconds since midnight (J,)."""
+    """Convert a column of integers that denote times of day to seconds since midnight (J,).
+
+    The integers may be hours, numbered periods of the day (such as half hours 1 to 48), or clock times
+    without a colon (1530 for 15:30). Return None if they do not appear to be times of day.
+    """
     values = column.rows()
     named = selected or column.has_topic("hour")
     high = np.nanquantile(values, 0.995, method="lower")  # some days have 25 hours
@@ -352,9 +367,10 @@ def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.
 
 
 def _forms_even_grid(days: np.ndarray, clock: np.ndarray) -> bool:
-    """Return whether adding the times of day ``clock`` (J,) to ``days`` gives evenly spaced timestamps.
+    """Return whether adding the times of day ``clock`` (J,) to the dates ``days`` gives a regular time grid.
 
-    Most of the timestamps must also have the same number of rows.
+    The resulting timestamps must be evenly spaced. Most of them must also occur equally often, as they do in
+    a table with one row per agent and hour.
     """
     instants = pd.factorize(days + clock)[0]
     rows = np.bincount(instants + 1)[1:]
@@ -363,9 +379,10 @@ def _forms_even_grid(days: np.ndarray, clock: np.ndarray) -> bool:
 
 
 def _start_to_end(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
-    """Return the time from start to end (J,).
+    """Return the time that elapses between each row's start and its end (J,).
 
-    If the start and the end share one date column, an end before the start is moved to the next day.
+    A table may have a single date column, plus times of day for the start and the end. An end that precedes
+    its start is then taken to be on the next day, so 23:00 to 01:00 is two hours.
     """
     gaps = end.times - start.times
     return gaps % DAY if len(start.names) > 1 and end.names[0] == start.names[0] else gaps
@@ -383,10 +400,10 @@ def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
 
 
 def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
-    """Return whether ``other`` marks a later event of each row than ``one`` does.
+    """Return whether the times in ``other`` mark a later stage of each row than the times in ``one``.
 
-    For example, ``one`` may be the start of a job and ``other`` its end. The result is false if the two times
-    are unrelated, or are the same moment in different time zones.
+    For example, ``one`` may hold the start times of jobs and ``other`` their end times. The result is false
+    if the two sets of times are unrelated, or if they are the same moments in different time zones.
     """
     named = other.has_topic("end") or other.has_topic("start")
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
@@ -427,10 +444,14 @@ def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
 def _add_durations(
     start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]
 ) -> TimeCandidate:
-    """Return the time candidate ``start``, extended with each row's duration if an end time is found.
+    """Return the start times ``start``, with each row's duration added if an end time is found.
 
-    The end time is chosen from ``later``, the candidates whose times come after ``start``. A row's demand
-    begins at ``start``. A row's duration is its running time, excluding any time in a queue.
+    ``later`` lists the candidate time columns whose times come after ``start``. The end time is chosen from
+    them.
+
+    A duration excludes any time spent in a queue. For example, suppose that a job log has submit, start and
+    end columns. Each job's demand then begins at its submit time, but its duration is the end time minus the
+    start time.
     """
     ends = [one for one in later if one.names[-1] in selection] or [
         one
@@ -467,7 +488,11 @@ def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
 
 
 def _differs(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Return whether two time candidates differ by more than a roughly constant offset."""
+    """Return whether two candidate time columns disagree by more than a roughly constant offset.
+
+    Columns that differ only in their time zone, for example, give false. A column of dates always differs
+    from a column of plain numbers.
+    """
     if one.dates != other.dates:
         return True
     apart = np.abs(one.times - other.times)

@@ -47,7 +47,9 @@ class Measure(Enum):
 class Unit:
     """The unit of a resource's amounts.
 
-    Some amounts are a level times a duration: 1 kWh is 1 kW for an hour, and 1 GPU-hour is 1 GPU for an hour.
+    Some units measure a level that is sustained for a period. For example, 1 kWh is a level of 1 kW for an
+    hour, and 1 GPU-hour is 1 GPU for an hour. For such units, ``level`` names the unit of the level ("kW"),
+    and ``level_seconds`` is the length of the period (3600).
     """
 
     name: str
@@ -116,10 +118,11 @@ def _with_cell_unit(column: Column) -> str:
 
 
 def _infer_unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
-    """Return the unit of a resource, taken from the first of the ``headings`` that names a unit.
+    """Return the unit of the resource ``name``, taken from the first of ``headings`` that implies a unit.
 
-    ``measure`` states whether the amounts are a level or a total per step, if that is already known. If the
-    heading's unit contradicts ``measure``, return a generic unit with that ``measure`` instead.
+    The caller may already know whether the amounts are a level (GPUs in use) or a total per step (kWh). It
+    passes this as ``measure``, which takes precedence over the headings. Unless the heading's unit is
+    compatible with ``measure``, the result is a plain ``Unit(name, measure)``.
     """
     named = (_unit_from_heading(name, heading) for heading in headings)
     unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
@@ -147,7 +150,10 @@ def _unit_from_heading(name: str, heading: str) -> Unit:
 
 
 def _unit_from_quantity(name: str, heading: str) -> Unit:
-    """Return the unit that a heading names, for a heading that contains no rate such as "per day"."""
+    """Return the unit that a heading such as "kWh" or "GPU hours" implies.
+
+    The caller must first remove any phrase such as "per day" from the heading.
+    """
     if has_topic(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
         return Unit(name, Measure.MONEY)
     if energy := _kilowatt_hours(heading):

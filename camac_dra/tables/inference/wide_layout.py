@@ -92,12 +92,14 @@ def _stack_columns(columns: Sequence[Column]) -> Column:
 def _parse_time_headings(
     headings: pa.Array, *, numbered: bool, dated: bool
 ) -> tuple[Kind, np.ndarray] | None:
-    """Parse headings (C,) as times of day, years or months.
+    """Parse column headings (C,) as times of day, years or months.
 
-    Headings that are not times become NaN. If no heading is a time, return None.
+    Return the `Kind` of the times and one value per heading. The value is NaN for a heading that is not a
+    time. Return None if no heading is a time.
 
-    If ``numbered`` is true, the rows already have a time of day, so headings from 1 to 24 are not read as
-    hours. If ``dated`` is true, the rows already have a date, so headings such as 2024 are not read as years.
+    ``numbered`` means that a column of the table already gives each row's time of day. The headings 1 to 24
+    are then not read as hours. ``dated`` means that a column already gives each row's date. Headings such as
+    2024 are then not read as years.
     """
     hours = floats(parts(headings, _HOURS)["h"])
     # HE01 to HE24, and HE25 when clocks go back.
@@ -147,9 +149,10 @@ def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:
 
 
 def _id_column_kind(column: Column) -> Kind:
-    """Return the data type (`Kind`) of a column that is kept as an identifier during unpivoting.
+    """Return the data type (`Kind`) for a column that is copied, rather than stacked, during unpivoting.
 
-    Integer columns are treated as names, unless they hold dates.
+    Such a column identifies the original row, as a customer number does. A column of integers is therefore
+    treated as a column of names, unless it holds dates or parts of dates.
     """
     is_date = column.whole and (
         number_as_date(column) or any(map(column.has_topic, ("year", "month", "day")))

@@ -57,15 +57,21 @@ class _Steps:
 
 
 def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> Prices:
-    """Return the price in each step of the demand.
+    """Return the price of each priced resource in each time step of the demand.
 
-    Times without a UTC offset are read as local times in ``zone``. If a step contains several prices, they
-    are averaged. If prices are further apart than steps, each price applies until the next price. A price
-    table that covers exactly one day or one week is repeated. If the prices do not overlap the demand in
-    time, the prices for the same dates of another year are used. Negative prices count as 0.
+    The prices in ``table`` are matched to the steps by these rules:
+
+    - Times without a UTC offset are read as local times in ``zone``.
+    - If the price changes within a step, the step gets the average price.
+    - If prices are listed less often than once per step, each price applies until the next one.
+    - A price table that covers exactly one day or one week is repeated.
+    - If the prices and the demand cover different periods, prices from the same dates of another year are
+      used.
+    - Negative prices count as 0.
 
     Raises:
-        TraceError: the times cannot be matched, too much of the demand has no price, or no price is above 0.
+        TraceError: the times of the two tables cannot be matched, too many steps have no price, or no price
+            is above 0.
     """
     notes = list(table.notes)
     steps = _demand_steps(demand, table, notes)
@@ -215,11 +221,10 @@ def _align(
 
 
 def _dated_cycle(series: PriceSeries) -> float | None:
-    """Return the length of a day or a week, in seconds, if the dated prices cover exactly that period.
+    """Detect a dated price series that covers exactly one day or one week, and return that period in seconds.
 
-    Return None if the prices cover any other period.
-
-    An extra last row at the very end of the period, such as the next midnight, is ignored.
+    Return None if the series covers any other period. A final row that only marks the end of the period is
+    ignored. For example, 25 hourly prices from midnight to midnight count as one day.
     """
     first = series.starts[0]
     last = series.starts[-1] - first
@@ -236,9 +241,10 @@ def _dated_cycle(series: PriceSeries) -> float | None:
 
 
 def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
-    """Return the prices of one daily or weekly cycle, with times measured from ``origin``.
+    """Cut a repeating price series down to one day or one week, with times measured from ``origin``.
 
-    If a price is still valid at the end of the cycle, it continues at the start of the cycle.
+    ``cycle`` is the length of that period in seconds. A price that extends past the end of the period wraps
+    around to its start. For example, a daily rate from 22:00 to 06:00 also applies from 00:00 to 06:00.
     """
     inside = series.starts - origin < cycle
     starts = series.starts[inside] - origin

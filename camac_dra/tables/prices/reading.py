@@ -292,10 +292,11 @@ def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.nd
 
 
 def _durations(starts: np.ndarray, cycle: float | None, *, dated: bool) -> np.ndarray:
-    """Return how long each price (P,) is valid.
+    """Return how long each price (P,) is valid, given the prices' start times.
 
-    A price is normally valid until the next price. If rows seem to be missing after a price, it is valid only
-    for the usual interval between prices.
+    A price is normally valid until the next price starts. An unusually long interval, however, suggests that
+    rows are missing. The price before such a gap is valid only for the usual interval. For example, in an
+    hourly table that jumps from 03:00 to 09:00, the 03:00 price is valid for one hour.
     """
     intervals = np.diff(starts if cycle is None else np.append(starts, starts[0] + cycle))
     if not len(intervals):
