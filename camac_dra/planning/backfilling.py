@@ -1,10 +1,13 @@
 """First-come, first-served scheduling with EASY backfilling in one pool of capacity (Lifka 1995).
 
-Each job has a size and a time limit, and occupies that many units of capacity from its start to its end. The
-oldest waiting job is called the head. If the head does not fit into the free capacity, it gets a reservation.
-The reservation is the earliest time at which the head would fit if all running jobs ran until their time
-limits. Younger jobs may start before the head, oldest first, if they cannot delay it. Such a job must either
-reach its time limit by the reservation, or use only capacity that the head will not need.
+Each job has a time limit and a size. The size is the capacity that the job occupies while it runs.
+
+The oldest waiting job is called the head. If the head does not fit into the free capacity, a start time is
+reserved for it. This *reservation* is the earliest time at which the head would fit if all running jobs ran
+until their time limits.
+
+Younger jobs may start before the head, oldest first, if they cannot delay it. Such a job must either reach
+its time limit by the reservation, or use only capacity that the head will not need.
 
 There may be 100,000 waiting or running jobs, so two data structures avoid scanning the jobs at each event:
 
@@ -67,9 +70,10 @@ _MIN_CHANGES = 32
 
 
 class EasyScheduler:
-    """Schedules the same jobs in pools of any capacity.
+    """Simulates EASY backfilling for a fixed list of jobs, at any given pool capacity.
 
-    All arguments are (J,), in order of submission. Times are in seconds, and no runtime exceeds its limit.
+    Each constructor argument has one entry per job (J,), in order of submission. Times are in seconds. A
+    job's runtime must not exceed its time limit.
     """
 
     def __init__(self, submit: np.ndarray, runtime: np.ndarray, limit: np.ndarray, size: np.ndarray) -> None:
@@ -110,9 +114,10 @@ class EasyScheduler:
 
     @cached_property
     def _records(self) -> np.ndarray:
-        """The job records before scheduling.
+        """One record per job (J,), as a template that is copied for each simulation.
 
-        The size field is left unset, because the unit of the stored sizes depends on the pool's capacity.
+        The ``size`` field is filled in later, by `waits`. Sizes are stored as integer multiples of a small
+        unit, and that unit depends on the capacity being simulated.
         """
         order = np.lexsort((self._limit, self._size))
         size = self._size[order]
@@ -153,10 +158,12 @@ def _schedule(
 ) -> None:
     """Simulate the scheduler to compute the start time of every job.
 
-    Each iteration of the loop handles one event: a job ends, arrives or starts. If no event is due, the clock
-    advances. ``running`` is a heap of the running jobs, ordered by actual end time. The heaps ``before`` and
-    ``after`` hold the times at which running jobs reach their time limits. These two heaps are split at the
-    start time reserved for the oldest waiting job.
+    Each iteration of the loop handles one event: a job ends, arrives or starts. If no event is due, the
+    clock advances. If the oldest waiting job does not fit, a future start time is reserved for it.
+
+    ``running`` is a heap of the running jobs, ordered by actual end time. The heaps ``before`` and ``after``
+    hold the times at which these jobs reach their time limits. Times up to the reserved start are in
+    ``before``, and later times are in ``after``.
     """
     pool = state["free"]
     now = 0.0
@@ -217,11 +224,13 @@ def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
 
 @compiled
 def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window: float) -> int:
-    """Return the oldest waiting job that can start now without delaying the job at the head of the queue.
+    """Return the oldest job that can skip the queue without delaying the first job in the queue.
 
-    The job's size must be at most ``free``, the capacity available now. The job must also meet one of two
-    conditions. Either its time limit is at most ``window``, the time until the head job's reserved start, or
-    its size is at most ``spare``, the capacity that the head job will leave unused.
+    The first job is waiting for a reserved start time, which is ``window`` from now. Once it starts, it will
+    leave ``spare`` units of capacity unused.
+
+    A job can skip the queue only if it fits into ``free``, the capacity available now. In addition, its time
+    limit must be at most ``window``, or its size must be at most ``spare``.
     """
     best = _NONE
     node = 1
@@ -248,11 +257,13 @@ def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window
 
 @compiled
 def _allocate(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
-    """Allocate ``grains`` units of capacity to a job that ends at time ``until`` at the latest.
+    """Allocate ``grains`` units of capacity to a job that will release them by the time ``until``.
 
-    The allocation is recorded in one of the heaps ``before`` and ``after``. A negative ``grains`` frees the
-    capacity of a finished job. Its heap entry cancels the job's earlier positive entry, which cannot be
-    removed from the heap.
+    The future release is pushed onto a heap. It goes to ``before`` if ``until`` is no later than the start
+    time reserved for the oldest waiting job, and to ``after`` otherwise.
+
+    When the job finishes, call this again with ``grains`` negated. Entries cannot be deleted from the middle
+    of a heap, so the negative entry is added to cancel the positive one.
     """
     state["free"] -= grains
     if not state["changes_left"]:
@@ -269,10 +280,11 @@ def _allocate(state: np.void, before: np.ndarray, after: np.ndarray, until: floa
 def _reserve(
     jobs: np.ndarray, state: np.void, running: np.ndarray, before: np.ndarray, after: np.ndarray, size: int
 ) -> int:
-    """Reserve the earliest start time for a job of ``size``, and return the capacity that it leaves unused.
+    """Reserve the earliest start time for a job of ``size``, and return the capacity left over at that time.
 
-    The heaps ``before`` and ``after`` hold the times at which capacity is released, split at the reserved
-    time. The keys of ``before`` are negated, so the top of each heap is the time nearest to the split.
+    Two min-heaps hold the times at which running jobs will release capacity. ``before`` holds the times up
+    to the reserved start, and ``after`` holds the later times. The keys of ``before`` are negated, so that
+    the top of each heap is the time nearest to the reserved start.
     """
     if not state["changes_left"]:
         state["changes_left"] = _CHANGES_PER_JOB * running[0]["value"] + _MIN_CHANGES
@@ -293,9 +305,10 @@ def _reserve(
 
 @compiled
 def _move_top(source: np.ndarray, target: np.ndarray) -> int:
-    """Remove all entries that have the top key of the heap ``source``, and return the sum of their values.
+    """Move the entries with the smallest key from the heap ``source`` to ``target``, and return their sum.
 
-    If the sum is nonzero, it is pushed onto the heap ``target`` as a single entry, with the key negated.
+    Their values are added up and pushed as a single entry. Nothing is pushed if the sum is zero. The key is
+    negated, because the two heaps sort in opposite directions.
     """
     key = source[1]["key"]
     grains = 0

@@ -14,9 +14,10 @@ def is_money(case: Case, resource: str) -> bool:
 
 
 def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
-    """Return the headline about the budget and, separately, a clause to append to its last sentence.
+    """Return the lines of the report's headline about the budget, and a clause that continues the headline.
 
-    The headline is a list of one or two lines. An example of the clause is "if all teams share it".
+    There are one or two lines, such as "A budget of ... is enough". The clause, such as "if all teams share
+    it", is meant to be appended to the last line.
     """
     single_team = len(case.teams) == 1
     clause = "to cover this spending" if single_team else "if all teams share it"

@@ -19,11 +19,13 @@ _MAX_PEAK_MULTIPLE = 1e4  # multiple of peak demand at which the search gives up
 
 @dataclass(frozen=True)
 class Need:
-    """The capacities that a sharing rule requires to meet the service level.
+    """The capacities that a sharing rule requires to meet a `ServiceLevel`.
 
-    ``needed`` is the capacity that meets the on-time target over the whole period. ``enough`` is the capacity
-    that meets both the on-time target and the wait limits in every week. A field is None if no capacity meets
-    the corresponding target.
+    ``needed`` is the lower requirement. At this capacity, the target share of the work is done on time over
+    the period as a whole. ``enough`` is the stricter one. At this capacity, the target share is reached in
+    every single week, and no team's mean wait exceeds its limit in any week.
+
+    A field is None if no capacity meets its requirement.
     """
 
     needed: float | None  # meets the on-time target overall
@@ -56,9 +58,10 @@ def required_capacity(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
 
     The capacities are accurate to within a few tenths of a percent.
 
-    However long the deadlines are, the capacity for the weekly targets is at least the busiest week's mean
-    demand times the target on-time share. With less capacity, the backlog of work that must be done on time
-    would grow without bound if every week were that busy.
+    `Need.enough`, the capacity that meets the targets in every week, has a lower bound. For example, if the
+    busiest week's mean demand is 100 and 95 % of the work must be on time, the bound is 95. Long deadlines
+    could let a smaller capacity pass the simulation. Its backlog, however, would grow without limit if every
+    week were that busy.
     """
 
     @cache

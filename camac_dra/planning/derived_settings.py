@@ -34,9 +34,10 @@ def derive_schedule(demand: Demand, patience: int) -> Schedule:
 
 
 def derive_costs(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
-    """Return the agents' weights (N,) and the cost of late work.
+    """Return the cost of late work and each agent's weight (N,), the value of serving a unit of its work.
 
-    Both are scaled to match the prices in the part of the demand table that is used for training.
+    Both are scaled to the prices in the training period of the demand table. For example, the smallest
+    weight equals the mean price.
 
     Raises:
         TraceError: the training period has no positive price.

@@ -190,7 +190,8 @@ def read_case(source: Source) -> Case:
 def load_demand(source: Source) -> Demand:
     """Read a demand table, choosing the step length automatically unless the user set one.
 
-    The chosen step is short enough to resolve the deadlines and any energy sessions, such as EV charging.
+    The chosen step is short enough to represent the deadlines. If the rows are energy sessions, such as the
+    charging of an electric vehicle, it is also short enough to represent those sessions.
 
     Raises:
         TraceError: the table cannot be read.
@@ -251,7 +252,7 @@ def build_case(demand: Demand, source: Source) -> Case:
 
 
 def _with_default_step(source: Source) -> Source:
-    """Return ``source`` with the step length set to ``auto``, or unchanged if the user set a length."""
+    """Return ``source`` with its step length set to ``auto``, unless the user has chosen a step length."""
     return replace(source, columns=replace(source.columns, step=source.columns.step or AUTO))
 
 
@@ -399,10 +400,10 @@ def _parse_positive(text: str) -> float:
 
 
 def _parse_steps(demand: Demand, text: str, *, exact: bool) -> float:
-    """Convert a duration to a whole number of steps, and reject a duration longer than the table.
+    """Convert a duration, such as ``4h``, to a number of steps of the demand table.
 
-    If ``exact`` is true and the duration has a time unit, the result may be fractional and may exceed the
-    table's length.
+    Normally the result is a whole number, and a duration longer than the table is rejected. If ``exact`` is
+    true and the duration has a time unit, it is neither rounded nor compared with the table's length.
     """
     seconds = in_seconds(text)
     if exact and demand.step_seconds is not None and seconds is not None:

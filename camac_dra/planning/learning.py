@@ -1,14 +1,15 @@
-"""Bidding for capacity, with bids learned from simulations of the same workload.
+"""A rule that shares capacity by auction, with bids learned from simulations of the same workload.
 
-Each unit of work bids its value minus its expected gain from waiting. The highest bids are served first.
-All served work pays the same price, which is the lowest bid that was served.
+Each unit of work has a value. Its *gain* is that value minus the price paid when it is served, or zero if it
+misses its deadline. In each step, a unit bids its value minus the gain that it expects if it waits instead.
+The highest bids are served first. All served work pays the same price, which is the lowest served bid.
 
-After a simulation, the actual gain from waiting can be computed from the prices. A waiting unit is served at
-the first step at which its bid reaches the price, and it gains its value minus that price. A unit that
-becomes overdue gains nothing. The means of these gains update the expected gains for the next simulation.
+The expected gains are learned by repeated simulation. The prices recorded in one simulation show when a
+waiting unit would have been served, and hence its actual gain. The expected gains are then moved towards the
+mean actual gains, and the workload is simulated again.
 
-An agent observes only its own queue and the load, which is broadcast to all agents. Slack is the number of
-steps that work can still wait.
+An agent observes only its own queue and the *load*, which is the total waiting work divided by the capacity.
+The load is broadcast to all agents. *Slack* is the number of steps that work can still wait.
 
 Axes: X load levels, V distinct values of work, P slack values, T steps, B capacities, C classes.
 """
@@ -33,9 +34,11 @@ TRAINING_FRACTION = 2.0 / 3.0  # fraction of the table used for learning; the re
 
 
 def learn_bidding_rule(work: Work) -> Rule:
-    """Return the rule that orders work by bids learned from the first two thirds of the table.
+    """Return a sharing rule that serves the highest bids first, with bids learned from ``work``.
 
-    If both the table and the deadlines are long, bids are learned and updated on coarser time steps.
+    Only the first two thirds of the workload are used for learning. Learning is slow if the workload has
+    many steps and its deadlines are long. In that case, several steps are merged into one for learning, and
+    the resulting rule also updates its bids less often.
     """
     longest = int(work.patience.max())
     size = len(work.amounts) * len(np.unique(work.worth)) * longest
@@ -53,7 +56,10 @@ def _coarsen(work: Work, steps: int) -> Work:
 
 
 def _learn_gains(training: Work) -> np.ndarray:
-    """Learn the expected gain from delaying work by one step, for each load, value and slack (X, V, P)."""
+    """Learn the gain (value minus price paid) that a unit of work can expect if it waits one more step.
+
+    The result (X, V, P) is indexed by load level, by the work's value, and by steps left until the deadline.
+    """
     values = np.unique(training.worth)  # (V,)
     longest = int(training.patience.max())
     capacities = training.mean_demand * _CAPACITIES
@@ -83,11 +89,12 @@ def _order_by_bid(work: Work, gains: np.ndarray) -> Order:
 def _hindsight_gains(
     values: np.ndarray, gains: np.ndarray, load: np.ndarray, prices: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Compute the mean gain that work actually obtained by waiting during a simulation.
+    """Compute the mean gain (value minus price paid) that waiting work obtained in a finished simulation.
 
     Args:
-        values: (V,) the distinct values of a unit of work.
-        gains: (X, V, P) the estimates that the bids were based on.
+        values: (V,) the distinct amounts that a unit of work can be worth.
+        gains: (X, V, P) the expected gains from which the simulation's bids were computed. They are indexed
+            by load level, by the work's value, and by steps left until the deadline.
         load: (T, B) the load level in each step.
         prices: (T, B) the clearing price in each step.
 
@@ -115,10 +122,13 @@ def _add_gains(
     by_deadline: np.ndarray,
     sums: np.ndarray,
 ) -> None:
-    """Add the actual gains from waiting to ``sums`` (X, P), for work whose value is ``worth``.
+    """Add to ``sums`` (X, P) the gains that work of value ``worth`` obtained by waiting in a simulation.
 
-    The steps are visited from last to first. For each capacity and deadline, ``by_deadline`` (B, T + P) holds
-    the eventual gain of a unit of work that is still waiting after the step being visited.
+    A gain is ``worth`` minus the price at which the work is eventually served. It depends on later prices,
+    so the steps are visited from last to first.
+
+    ``by_deadline`` (B, T + P) is a working array, indexed by capacity and deadline. Each entry is the gain
+    of a unit of work that is still waiting after the step being visited.
     """
     for step in range(len(load) - 1, -1, -1):
         for capacity in range(load.shape[1]):

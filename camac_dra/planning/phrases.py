@@ -15,7 +15,10 @@ _PERIODS = {7 * DAY: "a week", DAY: "a day", HOUR: "an hour", 60.0: "a minute", 
 
 
 def format_number(value: float | None) -> str:
-    """Format a number for the report. None, which means that no capacity is enough, becomes "never"."""
+    """Format a number for the report.
+
+    None is formatted as "never". It stands for a target that cannot be met at any capacity.
+    """
     if value is None:
         return "never"
     for size, name in _LARGE:
@@ -58,10 +61,10 @@ def format_amount(case: Case, resource: str, units: float) -> str:
 
 
 def format_rate(case: Case, resource: str, units: float) -> str:
-    """Format an amount per step as a rate in parentheses, such as " (2 kW)" for an amount in kWh.
+    """Convert an amount per step to a rate, and format the rate in parentheses.
 
-    An amount in GPU-hours likewise becomes a number of GPUs. The result is an empty string if the resource's
-    unit has no corresponding rate.
+    For example, 2 kWh per one-hour step gives " (2 kW)". An amount in GPU-hours gives a number of GPUs. The
+    result is an empty string if the resource's unit has no corresponding rate.
     """
     unit = case.units[resource]
     seconds = unit.period or case.step_seconds

@@ -7,8 +7,9 @@ The loop saves time in four ways:
 - It simulates consecutive steps together if the service rates are constant during them.
 - It uses unsigned indices where possible, so that Numba omits its check for negative indices.
 
-The service order ranks the waiting work by priority. The "marginal position" is the first position in that
-order whose work is not fully served.
+A sharing rule ranks the waiting work by priority. This ranking is called the *service order*. In each step,
+work is served in that order until the capacity runs out. The position in the order at which it runs out is
+called the *marginal position*.
 
 Axes: N agents, K teams, W weeks, C classes of agents, E steps with arrivals, H steps until all work is
 done or overdue, P steps of the longest deadline, X loads, L positions in the service order.
@@ -98,8 +99,9 @@ def simulate_steps(
         active: (N,) buffer for the indices of the queues with a backlog.
         overdue: (W, K) accumulates each team's overdue work, by the week in which the work arrived.
         waits: (W, K) accumulates each team's waiting time, by week.
-        margins: (H, 2) receives each simulated step's load level, and the first position in the service
-            order that was not fully served. Pass an array with no rows to record nothing.
+        margins: (H, 2) receives two numbers for each simulated step. The first is the load level (see
+            `_load_level`). The second is the priority rank at which the capacity ran out. Pass an array with
+            no rows to record nothing.
         cursor: the state to start from.
     """
     rows = len(arrivals.totals)
@@ -164,7 +166,10 @@ def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived:
 
 @inlined
 def _load_level(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float) -> int:
-    """Return the index of the current load level. The load is the waiting work divided by the capacity."""
+    """Return the load level, which is the number of thresholds in ``loads`` that the current load exceeds.
+
+    The load is the total waiting work divided by the capacity, ``units``.
+    """
     load = 0
     if len(loads):
         waiting = 0.0
@@ -216,11 +221,11 @@ def _serve(
 ) -> tuple[int, int]:
     """Serve waiting work in priority order, then serve overdue work from any capacity that is left.
 
-    Returns the first position in the priority order that is not fully served, and the number of queues with
-    work at that position. Each of these queues has the same fraction of its work at that position served.
+    Returns the priority rank at which the capacity runs out, and the number of queues that have work of that
+    rank. These queues share the remaining capacity, in proportion to their work of that rank.
 
-    The position changes little between steps, so it is found by an exponential search that starts at
-    ``guess``. ``ago[n]`` is the index of the row of ``cumulative`` that was current ``n`` steps ago.
+    The rank changes little between steps, so it is found by an exponential search that starts at ``guess``.
+    ``cumulative[ago[n]]`` is each agent's total arrived work as of ``n`` steps ago.
     """
     low = 0  # this many positions fit
     high = len(newest) - 1  # this many do not
@@ -278,10 +283,11 @@ def _serve(
 def _constant_allocation_span(
     queues: np.ndarray, busy: np.ndarray, ago: np.ndarray, cumulative: np.ndarray, limit: int
 ) -> int:
-    """Return the number of steps for which the current allocation stays the same, at most ``limit``.
+    """Return the number of steps, at most ``limit``, for which all queues keep their current service rates.
 
-    No work may arrive during these steps. The allocation changes when a queue's oldest waiting work is
-    finished or reaches its deadline. It also changes when a queue finishes all of its overdue work.
+    The caller must choose ``limit`` so that no work arrives during these steps. The rates change when a
+    queue's oldest waiting work is finished or reaches its deadline. They also change when a queue finishes
+    all of its overdue work.
     """
     span = float(limit)
     for at in range(len(busy)):
@@ -300,7 +306,7 @@ def _constant_allocation_span(
 
 @inlined
 def _oldest(queue: Queue, ago: np.ndarray, cumulative: np.ndarray) -> tuple[int, float]:
-    """Return the age in steps and the amount of the oldest waiting work of a queue."""
+    """Find the oldest work waiting in a queue, and return its age in steps and its amount."""
     low = 0
     high = queue.slack + 1
     oldest = queue.waiting
@@ -326,10 +332,10 @@ def _advance(
     overdue: np.ndarray,
     waits: np.ndarray,
 ) -> int:
-    """Apply the allocation for ``span`` steps, and return the number of queues that are still non-empty.
+    """Serve the queues at their current rates for ``span`` steps, and return how many are still non-empty.
 
-    The indices of these queues are moved to the front of ``busy``. ``ago[n]`` is the index of the row of
-    ``cumulative`` that was current ``n`` steps before the last step of the span.
+    The indices of the non-empty queues are moved to the front of ``busy``. ``cumulative[ago[n]]`` is each
+    agent's total arrived work as of ``n`` steps before the last simulated step.
     """
     count = 0
     for at in range(len(busy)):

@@ -157,7 +157,7 @@ class Work:
 
 @dataclass(frozen=True)
 class Rule:
-    """A sharing rule: the service order, and how the teams' quotas apply."""
+    """A rule for sharing capacity: the priority order of waiting work, and the role of the teams' quotas."""
 
     order: Order  # of the work's classes
     fixed: bool = False  # each team uses only its own quota
@@ -166,15 +166,19 @@ class Rule:
 
     @property
     def static(self) -> bool:
-        """Whether the service order is independent of time and load. Learned bids are not static.
+        """Whether the rule's priorities stay the same at all times and under any load.
 
-        Under a static rule, more capacity never makes any work wait longer.
+        This is false for a rule that uses learned bids. If it is true, adding capacity never makes any work
+        wait longer.
         """
         return len(self.order.loads) == 0
 
     @property
     def ignores_teams(self) -> bool:
-        """Whether teams have no effect, so that agents with equal deadline and value can be merged."""
+        """Whether the rule treats work the same regardless of the team that it belongs to.
+
+        If so, agents with the same deadline and the same value of work can be simulated as a single agent.
+        """
         return self.static and not (self.fixed or self.lent)
 
     @property
@@ -244,8 +248,9 @@ def simulate_queues(
 ) -> QueueOutcome:
     """Simulate the workload at each capacity (B,), until all work is done or overdue.
 
-    If ``history`` is given, one pair per step is appended to it: the load index (B,), and the first position
-    in the service order that was not fully served (B,).
+    If ``history`` is given, a pair of arrays (B,) is appended to it for each step. The first holds the load
+    level, which is the ratio of waiting work to capacity, discretised. The second holds the priority rank at
+    which the capacity ran out.
     """
     results = _map_capacities(
         partial(_simulate_capacity, work, rule, record=history is not None), work, capacities
@@ -297,10 +302,10 @@ def _map_capacities(
 def _simulate_capacity(
     work: Work, rule: Rule, capacity: float, stop: Event, record: bool = False
 ) -> tuple[QueueOutcome, np.ndarray]:
-    """Simulate one capacity, and return the outcome and a per-step record (steps, 2).
+    """Simulate the workload at one capacity, and return the outcome and a history (steps, 2).
 
-    The record holds the load level and the first position in the service order that was not fully served. It
-    is empty unless ``record`` is true.
+    The history has no rows unless ``record`` is true. Its first column is the load level, which is the ratio
+    of waiting work to capacity, discretised. Its second is the priority rank at which the capacity ran out.
     """
     quotas = work.quotas * (capacity / max(work.today, TINY))  # (K,)
     queues = work._queues.copy()
@@ -328,10 +333,12 @@ def _simulate_capacity(
 
 
 def _margins_if_all_fits(work: Work, order: Order, capacity: float) -> np.ndarray:
-    """Return the load level and marginal position of each step (steps, 2), assuming that no work waits.
+    """Return a default history (steps, 2) for a simulation, assuming that all work is served on arrival.
 
-    The marginal position is the first position in the service order that is not fully served. The simulation
-    overwrites these defaults for every step that it does not skip.
+    The simulation skips steps in which no work has to wait, so those steps keep these defaults.
+
+    The first column is the load level, which is the ratio of work to capacity, discretised. The second is
+    the priority rank at which the capacity runs out. Here it is always one past the lowest priority.
     """
     margins = np.zeros((work._arrivals.steps[-1], 2), int)
     margins[: len(work.totals), 0] = np.searchsorted(order.loads, work.totals / max(capacity, TINY))

@@ -110,9 +110,10 @@ def _describe_numeric(sheet: QuotaSheet, numeric: Fields) -> str:
 
 
 def _check_unambiguous(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
-    """Reject a file that has both a "quota" column and a column named after the only resource.
+    """Reject a quotas file in which two columns could each hold the quota for a single resource.
 
-    Either one could be the quota, since the column named after the resource may hold current usage.
+    For example, a file may have both a "quota" column and a "gpus" column. The "gpus" column could be the
+    quota, but it could also be current usage. The check is skipped if there are several resources.
     """
     alternatives = [
         name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading
@@ -180,7 +181,10 @@ def _quota_column(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[s
 def _select_rows(
     sheet: QuotaSheet, kinds: list[str], amounts: tuple[str, list[str]], demand: Demand, remarks: list[str]
 ) -> list[_Selection]:
-    """Return the rows that hold each resource's quotas. ``kinds`` (J,) names the resource in each row."""
+    """Select each resource's rows in a quotas file that has one row per team and resource.
+
+    ``kinds`` (J,) is the file's column of resource names.
+    """
     selections = []
     unused = dict.fromkeys(filter(None, kinds))
     for resource in demand.resources:

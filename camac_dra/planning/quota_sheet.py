@@ -96,9 +96,10 @@ def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaShee
 
 
 def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, skip: bool) -> QuotaSheet:
-    """Return the transposed sheet, for a file that has one column per team.
+    """Convert a sheet that has one column per team to a sheet that has one row per team.
 
-    If ``skip`` is true, the first row holds the team names and is dropped before transposing.
+    ``skip`` is true if the team names are in the first data row rather than in the headings. That row is
+    then left out of the data.
     """
     columns = [texts[skip:] for _, texts in sheet.fields]
     labelled = names[0] not in teams and sheet.parse(names[0], columns[0]).kind is not Kind.NUMBER

@@ -85,9 +85,9 @@ def _stack_quotas(rows: Sequence[QuotaRow]) -> np.ndarray:
 
 
 def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
-    """Return a mask that marks which of the ``sums`` (..., R) equal the quotas in the row ``total``.
+    """Return whether each candidate sum in ``sums`` (..., R) matches the quotas in the row ``total``.
 
-    Resources for which ``total`` has no value are not compared.
+    A sum must match for every resource, except resources for which ``total`` has no value.
     """
     return np.asarray((np.isclose(sums, total.units, _ROUNDING) | np.isnan(total.units)).all(axis=-1))
 
@@ -151,9 +151,10 @@ def _check_total(
     kept: Sequence[QuotaRow],
     named: Sequence[QuotaRow],
 ) -> None:
-    """Reject a row whose name suggests a total, if it differs from the sum of the rows that it covers.
+    """Reject ``total``, a row that appears to be a total, if the teams' quotas do not add up to it.
 
-    The name may be a word such as "total", or the name of a group of teams.
+    A row appears to be a total if its name is a word such as "total", or the name of a group of teams. It
+    may equal the sum over all teams, or be a subtotal for some of them.
     """
     members = [row for row in kept if total.name.casefold() in row.labels]
     if _is_sum_of(total, kept) or _is_sum_of(total, members) or not np.nansum(total.units):
@@ -181,8 +182,9 @@ def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]
     The row is rejected in two cases:
 
     - Its name suggests a total, and its quota equals the sum of the other rows.
-    - Its name has no demand in the demand table, and its quota exceeds the sum of the other rows. A row for
-      unassigned units, with a name such as "spare", is allowed.
+    - It is not one of the teams with demand, and its quota exceeds the sum of the other rows.
+
+    The second case does not apply to a row with a name such as "spare", which holds unassigned capacity.
     """
     largest = max(rows, key=lambda row: np.nansum(row.units))
     others = _except(rows, [largest])
