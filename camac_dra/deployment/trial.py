@@ -48,14 +48,15 @@ class RecordedGrants:
 
 
 def assumptions(config: Config) -> tuple[str, ...]:
-    """Return notes on which parts of the held-out problem are real data and which are assumed."""
+    """Return notes that tell the user which parts of the held-out simulation use real data or assumptions."""
     return getattr(VectorEnvironment(config.environment.held_out()).dynamics, "assumptions", ())
 
 
 def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray], command: str) -> Comparison:
-    """Compare the agents that learned online with the same agents without learning, and with the baselines.
+    """Compare agents that learned online for one episode with their frozen checkpoint and with baselines.
 
-    The learning agents are scored by replaying their ``grants``. The report is written to the log folder.
+    ``grants`` holds the grants (N, R) that the learning agents received in each step of that episode. These
+    agents are scored by replaying the grants. A report of the comparison is written to the log folder.
     """
     assert request.checkpoint is not None
     config = config.with_value("training.evaluation_episodes", 1)
@@ -76,10 +77,10 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
 def baselines_in_background(
     config: Config, names: Sequence[str]
 ) -> Iterator[Callable[[], BaselineResults | None]]:
-    """Run the baselines in a subprocess, and yield a function that waits for their results.
+    """Evaluate the baselines in a subprocess, and yield a function that waits for and returns the results.
 
-    That function returns None if the subprocess failed; the comparison then reruns the baselines itself and
-    reports any error.
+    That function returns None if the subprocess failed. The caller should then evaluate the baselines again
+    in its own process, where any error can be reported.
     """
     context = multiprocessing.get_context("spawn")  # a fork would copy torch's and Ray's threads
     receiver, sender = context.Pipe(duplex=False)

@@ -74,10 +74,13 @@ class HostSpec:
 
 
 class AgentHost:
-    """Hosts n agents, which share one forward pass and act as one participant in the agreement protocol.
+    """Runs the n agents of one process, computing all their actions in one forward pass.
 
-    The host publishes on the message bus the maximum amount that each agent can request. It publishes
-    these amounts at the first decision, and then every ``coordination.sync_interval`` decisions.
+    In the agreement protocol, which fits the agents' requests to the capacity, the n agents act together as
+    one participant.
+
+    The host also publishes each agent's maximum request on the message bus. It does so at the first
+    decision, and then every ``coordination.sync_interval`` decisions.
     """
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
@@ -132,9 +135,10 @@ class AgentHost:
         return None if self._learner is None else self._learner.finish(seconds)
 
     def _begin_episode(self, step: int) -> None:
-        """Reset the policy's hidden state, the price and the messages at the start of an episode.
+        """Reset the per-episode state for a new episode that starts at ``step``.
 
-        The learned weights are kept.
+        The policy's hidden state is reset, and so is the price that the agents have negotiated. Messages
+        sent before ``step`` are ignored from now on. The learned weights are kept.
         """
         self._episode_start = step
         if isinstance(self._policy, JointPolicy):

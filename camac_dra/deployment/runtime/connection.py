@@ -33,10 +33,11 @@ def open_plant(
     """Return the simulated plant, a built-in real plant, or a user-defined one.
 
     Args:
-        interval: seconds per step. If ``observation_type`` is `slack`, an interval of 0 selects the step
-            length used in training.
+        interval: seconds per step. An interval of 0 selects the step length used in training, but only if the
+            agents observe the time left until their deadlines (``observation_type`` is `slack`).
         price_file: the path of a `PriceFile`, which replaces the plant's own price.
-        baseline: whether the policy is a baseline. If so, a missing price causes a warning, not an error.
+        baseline: whether a baseline is deployed instead of trained agents. If a price is needed but the plant
+            reports none, a baseline gets only a warning, whereas trained agents can get an error.
         evict: whether to evict new pods that Kubernetes admits above their quota.
 
     Raises:
@@ -119,9 +120,10 @@ def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: boo
 
 
 def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
-    """Set the plant's interval to the step length used in training, if no interval was given.
+    """Make the plant's steps as long as the steps in training, unless the user has chosen a step length.
 
-    Warn if a given interval differs from that step length.
+    ``interval`` is the user's choice in seconds, or 0 if there is none. A choice that differs from the step
+    length in training is kept, but causes a warning.
     """
     training = plant.training_clock
     seconds = max(plant.interval, interval)
@@ -205,8 +207,8 @@ def _format_error(error: Exception) -> str:
 def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: bool) -> str:
     """Return a status message that describes how the deployment uses the plant.
 
-    The message gives the time between decisions and the time zone, and says if nothing is written to the
-    plant.
+    For a real plant, the message gives the time between decisions and the time zone. In shadow mode, it adds
+    that nothing is written to the plant. For a simulated plant, it says that no real system is changed.
     """
     if path is None:
         shadow_note = " in which every agent gets its fair share" if shadow else ""

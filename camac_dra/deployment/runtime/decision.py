@@ -84,8 +84,9 @@ def merge_answers(
 ) -> Decision:
     """Merge the processes' answers into requests for all agents, with fallbacks for unusable answers.
 
-    The fallback is to request the agent's fair share, since the team or machine that the agent represents
-    is still running. An agent falls back in these cases:
+    An agent without a usable answer "falls back": its fair share is requested on its behalf. The team or
+    machine that the agent represents is still running, so it still needs resources. An agent falls back in
+    these cases:
 
     - Its process is dead.
     - Its answer is missing, is more than one step old, has the wrong shape or is not finite.
@@ -97,11 +98,11 @@ def merge_answers(
 
     Args:
         state: the plant's state.
-        members: agent indices (n,) of each process.
+        members: for each process, the indices (n,) of the agents that it hosts.
         answers: answers by process index.
         dead: indices of the dead processes.
         groups: the plant's capacity groups.
-        quorum: a fraction from 0 to 1.
+        quorum: the fraction of the present agents that must answer, from 0 to 1.
         coordinate: a central coordinator, applied to all requests (N, R); None if there is none.
         prices: the number of price levels P, if the coordinator receives bids (N, P, R).
     """

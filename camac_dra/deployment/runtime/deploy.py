@@ -181,9 +181,10 @@ def _get_seed(config: Config, request: Request) -> int:
 
 
 def _is_trial(config: Config, request: Request) -> bool:
-    """Return whether this deployment is a trial of online learning.
+    """Return whether this deployment is a "trial", a simulated run that evaluates online learning.
 
-    In a trial, the agents learn during exactly one simulated held-out episode that has a price trace.
+    In a trial, the agents learn online for exactly one episode of held-out data. The environment must have a
+    price trace.
     """
     length = config.environment.held_out().max_episode_length
     simulated = request.plant is None and not request.options.shadow
@@ -220,7 +221,7 @@ def _open_store(
     plant: Plant,
     say: Callable[[str], None],
 ) -> LearningStore:
-    """Open the online learning store in the log folder."""
+    """Open the `LearningStore`, which saves the agents' online learning progress in the log folder."""
     assert isinstance(policy, JointPolicy)
     assert request.checkpoint is not None
     folder = None if request.log_dir is None else Path(request.log_dir) / LEARNED
@@ -271,10 +272,10 @@ def _plant_lock(plant: str | None) -> Iterator[None]:
 
 
 class _Reporter:
-    """Sends each decision's metrics to TensorBoard and the report, and prints progress from time to time.
+    """Logs each decision's metrics for TensorBoard and the HTML report, and prints progress periodically.
 
     Attributes:
-        figures: the grants of the latest decisions, for the report's charts.
+        figures: the amounts granted in the latest decisions. The HTML report plots them.
     """
 
     def __init__(
@@ -309,9 +310,10 @@ class _Reporter:
 
 
 def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:
-    """Return a timestamped log folder inside the folder of the training run that saved the checkpoint.
+    """Return a timestamped path for a deployment's log folder.
 
-    If there is no checkpoint or no such run folder, the log folder is inside ``runs``.
+    The path is inside the folder of the training run that saved ``checkpoint``. If there is no checkpoint, or
+    the run's folder is not found, the path is inside ``runs``.
     """
     run = None if checkpoint is None else find_run_directory(checkpoint)
     return (run or Path("runs")) / f"{prefix}_{datetime.now():%Y%m%d_%H%M%S}"

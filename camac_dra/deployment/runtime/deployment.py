@@ -101,16 +101,17 @@ class Deployment:
 
     - Applied grants never exceed a capacity.
     - A decision takes at most the message timeout plus the time spent in calls to the plant.
-    - An agent that dies, hangs or returns invalid output affects only its own allocation. It delays at most
-      one decision of the other agents.
+    - An agent that dies, hangs or returns invalid output affects only its own allocation. The other agents
+      wait for it during at most one decision.
     - Shadow mode never writes to the plant.
 
     Runs on Ray. Not thread-safe.
 
     Attributes:
-        telemetry, fleet: the metrics so far, and the agent processes.
+        telemetry: the metrics of the decisions so far.
+        fleet: the agent processes.
         bus: the agents' message bus.
-        on_effect: callback that receives the effect of every decision.
+        on_effect: a callback that is called after every decision with the plant's response (an `Effect`).
     """
 
     def __init__(
@@ -280,11 +281,11 @@ class Deployment:
         return outcome
 
     def _between_decisions(self, learning: LearningStore) -> None:
-        """Save the agents' learning progress.
+        """Save the agents' online learning progress between two decisions, if a save is due.
 
-        If the plant is simulated, first wait for learning updates and process restarts to finish. On a real
-        plant, a step is long enough for them to finish before the next decision. Simulated steps are much
-        shorter, so the wait is needed for the simulation to behave like a real plant.
+        If the plant is simulated, first wait for any learning updates and process restarts to finish. On a
+        real plant, these finish on their own in the time between two decisions. A simulated step takes almost
+        no time, so without the wait the simulation would not behave like a real plant.
         """
         if isinstance(self.plant, SimulatedPlant):
             self.fleet.finish_updates(self._timeout)
@@ -406,8 +407,8 @@ class Deployment:
     def _baseline_requests(self, baseline: Heuristic, state: PlantState) -> np.ndarray:
         """Return a baseline's requests (1, N, R).
 
-        Some baselines defer work until the price is low. If the current price is unknown, such a baseline is
-        replaced for this step by a rule that requests resources immediately.
+        Some baselines defer work until the price is low, which requires a known price. In a step whose price
+        is unknown, the requests come instead from a rule that never defers work.
         """
         env = self.plant.env
         if env.state.time == 0:

@@ -31,7 +31,7 @@ _RESTART_DELAY = 5.0  # seconds between attempts to restart a failing process
 
 @dataclass(slots=True)
 class _Process:
-    """An agent process and its single pending call."""
+    """The state of one agent process: its Ray actor, and the remote call that it is working on, if any."""
 
     actor: Any = None
     call: Any = None  # pending start or decision; None: the process is idle
@@ -69,12 +69,13 @@ class Fleet:
         Actors start a few at a time, since further concurrent starts would only compete for cores.
 
         Args:
-            specs: one per process.
+            specs: the startup arguments of each process.
             bus: the message bus that connects the processes.
             hang_timeout: seconds that a process may spend on one decision before it is replaced.
-            start_timeout: maximum seconds to wait for the next process to start.
+            start_timeout: the longest time, in seconds, that may pass without another process becoming ready.
             say: receives messages about startup progress and lost or recovered processes.
-            learning: stores the agents' progress for replacement processes; None if weights are frozen.
+            learning: stores the agents' online learning progress, so that a replacement process can resume
+                from it. None if the agents do not learn.
 
         Raises:
             FleetError: an actor failed to start, or ``start_timeout`` expired. All actors are stopped.
@@ -165,11 +166,13 @@ class Fleet:
     def request_decisions(
         self, inputs: Mapping[int, DecisionInputs], seconds: float
     ) -> dict[int, AgentAnswer]:
-        """Send each idle process its entry of ``inputs``; return the answers that arrive within ``seconds``.
+        """Ask the idle processes for a decision, and return the answers that arrive within ``seconds``.
 
-        Other processes may still be busy with the previous decision. This method waits for those busy
-        processes only if no process is idle. That wait ends at most ``1.5 * seconds`` after the previous
-        decision was requested.
+        ``inputs`` has one entry per idle process. Both ``inputs`` and the result are keyed by process index.
+
+        The other processes may still be busy with the previous decision. Their late answers are included if
+        they have arrived, but the method normally does not wait for them. It does wait if all processes are
+        busy. That wait ends at most ``1.5 * seconds`` after the previous decision was requested.
         """
         busy = [index for index in range(len(self)) if index not in inputs]
         end = max(
@@ -190,9 +193,10 @@ class Fleet:
         return {**self._collect(busy, grace), **answers}
 
     def finish_updates(self, seconds: float, *, all_processes: bool = False) -> None:
-        """Wait at most ``seconds`` for the running learning updates, and store their results.
+        """Wait at most ``seconds`` for the agents' online learning updates to finish, and store the results.
 
-        If ``all_processes`` is true, also collect the learner's state from processes with no running update.
+        By default, only the processes that have started an update are asked for their learning progress. If
+        ``all_processes`` is true, every idle process is asked.
         """
         indices = [index for index in self.idle if all_processes or self._processes[index].updating]
         for index in indices:
@@ -203,10 +207,10 @@ class Fleet:
         self._collect(indices, seconds + _PROBE_AFTER_SECONDS)
 
     def await_replacements(self, seconds: float, stop: Callable[[], bool]) -> None:
-        """Wait until every lost process has been replaced.
+        """Wait until every dead or unresponsive process has been replaced by one that is ready.
 
-        The wait for a process ends ``seconds`` after the process was lost. The call returns early if
-        ``stop()`` is true.
+        Each process has its own timeout, which expires ``seconds`` after its failure was detected. The call
+        also returns early if ``stop()`` is true.
         """
         while not stop() and any(
             process.lost_at is not None and time.monotonic() - process.lost_at < seconds

@@ -56,7 +56,11 @@ class DecisionRecord:
 
     @property
     def available(self) -> np.ndarray:
-        """The amounts (N, R) available to each agent: its grant, as adjusted by the plant."""
+        """The amounts (N, R) that each agent can actually use.
+
+        These are the limits that the plant has set, which can differ from the grants. If an agent already
+        uses more than its limit, its usage counts instead. If the plant reports no limits, the grants count.
+        """
         if self.limits is None:
             return self.grants
         return self.limits if self.used is None else np.maximum(self.limits, self.used)
@@ -74,7 +78,10 @@ class DecisionRecord:
 
 @dataclass(frozen=True)
 class Shortfall:
-    """One agent's unmet demand and its main cause. If work has deadlines, unmet demand means late work."""
+    """A summary of one agent's unmet demand, with the main reason why the demand was not met.
+
+    If work has deadlines, only work that misses its deadline counts as unmet demand.
+    """
 
     agent: str
     resource: str  # the resource with the largest shortfall
@@ -121,7 +128,8 @@ class Shortfalls:
     def _add_late_work(self, record: DecisionRecord, on_time: np.ndarray, late: np.ndarray) -> None:
         """Add the work that has just missed its deadline, ``late`` (N, R), to the totals of unmet demand.
 
-        The cause of the lateness is determined from the current decision.
+        The work may have waited through several decisions, but only the current one, ``record``, is used to
+        determine why it is late.
         """
         self._demand += on_time + late
         if late.any():
@@ -131,8 +139,9 @@ class Shortfalls:
     def _attribute(self, record: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
         """Split the unmet demand ``missed`` (N, R) by cause, and add each part to the total for its cause.
 
-        ``denied`` (N, R) is the part of ``missed`` that the decision did not grant. The remainder was granted
-        but not delivered, and is attributed to the plant.
+        ``denied`` (N, R) is the part of ``missed`` that was never granted. Its cause is exhausted capacity, a
+        request below the demand, or a fallback to the agent's fair share. The rest of ``missed`` was granted
+        but not delivered, so its cause is the plant.
         """
         sources = record.decision.sources
         full = self._groups.load(record.grants[None]) >= _FULL * record.state.capacity  # (1, K, R)

@@ -1,4 +1,6 @@
-"""Exchanges learned messages over the bus. Each agent sends its message and receives others before acting.
+"""Exchanges learned messages (vectors that the agents' policy computes) over the message bus.
+
+Before it acts, each agent sends its own message and receives the messages of its neighbours.
 
 Axes: N agents in total, n in this process, M neighbours, D steps of message history, C message size.
 """
@@ -20,9 +22,9 @@ MESSAGES = "messages"
 
 @dataclass(frozen=True, slots=True)
 class ReceivedMessages:
-    """The latest message received from each neighbour.
+    """For each agent of one process, the latest usable message from each of its neighbours.
 
-    A message counts as received only after the configured message delay has passed.
+    A message becomes usable only once the configured message delay has passed, even if it arrived earlier.
     """
 
     messages: np.ndarray  # (n, M, C)
@@ -33,13 +35,15 @@ class ReceivedMessages:
 class MessageExchange:
     """Sends the messages of one process's agents and stores those received from other processes.
 
-    As in the environment, each message is delayed by ``message_delay`` steps times the weight of its edge in
-    the communication graph. Every transmission repeats the messages of the last D steps, where D covers the
-    longest delay. A lost message therefore arrives with the next transmission. The ``message_loss`` setting
-    is not simulated here. Not thread-safe.
+    Messages are delayed as in the training environment. The delay in steps is ``message_delay`` times the
+    weight of the edge between sender and receiver in the communication graph. The ``message_loss`` setting,
+    however, is not simulated here.
+
+    Every transmission repeats the messages of the last D steps, where D covers the longest delay. If one
+    transmission is lost, the next one therefore delivers its messages. Not thread-safe.
 
     Attributes:
-        episode_start: the first step of the episode; earlier messages are masked out.
+        episode_start: the first step of the current episode. Messages sent before this step are ignored.
     """
 
     def __init__(
@@ -78,11 +82,15 @@ class MessageExchange:
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
     ) -> ReceivedMessages:
-        """Send the messages (n, C) for decision ``step`` and return the neighbours' messages.
+        """Send this process's messages for decision ``step``, and return the messages from the neighbours.
 
-        The call waits for incoming messages for at most a fifth of the time left until ``deadline``. It does
-        not wait for the dead agents in ``gone``. ``cut`` names the processes that an injected network
-        partition separates from the other processes.
+        Args:
+            outgoing: (n, C) one message for each agent of this process.
+            deadline: a monotonic time. The call waits for incoming messages for at most a fifth of the time
+                left until then.
+            gone: the names of dead agents. The call does not wait for their messages.
+            cut: the names of the processes on one side of an injected network partition. These processes
+                cannot exchange messages with the remaining ones.
         """
         channel = self._channel
         hosted = self._members[self._channel.party]

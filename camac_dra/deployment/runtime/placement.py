@@ -16,11 +16,13 @@ _HEAD = "node:__internal_head__"
 
 
 class Placement:
-    """Spreads agent processes evenly over the nodes that have cores.
+    """Spreads agent processes evenly over the cluster nodes that have CPU cores.
 
-    A replacement process avoids the node on which its predecessor was lost, since Ray may not know yet that
-    the node is dead. Ray's head node is avoided too, so that the agents survive a restart of the head node.
-    The head node is used, however, if the caller itself runs on it.
+    Two kinds of node are avoided:
+
+    - A node on which a process has just failed. That node may be dead, although Ray does not know it yet.
+    - Ray's head node, so that the agents survive a restart of the head node. This rule does not apply if the
+      calling process itself runs on the head node.
     """
 
     def __init__(self) -> None:
@@ -56,7 +58,10 @@ class Placement:
                 self._probes[node["NodeID"]] = self._threads.submit(node_responds, node)
 
     def unreachable_processes(self, processes: list[int]) -> list[int]:
-        """Return those ``processes`` whose node has failed a `probe` since this method was last called."""
+        """Return those ``processes`` that run on a node that a `probe` has found to be unreachable.
+
+        Only the probes that have finished since the previous call to this method are considered.
+        """
         results = {
             key: self._probes.pop(key).result() for key in list(self._probes) if self._probes[key].done()
         }

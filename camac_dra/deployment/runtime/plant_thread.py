@@ -52,8 +52,8 @@ class PlantThread:
         """Return the result of ``call()``, retrying on errors for at most ``seconds``.
 
         Raises:
-            PlantError: the call has not succeeded within ``seconds``, or it fails or hangs after a stop
-                has been requested.
+            PlantError: the call has not succeeded within ``seconds``. Once ``self.stop()`` is true, there are
+                no more retries, so a single failed or hung attempt raises this error.
         """
         end = time.monotonic() + seconds
         while True:
@@ -73,8 +73,9 @@ class PlantThread:
         """Run ``call()`` on the plant thread and return its result, or re-raise its exception.
 
         Raises:
-            TimeoutError: the call took longer than ``seconds``, or was still running a short grace period
-                after a stop request. The abandoned call keeps running and blocks the plant thread.
+            TimeoutError: the call took longer than ``seconds``. Once ``self.stop()`` is true, the remaining
+                wait is cut to a short grace period. A call that has timed out keeps running, and blocks
+                the plant thread.
         """
         future: Future[Result] = Future()
         self._calls.put((call, future))

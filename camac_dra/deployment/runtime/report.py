@@ -26,7 +26,10 @@ _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts
 
 @dataclass(frozen=True)
 class LearningResult:
-    """The result of online learning. Each agent's update counts as a separate update."""
+    """The result of online learning: how many updates were attempted and how many were accepted.
+
+    Updates are counted per agent: if three agents each update once, the count is 3.
+    """
 
     updates: int
     accepted: int
@@ -123,7 +126,8 @@ class Deployed:
     def _resource_section(self, name: str, index: int) -> PageSection:
         """Return the report section for one resource, which shows each agent's grants and backlog.
 
-        In shadow mode, the section shows the proposed grants and the actual grants instead.
+        In shadow mode, the agents' grants are only proposals and are not applied. The section then compares
+        these proposals with the allocation that the plant actually made.
         """
         summary = self.summary
         labels = ("Allocation of", "granted ●", "waiting ○")

@@ -249,7 +249,10 @@ def summary_lines(summary: Summary) -> dict[str, str]:
 
 
 def _format_shortfall(shortfall: Shortfall, has_deadlines: bool) -> str:
-    """Return one agent's line for the "Got least" part of the summary."""
+    """Return a summary line that says how much of an agent's demand was met, and why the rest was not.
+
+    These lines are listed under the label "Got least".
+    """
     if has_deadlines:
         result = f"{_format_on_time(shortfall.share)} of its {shortfall.resource} work on time; late"
     else:

@@ -111,21 +111,23 @@ class Environment:
     """An environment in which N agents share R resources, one episode at a time.
 
     This adapter is for custom loops. Training uses `VectorEnvironment`, which applies the same rules to many
-    environments at once. Agents register themselves in `agents`; the environment never reads that dict.
+    environments at once.
 
     By default, rewards are the agents' individual earnings and add up to the total that `evaluate` reports.
     Set ``environment.credit`` to `marginal` to get the rewards used in training.
 
     If the configuration names a coordination protocol, every step first reduces the agents' requests to fit
     the capacity, as in training. A model that learned to request its full demand relies on this reduction.
-    The reduction happens even if you pass only the `environment` section of a loaded configuration. If your
-    own loop runs a `Protocol`, the requests already fit, so the reduction leaves them unchanged.
+    The requests are reduced even if you load a full configuration and pass only its `environment` section.
+    If your own loop runs a `Protocol`, the requests already fit, so the reduction leaves them unchanged.
 
     Attributes:
         config: the `environment` section as a dict, including defaults.
-        coordination: the `coordination` section used by the agents. A `Trainer` supplies its own section.
-        agents: registered agents by id; initially empty.
-        resources: nominal capacities and the grants of the last step (capped at the capacity).
+        coordination: the `coordination` settings that the agents use. A `Trainer` replaces them with its own.
+        agents: agent objects by id; initially empty. Agents add themselves to this dict, and the environment
+            never reads it.
+        resources: a `ResourcePool` with each resource's configured capacity and the amount granted in the
+            last step. That amount is capped at the capacity.
         topology: the communication graph.
         core: the underlying `VectorEnvironment`, with one environment.
         agent_ids, resource_ids: names, in the order used by all arrays.
@@ -188,18 +190,19 @@ class Environment:
         """Advance by one step, or only return the current observations if `actions` is None.
 
         Args:
-            actions: an action for every present agent: a level, an array of levels or an array of floats,
-                depending on `action_space`. Actions of absent agents are ignored. Passing None during an
-                episode changes nothing. Passing None between episodes starts a new episode, like `reset`.
+            actions: an action for every agent that is present in this step. Depending on `action_space`, an
+                action is an integer level, an array of such levels or an array of floats. Actions of absent
+                agents are ignored. Passing None during an episode changes nothing. Passing None between
+                episodes starts a new episode, like `reset`.
 
         Returns:
             observations: (*observation_shape) float32 for each agent present in the next step; at the end
                 of an episode, the final observations.
             rewards: for every agent; 0 for inactive agents.
-            dones: for every agent, plus `__all__`. All agents are truncated together after
-                `max_episode_length` steps, so bootstrap from the final observations. An agent is done
-                earlier if it leaves, for example when a vehicle finishes charging. An agent that returns
-                later starts afresh.
+            dones: a flag for every agent, plus `__all__`. The episode ends for all agents after
+                `max_episode_length` steps. This is a truncation, so a learner should bootstrap from the
+                final observations. An agent is done earlier if it leaves, for example when a vehicle
+                finishes charging. If that agent returns later, it starts afresh.
             info: a dict for every agent. `demand` (pending amount), `requested`, `granted`, `served`,
                 `lost` and `backlog` (amount still queued) are arrays (R,) in resource units, ordered like
                 `resource_ids`. The flags are `active` (took part in this step), `present` (takes part in
@@ -220,7 +223,8 @@ class Environment:
 
         Args:
             requests: an array (R,) per agent, in resource units and ordered like `resource_ids`. Requests
-                are clipped to the pending and permitted amounts. Omitted agents request nothing.
+                are clipped to the agent's pending demand and to the amount that it is permitted to use.
+                Omitted agents request nothing.
 
         Raises:
             ActionError: an agent is unknown, a request is negative, NaN or of the wrong length, or the

@@ -24,10 +24,14 @@ Infos = dict[str, dict[str, Any]]
 class ParallelEnvironment(ParallelEnv):
     """A thin PettingZoo wrapper around `VectorEnvironment`.
 
-    PettingZoo forbids reviving an agent that has left, so all agents stay in `agents` until the episode is
-    truncated, and absent agents are masked instead of terminated. An absent agent's info has `present` False
-    and, for discrete actions, an `action_mask` that allows only action 0. Its reward is 0, and its action is
-    ignored and may be omitted.
+    In this environment an agent can leave and later return, but PettingZoo forbids reviving a terminated
+    agent. The wrapper therefore never terminates an agent: all agents stay in `agents` until the episode is
+    truncated. While an agent is away, the following holds:
+
+    - Its info has `present` set to False.
+    - If actions are discrete, its info has an `action_mask` that allows only action 0.
+    - Its reward is 0.
+    - Its action is ignored and may be omitted.
     """
 
     metadata: ClassVar[dict[str, Any]] = {
@@ -104,9 +108,10 @@ class ParallelEnvironment(ParallelEnv):
         self.agents = []
 
     def _build_infos(self) -> Infos:
-        """Return each agent's info dict, which holds its presence flag and, for discrete actions, its mask.
+        """Return each agent's info dict, whose key ``present`` says whether the agent takes part in the step.
 
-        The action mask has the format that `Space.sample` accepts.
+        If actions are discrete, the dict also has an ``action_mask``, in the format that `Space.sample`
+        accepts.
         """
         core = self._env.core
         space = self._env.action_space
