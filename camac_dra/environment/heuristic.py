@@ -40,7 +40,8 @@ class Heuristic(RequestPolicy):
         description: a one-line description of the rule.
         central: whether one planner sees all demand and decides for all agents. If False, each agent decides
             alone.
-        told: a description of any information that the heuristic uses but agents cannot observe, or None.
+        told: a description of the heuristic's privileged information, which agents cannot observe. It is None
+            if the heuristic uses no such information.
         agreement: the protocol by which agents coordinate their requests before submitting them, or None.
     """
 

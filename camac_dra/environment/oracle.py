@@ -1,8 +1,8 @@
 """The clairvoyant optimum: the best value that a planner can achieve if it knows the episode in advance.
 
-The planner sees the same demand, capacities and prices as the policies that it is compared with, but chooses
-grants directly. It is not limited to the levels of the action space, and causes no contention because it
-never exceeds a capacity.
+The planner faces the same demand, capacities and prices as the policies that it is compared with. Policies
+submit requests, whereas the planner chooses the grants directly. It can therefore choose any amount, even if
+the policies have only discrete actions. It never exceeds a capacity, so it causes no contention.
 
 Axes, always in this order: T steps, B environments, N agents, R resources.
 """
@@ -26,7 +26,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True, slots=True)
 class Episodes:
-    """The exogenous events of B episodes."""
+    """A recording of the events in B episodes that do not depend on actions, such as demand and prices."""
 
     dynamics: Dynamics
     weights: np.ndarray  # (B, N)
@@ -45,7 +45,10 @@ class OracleSolution:
 
     @property
     def gap(self) -> float:
-        """The relative gap between the upper bound and the value that the plan attains, over all episodes."""
+        """The fraction by which the plan's simulated value falls short of the upper bound, ``efficiency``.
+
+        Both values are summed over all episodes first.
+        """
         total = float(np.abs(self.efficiency).sum())
         return max(0.0, float((self.efficiency - self.attained).sum())) / total if total > 0.0 else 0.0
 

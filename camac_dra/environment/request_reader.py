@@ -18,13 +18,14 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class RequestReader:
-    """Validates actions and converts them to requests.
+    """Validates actions and converts them to requests for resources.
 
     The actions of absent agents are ignored, even if they are NaN.
 
     Attributes:
-        space: one agent's action space. An action consists of discrete levels or of numbers in [0, 1]. It has
-            one value for all resources together, one per resource, or (for bids) one per price and resource.
+        space: one agent's action space. Each value in an action is either a discrete level or a number in
+            [0, 1]. Depending on ``action_type``, an action has a single value that applies to all resources,
+            or one value per resource. A bid has one value for each combination of price and resource.
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
@@ -54,7 +55,7 @@ class RequestReader:
             self._shape = (*self._cells[:2], numbers)
 
     def from_actions(self, actions: np.ndarray, state: EnvironmentState) -> np.ndarray:
-        """Convert ``actions`` to requests (B, N, R) in ``state``.
+        """Convert ``actions`` to requests (B, N, R), using the demand and limits of the current ``state``.
 
         Raises:
             ActionError: an action is out of range, of the wrong type or not finite, or the shape is wrong.
@@ -77,7 +78,8 @@ class RequestReader:
             agents: (n,) the agents' indices.
             max_request: (n, R) each agent's maximum request.
             fair_share: (n, R) each agent's fair share of each resource.
-            menu: (n, L, R) the agents' rows of `Offer.menu`, if there is one.
+            menu: (n, L, R) the request that each of an agent's L discrete actions stands for, if the scenario
+                defines such a table (`Offer.menu`).
             pending: (n, R) pending demand; defaults to ``max_request``.
 
         Raises:
@@ -123,7 +125,11 @@ class RequestReader:
     def _to_multiples(
         self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
     ) -> np.ndarray:
-        """Convert actions to factors (B, n, 1 or R) that multiply an agent's fair share or request limit."""
+        """Convert actions to multipliers (B, n, 1 or R), which the caller turns into requests.
+
+        A request is the multiplier times the agent's fair share if ``max_multiple`` is configured. Otherwise
+        it is the multiplier times the agent's usage limit, or times its maximum request if it has no limit.
+        """
         if isinstance(self.space, spaces.Box):
             return self._check_numbers("actions", actions, shape, present, 1.0) * self._largest
         multiples = self._levels.take(self._check_levels(actions, shape, present))

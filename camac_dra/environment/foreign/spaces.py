@@ -43,9 +43,12 @@ class CommonSpaces:
     - Components that an agent's own space does not have are ignored.
     - Continuous actions are rescaled from [-1, 1] to each agent's bounds.
 
-    A learner sees the added actions as ordinary actions that duplicate the effect of another action.
-    Continuous actions are also rescaled from [-1, 1] if float32 cannot represent their range accurately.
-    Each agent receives its action rounded and clipped to the dtype of its own space.
+    For example, if the common space has 5 actions and an agent has 3, its actions 3 and 4 have the same
+    effect as action 0. A learner sees them as ordinary actions.
+
+    Even if all agents have the same continuous space, actions are rescaled from [-1, 1] when float32 cannot
+    represent its bounds accurately. Every action is finally rounded and clipped to fit the dtype of the
+    agent's own space.
 
     Masks: discrete actions can be temporarily invalid. An environment reports the valid actions in an
     ``action_mask`` entry, either in an agent's infos or in a Dict observation with the keys ``observation``
@@ -104,9 +107,9 @@ class CommonSpaces:
         return mask.ravel()
 
     def write(self, row: np.ndarray, index: int, value: Any) -> None:
-        """Write the observation of agent ``index`` into the float32 array that stores it.
+        """Convert ``value``, an observation of agent ``index``, to the common space and store it in ``row``.
 
-        That array has the shape of the common observation space.
+        ``row`` is a float32 array with the shape of the common observation space.
 
         Raises:
             ConfigurationError: the observation does not fit the agent's space, or is not finite.
@@ -117,9 +120,9 @@ class CommonSpaces:
             raise non_finite_error(self.names[index], row)
 
     def fill(self, row: np.ndarray, index: int, value: Any) -> None:
-        """Write an agent's observation into its row, as `write` does, but without checking for finiteness.
+        """Store an agent's observation in ``row``, as `write` does, but without checking that it is finite.
 
-        The caller can then check all rows at once.
+        This lets the caller check the observations of all agents at once afterwards.
         """
         name = self.names[index]
         if self.masked:
@@ -233,12 +236,17 @@ def action_bounds(space: spaces.Space[Any]) -> tuple[Any, Any]:
 
 
 def possible_actions(name: Hashable, space: Space, *sources: Any) -> list[np.ndarray] | None:
-    """Return a boolean mask (n,) for each component of an agent's action, or None if there is no mask.
+    """Return boolean masks of an agent's valid actions, or None if the environment supplied no mask.
 
-    ``sources`` holds the agent's observation and info. Each may be a mapping with an ``action_mask`` in the
-    format of ``space.sample(mask)``: one entry per action for Discrete, a tuple of such masks for
-    MultiDiscrete. An action is valid only if every mask allows it. An all-false mask is treated as allowing
-    all actions, because agents have such a mask while they wait for their turn.
+    The result has one mask for a Discrete space, and one per component for a MultiDiscrete space. Each mask
+    has one entry per choice.
+
+    ``sources`` holds the agent's observation and its info. Either may be a mapping with an ``action_mask``
+    entry, in the format that Gymnasium's ``space.sample(mask)`` accepts. If both have one, an action is valid
+    only if both allow it.
+
+    If no choice is valid, all choices are allowed instead. Agents have such an all-false mask while they wait
+    for their turn.
 
     Raises:
         ConfigurationError: a mask does not fit the space.

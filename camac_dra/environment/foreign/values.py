@@ -98,8 +98,8 @@ def flatten_observation(agent: Hashable, space: Any, observation: Any, path: str
 def ordered_characters(space: spaces.Text) -> str:
     """Return the characters of a Text space in an order that is the same in every process.
 
-    If the characters are given as a Python set, Gymnasium numbers them in hash order, which varies between
-    processes. Gymnasium's default characters are such a set.
+    Gymnasium numbers the characters in the order in which they are given. If they are given as a Python set,
+    as they are by default, that order varies between processes. In that case, this function sorts them.
     """
     characters = space.character_list
     from_set = len(characters) >= _MIN_CHARSET_SIZE and characters == tuple(space.character_set)

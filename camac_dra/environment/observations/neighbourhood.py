@@ -18,7 +18,7 @@ _MAX_DENSE_AGENTS = 200  # total agents over all environments, up to which a den
 def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
     """Return each edge's message delay in steps: its weight times ``delay``, rounded up.
 
-    An edge with a weight above 1 has a delay of at least one step, even if ``delay`` is 0.
+    There is one exception. If ``delay`` is 0, an edge whose weight exceeds 1 still delays messages by a step.
     """
     return np.clip(np.ceil(weight * delay - 1e-9), weight > 1.0, NEVER).astype(np.int64)
 
@@ -74,9 +74,11 @@ class Mailbox:
     def connect(self) -> None:
         """Update the neighbours after a change in the topology.
 
-        Each agent keeps the messages from agents that are still its neighbours. A new edge with a delay of d
-        steps delivers the message that was sent d steps ago, even if the edge did not exist at that time. If
-        that message is no longer in the buffer of sent messages, nothing is delivered.
+        Each agent keeps the messages from agents that are still its neighbours.
+
+        A new edge behaves as if it had always existed. For example, a new edge with a delay of 3 steps at
+        once delivers the message that the neighbour sent 3 steps ago. Only recent messages are stored, so the
+        edge delivers nothing if that message has already been discarded.
         """
         rows = self._rows
         heard = self.heard
@@ -128,15 +130,18 @@ class Mailbox:
         self._depth = min(int(self._delay.max(initial=0)), self._episode_length) + 1
 
     def _empty_rows(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return zero rows (B, N, M, F) and an all-False mask of received rows (B, N, M)."""
+        """Return the contents of an empty mailbox: all-zero messages and an all-False `heard` mask.
+
+        The shapes are (B, N, M, F) and (B, N, M).
+        """
         num_envs, _, width = self._rows_sent
         return np.zeros((num_envs, *self.index.shape, width)), np.zeros((num_envs, *self.index.shape), bool)
 
     def _pairs(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return two arrays that describe the directed edges: their unique keys and their positions.
+        """Return an integer ID for each (agent, neighbour) pair, and that pair's position in `index`.
 
-        A position is the edge's row and column in the neighbour table `index`. For E undirected edges, the
-        keys have the shape (2 * E,) and the positions have the shape (2, 2 * E).
+        A pair keeps its ID when the topology changes, but its position (row and column) may change. E
+        undirected edges give 2 * E pairs, so the IDs are (2 * E,) and the positions are (2, 2 * E).
         """
         agent, column = np.nonzero(self.known)
         return agent * len(self.known) + self.index[agent, column], np.stack([agent, column])
@@ -145,12 +150,12 @@ class Mailbox:
 class NeighbourDemand:
     """Sums the pending demand of each agent's neighbours.
 
-    Each agent gets three sums: one over the neighbours whose weight is higher than its own, one over those
-    with an equal weight, and one over those with a lower weight.
+    Every agent has a weight, which is the value of serving one unit of its demand. Each agent gets three
+    sums: over the neighbours whose weight is higher than its own, equal to it, and lower than it.
 
-    If messages are neither delayed nor lost, a matrix product computes the sums, and nothing is stored per
-    neighbour. In a large complete graph, the edges are not listed at all: the sums are derived from the total
-    demand of the agents with each distinct weight.
+    Two cases have faster implementations. If messages are neither delayed nor lost, one matrix product
+    computes the sums, and no messages are stored per neighbour. If the graph is also large and complete, even
+    the edges are not needed. The demand is then totalled per distinct weight, and the sums follow from that.
     """
 
     def __init__(
@@ -190,8 +195,11 @@ class NeighbourDemand:
     def _list_pairs(self) -> None:
         """Store a (receiver, sender) pair for each direction of every edge.
 
-        No pairs are stored if messages go through a mailbox, or if the shortcut for large complete graphs
-        applies.
+        The pairs are used to compute the neighbours' demand with a matrix product. They are omitted in the
+        two cases that use another method:
+
+        - Delayed or lost messages are simulated by a `Mailbox`.
+        - The graph is large and complete, so the sums follow from totals over all agents.
         """
         topology = self._topology
         self._pairs = None
@@ -252,7 +260,11 @@ class NeighbourDemand:
         return sums.reshape(num_envs, agents, -1)
 
     def _complete_graph_sums(self, pending: np.ndarray) -> np.ndarray:
-        """Return the neighbour sums (B, N, 3, R) in a complete graph, from the total demand per weight."""
+        """Return the sums of the neighbours' demand (B, N, 3, R) when all agents are neighbours.
+
+        The demand of all agents with the same weight is totalled first. Each agent's three sums (higher,
+        equal and lower weight) are then derived from those totals.
+        """
         by_class = self._one_hot @ pending  # (B, V, R) ascending in weight
         below = np.cumsum(by_class, axis=1)  # (B, V, R) up to and including the class
         table = np.stack([below[:, -1:] - below, by_class, below - by_class], axis=2)  # (B, V, 3, R)

@@ -4,11 +4,11 @@ Axes, always in this order: B environments, N agents, M neighbours, R resources,
 
 An agent's own row of features starts with the following, each given for every resource:
 
-- The new demand, backlog, last request and last grant, as multiples of the agent's nominal fair share. If
-  agents bid, the last request is replaced by the last premium (the market price above the base price) per
-  served unit.
-- The highest load and the highest overload among the agent's groups in the last step, capped at 100.
-- The price of serving one unit, including any part of the grant that is wasted.
+- The new demand, backlog, last request and last grant, as multiples of the agent's nominal fair share.
+  If agents bid, the last step's premium replaces the last request. The premium is the amount by which the
+  market price exceeds the base price, per served unit.
+- The highest load and the highest overload among the agent's capacity groups in the last step, capped at 100.
+- The price of serving one unit. If half of each grant is wasted, this is twice the price of a granted unit.
 - The agent's share of the capacity, relative to the largest nominal share of any agent.
 - With ``observation_type: partial`` only: the total pending demand of the neighbours with a higher, an equal
   and a lower weight. Each total is divided by the agent's fair share and by its number of neighbours.
@@ -73,8 +73,9 @@ _MIN_FEATURE = 1e-12
 def with_premium(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
     """Return a copy of the observations (n, F) with the premium feature set to ``paid`` (n or 1, R).
 
-    The premium is the market price per served unit, above the base price. When bidders clear the market among
-    themselves by exchanging messages, the environment does not know the premium and cannot fill it in.
+    The premium is the amount by which the market price exceeds the base price, per served unit. The
+    environment normally fills in this feature. It cannot do so when the bidders find the market price
+    themselves by exchanging messages, so this function is used instead.
     """
     shown = observations.copy()
     resources = paid.shape[-1]
@@ -88,9 +89,12 @@ class Observer(Protocol):
     shape: tuple[int, ...]  # of one agent's observation
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Start new episodes with the given agent weights (B, N).
+        """Start new episodes.
 
-        If the agents observe the objective weights, those (B, O) are passed as well.
+        Args:
+            weights: (B, N) the value of serving one unit of each agent's demand.
+            preferences: (B, O) the relative importance of the O objectives, or None if the agents do not
+                observe it.
         """
         ...
 
@@ -100,10 +104,10 @@ class Observer(Protocol):
 
 
 class OwnRow:
-    """Writes the part of an observation that describes the agent itself and its groups.
+    """Builds the row of features that describes an agent itself and the capacity groups that it belongs to.
 
-    All features are written unscaled into one array and then scaled in a single product, because many small
-    products would dominate the step time of a small problem.
+    All features are first written to one array and then scaled with a single multiplication. Scaling each
+    feature separately would take most of the time of a step in a small problem.
     """
 
     def __init__(
@@ -118,9 +122,15 @@ class OwnRow:
     ) -> None:
         """Precompute the factors that scale the features.
 
-        Agent weights are divided by ``mean_weight``. The row includes ``num_preferences`` objective weights,
-        which are not scaled. With ``bids``, the row shows the last market premium instead of the last
-        request. With a ``horizon``, the elapsed-time feature stays 0 until the last ``horizon`` steps.
+        Args:
+            constraints: the capacity groups and the agents' fair shares.
+            dynamics: the scenario, which supplies the time of day, the deadlines and any extra features.
+            episode_length: the number of steps in an episode.
+            mean_weight: each agent's weight is divided by this value.
+            num_preferences: the number of objective weights to include in the row. They are not scaled.
+            bids: whether the agents bid. If so, the row shows the last premium (market price minus base
+                price) instead of the last request.
+            horizon: if given, the elapsed-time feature stays 0 until the last ``horizon`` steps.
         """
         self._horizon = horizon
         self._bids = bids
@@ -154,10 +164,14 @@ class OwnRow:
         extra: np.ndarray | None = None,
         preferences: np.ndarray | None = None,
     ) -> None:
-        """Allocate rows of ``width`` columns for agents with these weights (B, N).
+        """Allocate each agent's row of features for new episodes.
 
-        ``extra`` (N, Y) holds the scale factors for the Y extra columns that are later passed to `rows`. The
-        objective weights ``preferences`` (B, O) are written to the rows without scaling.
+        Args:
+            weights: (B, N) the agents' weights.
+            width: the length of a row, including any padding.
+            extra: (N, Y) scale factors for Y additional features, such as the neighbours' demand. The caller
+                passes the values of these features to `rows` in every step.
+            preferences: (B, O) the weights of the O objectives, which are included without scaling.
         """
         r = self._resources
         size = self.size
@@ -190,7 +204,7 @@ class OwnRow:
             self.scale_extra(extra)
 
     def scale_extra(self, extra: np.ndarray) -> None:
-        """Set the scale factors (N, Y) of the extra columns."""
+        """Set the scale factors (N, Y) for the Y additional features that the caller passes to `rows`."""
         own = _PER_RESOURCE * self._resources
         self._factor[:, :, own : own + extra.shape[1]] = extra
 
@@ -251,10 +265,10 @@ class PartialObserver:
     def __init__(
         self, own: OwnRow, demand: NeighbourDemand, fair_share: np.ndarray, topology: Topology, min_size: int
     ) -> None:
-        """Set up observations that include the mean demand of each agent's neighbours in ``topology``.
+        """Set up observations that include the demand of each agent's neighbours in ``topology``.
 
-        The demand is divided by the nominal ``fair_share`` (N, R). Observations are padded to at least
-        ``min_size`` features.
+        Each sum of neighbours' demand is divided by the observing agent's number of neighbours and by its
+        ``fair_share`` (N, R). Observations are padded to at least ``min_size`` features.
         """
         self._own = own
         self._demand = demand
@@ -280,7 +294,11 @@ class PartialObserver:
         return self._own.rows(state, self._demand.sums(state.pending, rng))
 
     def _neighbour_scale(self) -> np.ndarray:
-        """Return the scale factors (N, 3 R) of the sums: 1 / (fair share * number of neighbours)."""
+        """Return the factors (N, 3 R) that normalise the sums of each agent's neighbours' demand.
+
+        An agent's factor for a resource is 1 / (fair share * number of neighbours). It is repeated three
+        times, for the neighbours with a higher, an equal and a lower weight.
+        """
         neighbours = np.maximum(self._topology.degrees, 1)[:, None]
         return np.tile(1.0 / (self._fair_share * neighbours), (1, 3))
 
@@ -289,9 +307,10 @@ class GraphObserver:
     """Builds observations with one row of features for the agent itself and one row per neighbour.
 
     The shape is (1 + M, F + 1). Row 0 describes the agent. Row m + 1 is the latest message from the agent's
-    m-th neighbour. The last column marks the valid rows: a neighbour's row is valid once a message from that
-    neighbour has arrived in this episode. The shape is fixed, so an agent that later has more than M
-    neighbours sees only the M nearest.
+    m-th neighbour. The last column is 1 for valid rows. A neighbour's row is valid once a message from that
+    neighbour has arrived in this episode.
+
+    M stays fixed when the topology changes. An agent with more than M neighbours sees only the M nearest.
     """
 
     def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology) -> None:

@@ -36,7 +36,10 @@ _LOAD_GAIN = 3.0
 
 
 class SlackFeature(IntEnum):
-    """The row index of each feature in a slack observation; the rows that describe the queue come last."""
+    """The row index of each feature in a slack observation, which is a table with one column per resource.
+
+    After these rows, the table has further rows that group the agent's work by how long it can wait.
+    """
 
     PRICE_KNOWN = 0  # 0 if the plant has no current price
     PATIENCE = 1  # in steps
@@ -68,9 +71,10 @@ def day_length(dynamics: Dynamics) -> int:
 
 
 def pool_load(columns: Any) -> Any:
-    """Extract the pool's load (...) from an array or tensor of observed features (..., C).
+    """Return the load of an agent's resource pool, decoded from the agent's observed features.
 
-    The load is the daily average of the arrivals, divided by the pool's capacity.
+    ``columns`` is an array or tensor (..., C), and the result has the shape (...). The load is the demand
+    that arrives at the pool per step, averaged over a day and divided by the pool's capacity.
     """
     return columns[..., SlackFeature.POOL_LOAD] / _LOAD_GAIN + _TYPICAL_LOAD
 
@@ -83,9 +87,11 @@ def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
 
 
 class SlackObserver:
-    """Builds observations of prices, the pool's backlog and each agent's queue, split by time to deadline.
+    """Builds observations that show each agent how urgent its queued work is.
 
-    It also maintains the running averages of price and load that these observations include.
+    The agent's queued work is grouped by the number of steps left until its deadline. The observations also
+    include prices and the backlog of the agent's resource pool. The observer maintains running averages of
+    the price and of the pool's load, and includes those too.
     """
 
     def __init__(self, constraints: Constraints, dynamics: Dynamics) -> None:
@@ -133,9 +139,11 @@ class SlackObserver:
         return self._table.reshape(*self._table.shape[:2], -1).copy()
 
     def _work_due_by_slack(self, state: EnvironmentState) -> np.ndarray:
-        """Return the work (B, N, S, R) that cannot wait more than 0, 1, ..., S - 1 steps.
+        """Return each agent's pending work (B, N, S, R), accumulated by how long the work can wait.
 
-        This takes into account the agent's deadline, its backlog limit and its limit on usage per step.
+        Entry s is the work that can wait at most s more steps. Deadlines are not the only reason why work
+        cannot wait. Work that would exceed the backlog limit is due immediately. If an agent's usage per step
+        is limited, work that takes several steps must start correspondingly earlier.
         """
         assert state.offer.recent is not None
         due = due_within(state.pending, state.offer.recent, self._patience, self._slacks)
@@ -150,7 +158,12 @@ class SlackObserver:
         return due
 
     def _write_prices(self, state: EnvironmentState) -> None:
-        """Write the price features: the tariff, its averages and daily profile, and the last premium."""
+        """Write the price features to the observation table.
+
+        They are the current base price (the tariff), its running averages, and its usual values at this time
+        of day and in the coming steps. They also include the premium: the amount by which the last market
+        price exceeded the tariff.
+        """
         tariff = state.price / self._problem.mean_weight  # (B or 1, 1, R)
         # A faulty reading must not distort the averages for days.
         bounded = np.clip(tariff[:, 0], -self._max_tariff, self._max_tariff)

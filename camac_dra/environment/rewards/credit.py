@@ -1,9 +1,11 @@
-"""Marginal credit: the effect of an agent's request on the value of all agents.
+"""Marginal credit: each agent's reward is its own value, minus the loss that its request causes the others.
 
 Agent i receives the difference reward ``D_i = v_i - sum over j != i of (v'_j - v_j)`` (Wolpert and Tumer
-2001). Here ``v_j`` is agent j's actual value, and ``v'_j`` is its value if agent i had requested nothing. To
-find ``v'_j``, contention and allocation are recomputed with the same random events. The term ``v_i`` still
-includes agent i's own costs for waiting and lost demand.
+2001). Here ``v_j`` is the value that agent j actually earned in the step. ``v'_j`` is the value that it would
+have earned if agent i had requested nothing. To find ``v'_j``, the grants are recomputed with the same random
+events.
+
+Agent i's own value ``v_i`` is counted in full, including its costs for waiting and lost demand.
 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
@@ -74,12 +76,15 @@ def others_gain(
 def sample_others_gain(
     step: Step, step_outcome: StepOutcome, rewards: np.ndarray, query: RewardQuery
 ) -> np.ndarray:
-    """Estimate `others_gain` (B, N) when the reward function must be called once per agent.
+    """Estimate, for each agent, how much the others would gain (B, N) if that agent requested nothing.
 
-    Each agent's request is removed in turn, and the reward function is called for the other agents whose
-    grants change. If more than `_NUM_SAMPLED` agents are affected, only every k-th of them is evaluated, and
-    its gain is multiplied by k. Sampling pays off because the calls are slow and the affected agents gain
-    similar amounts. The sample rotates from step to step, so the mean over steps is unbiased.
+    This replaces `others_gain` when the reward function must be called separately for each agent. Each
+    agent's request is removed in turn. The reward function is then called for the other agents whose grants
+    change as a result.
+
+    These calls are slow, and the affected agents gain similar amounts, so at most `_NUM_SAMPLED` of them are
+    evaluated. For example, if every third agent is evaluated, each gain is multiplied by 3. The choice of
+    agents rotates from step to step, so the mean over steps is unbiased.
 
     Args:
         step: the step's inputs other than the requests.
@@ -108,9 +113,10 @@ def sample_others_gain(
 
 
 def _counterfactual_requests(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Yield batches of C agent indices, each batch with C stacked copies of the requests (C * B, N, R).
+    """Yield copies of the requests, in each of which one agent requests nothing.
 
-    In the c-th copy, the request of the batch's c-th agent is zero.
+    The agents are processed C at a time. Each item is a pair: the indices (C,) of those agents, and C stacked
+    copies of the requests (C * B, N, R). In copy c, the request of the c-th of those agents is zero.
     """
     agents = requests.shape[1]
     chunk = max(1, _CHUNK_CELLS // requests.size)
@@ -124,14 +130,18 @@ def _counterfactual_requests(requests: np.ndarray) -> Iterator[tuple[np.ndarray,
 def _closed_form(
     step: Step, step_outcome: StepOutcome, useful: np.ndarray, objective: Objective, by_resource: bool
 ) -> np.ndarray:
-    """Return `others_gain` in closed form, for proportional sharing, disjoint groups and linear dynamics.
+    """Compute `others_gain` from a formula, without simulating the step again.
+
+    The formula holds if capacity is shared in proportion to the requests, no agent is in several capacity
+    groups, and service is proportional to the grant. ``useful`` (B, N, R) is the demand that the requests
+    would serve if granted in full.
 
     If agent i requests nothing, every other member of its group is granted a larger fraction of its request.
-    A member's value is piecewise linear in that fraction, with a kink where the member stops losing demand.
-    A departing agent loses all unserved demand, so its kink is at a fraction of 1 and is never exceeded.
+    A member's value is piecewise linear in that fraction. The slope changes once the member is granted enough
+    to stop losing demand. An agent that is leaving loses all of its unserved demand, so its slope stays the
+    same all the way to a fraction of 1.
 
-    The computation takes O(N log N) time per environment and resource. ``useful`` (B, N, R) is the demand
-    that the requests would serve if granted in full.
+    The computation takes O(N log N) time per environment and resource.
     """
     resolution = step_outcome.resolution
     lost = step_outcome.outcome.lost
@@ -158,9 +168,10 @@ def _closed_form(
 
 
 def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) -> np.ndarray:
-    """Return, for each agent, how much its group's granted fraction would rise without the agent's request.
+    """Return, for each agent, how much more the other agents would be granted if it requested nothing.
 
-    The granted fraction is the part of each request that is granted. The result is (B, N, R).
+    All agents in a capacity group are granted the same fraction of their requests. The result (B, N, R) is
+    the rise in that fraction. For example, it is 0.3 if the fraction would rise from 0.5 to 0.8.
     """
     contention_model = step.contention_model
     groups = step.contention_model.groups
@@ -174,12 +185,13 @@ def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) ->
 
 
 def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -> np.ndarray:
-    """Return, for each agent i, the cost of lost demand (B, N) that is saved if i requests nothing.
+    """Return, for each agent i, how much the cost of lost demand (B, N) falls if i requests nothing.
 
-    The result is ``sum over agents j and resources r of saved_jr * min(increase_ir, kink_jr)``, computed over
-    all pairs of agents. ``increase`` is the rise in the granted fraction of each request, and ``kink`` is the
-    rise at which an agent stops losing demand. ``saved`` is the saving per unit of rise. All three arguments
-    are (B, N, R).
+    Without i's request, the fraction of every request that is granted rises by ``increase[i]``. Agent j then
+    saves ``saved[j] * min(increase[i], kink[j])``. Here ``saved[j]`` is its saving per unit of that rise, and
+    ``kink[j]`` is the rise at which it stops losing demand. All three arguments are (B, N, R).
+
+    The savings are computed for every pair (i, j), and summed over the agents j and the resources.
     """
     num_envs, agents, _ = saved.shape
     others = np.ascontiguousarray(kink.transpose(0, 2, 1))  # (B, R, N)
@@ -191,14 +203,15 @@ def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -
 def _saved_by_sorting(
     saved: np.ndarray, kink: np.ndarray, increase: np.ndarray, groups: Groups
 ) -> np.ndarray:
-    """Return, for each agent i, the cost of lost demand (B, N, R) that its group saves if i requests nothing.
+    """Return, for each agent i, how much its group's cost of lost demand falls if i requests nothing.
 
-    The result is ``sum over group members j of saved_j * min(increase_i, kink_j)``. ``increase`` is the rise
-    in the granted fraction of each request, and ``kink`` is the rise at which an agent stops losing demand.
-    ``saved`` is the saving per unit of rise. All three arrays are (B, N, R).
+    Without i's request, the fraction of every request that is granted in its group rises by ``increase[i]``.
+    Group member j then saves ``saved[j] * min(increase[i], kink[j])``. Here ``saved[j]`` is its saving per
+    unit of that rise, and ``kink[j]`` is the rise at which it stops losing demand. The result is the sum of
+    these savings over j. All arrays are (B, N, R).
 
-    Only agents that lose demand contribute. Their kinks are sorted once, and each sum is then found by binary
-    search.
+    Only agents that lose demand contribute. They are sorted by ``kink`` once, so that each sum can be found
+    by binary search.
     """
     num_envs, agents, resources = saved.shape
     count = num_envs * groups.num_groups * resources  # rows, one per (copy, group, resource)

@@ -21,8 +21,10 @@ def service_ratios(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return the fraction (B, N) of each agent's demand that was served, and a mask of agents with demand.
 
-    The mask is (B, N). The fraction is 1 for an agent without demand. Amounts are divided by each resource's
-    reference amount ``unit`` (R,) before they are summed over resources.
+    The mask is (B, N). The fraction is 1 for an agent without demand.
+
+    ``served`` and ``demanded`` are summed over resources. To make different resources comparable, the amounts
+    are first divided by ``unit`` (R,), which holds a reference amount of each resource.
     """
     total_demand = (demanded / unit).sum(axis=2)  # (B, N)
     has_demand = total_demand > 0.0
@@ -55,17 +57,17 @@ def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return a score that combines service and fairness, computed both with and without each agent.
+    """Return a score that rewards both serving much demand and serving the agents equally.
 
-    The first result (B,) is the score of all agents together. The second result (B, N) holds, for each agent,
-    the score of the other agents alone.
-
-    The score is the total service times Jain's index of the agents' served / demanded ratios. To get the
-    total service, ``served`` (B, N, R) is divided by each resource's reference amount ``unit`` (R,), averaged
-    over resources and summed over agents.
+    The score is the total service times Jain's fairness index of the agents' served / demanded ratios. The
+    total service is ``served`` (B, N, R), averaged over resources and summed over agents. Each resource is
+    measured in multiples of its reference amount, ``unit`` (R,).
 
     The score is 0 if nothing is served, and equals the total demand if all demand is served. For two agents
     with equal demand, serving half of each agent's demand scores twice as much as fully serving only one.
+
+    Returns:
+        The score of all agents together (B,), and the scores with each agent left out in turn (B, N).
     """
     ratios, has_demand = service_ratios(served, demanded, unit)
     service = (served / unit).mean(axis=2)  # (B, N)

@@ -38,23 +38,27 @@ class Objective:
 
         ``price`` is the assumed price of that later service, for an amount equal to one fair share.
 
-        Under this objective, serving a unit now earns only the saving compared with serving it later. Losing
-        a unit has an extra cost: the net value that serving it later would have earned. If an agent values a
-        unit at less than ``price``, that net value is zero, so the agent gains nothing by deferring.
+        Serving a unit later would earn a net value: the agent's weight minus ``price``, or zero if that is
+        negative. The shaped objective subtracts this net value from the reward for serving a unit, and adds
+        it to the cost of losing a unit. Serving a unit now thus earns only its advantage over serving it
+        later. An agent whose weight is below ``price`` gains nothing by deferring.
 
         Without discounting, this is potential-based shaping on the queues (Ng, Harada and Russell 1999). The
-        optimal requests are unchanged, apart from the effect of the final backlog, but the benefit of waiting
-        shows in the reward immediately.
+        benefit of waiting appears in the reward immediately. The optimal requests are unchanged, apart from
+        the effect of the backlog that remains when the episode ends.
 
-        With a discount factor gamma below 1, each waiting unit in effect earns a bonus of
-        ``(1 - gamma) * (value - price)`` per step. Agents are therefore more willing to wait than they would
-        be with the same gamma and no shaping.
+        With a discount factor gamma below 1, each waiting unit in effect earns ``1 - gamma`` times its net
+        value per step. Agents are therefore more willing to wait than they would be with the same gamma and
+        no shaping.
         """
         due = np.maximum(weights - price, 0.0)[..., None] * self.price  # (B, N, R)
         return replace(self, served=self.served - due, lost=self.lost + due, defers=bool(due.any()))
 
     def service(self) -> Objective:
-        """Return the service part of the objective, without the price of grants."""
+        """Return a copy of the objective in which grants are free.
+
+        It counts only the value of served demand and the costs of waiting and lost demand.
+        """
         return replace(self, price=np.zeros_like(self.price))
 
     def cost(self) -> Objective:
@@ -100,9 +104,9 @@ class Objective:
 
     @cached_property
     def _has_costs(self) -> tuple[bool, bool]:
-        """Two flags: whether there is a holding cost, and whether there is a loss cost.
+        """Two flags: whether waiting demand has a cost, and whether lost demand has a cost.
 
-        A cost that is zero is not computed, which saves time when there are many resources.
+        `by_resource` skips the term for a cost that is zero, which saves time when there are many resources.
         """
         return bool(self.waiting.any()), bool(self.lost.any())
 
