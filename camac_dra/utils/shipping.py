@@ -28,7 +28,9 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
-    """Yield the paths to pass as Ray's ``py_modules`` in order to ship the local code and the data ``files``.
+    """Prepare the local code and the data ``files`` to be sent to a cluster's nodes.
+
+    Yields the list of paths to pass as ``py_modules`` in Ray's runtime environment.
 
     The data files are copied to a temporary folder, which is deleted when the block ends.
     """

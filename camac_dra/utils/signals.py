@@ -1,8 +1,8 @@
 """Handling of the stop signals: Ctrl-C (SIGINT), SIGTERM, and terminal hangup (SIGHUP).
 
-A hangup sends SIGHUP twice, once from the shell and once from the kernel. The second SIGHUP must not force an
-immediate stop, so SIGHUP is handled only if no signal has arrived before it. Under ``nohup``, SIGHUP is
-always ignored.
+Normally, a first signal asks for a clean stop and a second signal forces an immediate stop. However, a single
+hangup sends SIGHUP twice: once from the shell and once from the kernel. SIGHUP is therefore ignored if any
+signal has already arrived. Under ``nohup``, SIGHUP is always ignored.
 """
 
 from __future__ import annotations

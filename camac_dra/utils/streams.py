@@ -23,8 +23,9 @@ class TolerantStream:
     def __init__(self, stream: Any, errors: dict[int | None, Exception] | None = None) -> None:
         """Wrap ``stream``.
 
-        ``errors`` records the failed writes, keyed by errno. The wrappers of a text stream and of its binary
-        buffer share this dict.
+        ``errors`` is the dict in which to record write errors, keyed by errno. By default, a new dict is
+        used. The `buffer` property passes this wrapper's dict, so that text and binary writes are recorded
+        together.
         """
         self._stream = stream
         self._errors = {} if errors is None else errors
@@ -60,9 +61,10 @@ class TolerantStream:
         self._attempt("flush")
 
     def loss(self) -> Exception | None:
-        """Return the error that caused output to be lost, such as a full disk, or None if there is none.
+        """Return the error from a failed write, such as a full disk, or None if there is none to report.
 
-        Errors caused by a reader that has gone away (``| head``, a closed terminal) are never returned.
+        A write also fails if the reader has gone away, as with ``| head`` or a closed terminal. Such errors
+        are not reported.
         """
         reader_closed = {errno.EPIPE, errno.ECONNRESET} | ({errno.EIO} if self._is_terminal else set())
         if sys.platform == "win32":

@@ -91,7 +91,9 @@ class StepBudget:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Run the block as one step, limited to that step's share of the remaining time.
+        """Run the block as one step of the series, under its own time limit.
+
+        That limit is `MAX_STEP_OVERRUN` times the time left, divided by the number of unfinished steps.
 
         Raises:
             OutOfTimeError: this step took too long, or the remaining steps are projected to exceed the time

@@ -48,10 +48,11 @@ def _overflow_to_inf(value: Any) -> Any:
 
 
 def _find_file(path: str) -> str:
-    """Check that the file at ``path`` exists, and return its path.
+    """Return the path of an existing file, allowing for a project folder that has been moved.
 
-    If an absolute path does not exist, the project may have been moved. In that case, the trailing parts of
-    the path are tried relative to the current folder.
+    If ``path`` is absolute and does not exist, its trailing parts are tried relative to the current folder.
+    For example, for ``/old/data/a.csv``, first ``data/a.csv`` is tried and then ``a.csv``. If no file is
+    found, `ValueError` is raised.
     """
     path = os.path.expanduser(path)
     if path.startswith(BUILTIN) or Path(local_copy(path)).is_file():
@@ -72,7 +73,10 @@ def _check_dotted_path(path: str) -> str:
 
 
 def not_importable(path: str) -> str:
-    """Return the error message for a saved function that has no importable path."""
+    """Return the end of an error message saying that a function in a saved configuration cannot be imported.
+
+    ``path`` is the ``unimportable:NAME`` marker that was saved in place of the function.
+    """
     return (
         f"was {path.removeprefix(UNIMPORTABLE)}, which cannot be imported. Either pass the function again, "
         "or define it at the top level of a module and pass its dotted path"
@@ -154,9 +158,10 @@ def setting_metadata(section: type[Section], prefix: str = "") -> Iterator[tuple
 
 
 def _takes_null(field: FieldInfo) -> bool:
-    """Return whether a null value should be passed to the field unchanged.
+    """Return whether a null in the configuration should reach this field as None.
 
-    If the result is False, a null value selects the field's default.
+    This is the case if the field is required or its type allows None. For any other field, a null means "use
+    the default".
     """
     return field.is_required() or type(None) in get_args(field.annotation)
 

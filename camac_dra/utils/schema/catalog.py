@@ -91,14 +91,18 @@ def _inline_refs(node: Any, definitions: Node) -> Any:
 
 
 def alternatives(node: Node) -> list[Node]:
-    """Return the members of a union node, or a list of just the node if it is not a union."""
+    """Return the alternative types that a JSON schema node allows.
+
+    For a union (``anyOf``), these are the union's members. For any other node, the result is ``[node]``.
+    """
     return list(node.get("anyOf", [node]))
 
 
 def section_of(node: Node) -> Node | None:
-    """Return the schema of the section that a node describes, or None if the node is not a section.
+    """Return a JSON schema node if it describes a configuration section, and None otherwise.
 
-    For an optional section, the result is the non-null member of the union.
+    An optional section is described by a union of the section and null. For such a union, the member that
+    describes the section is returned.
     """
     return next((option for option in alternatives(node) if "properties" in option), None)
 
@@ -158,9 +162,10 @@ def _describe_bounds(node: Node) -> str:
 
 
 def step_into(node: Node, key: int | str) -> Node | None:
-    """Return the child of a schema node at ``key``, or None if there is no such child.
+    """Return the JSON schema of the field or item ``key`` within ``node``, or None if there is none.
 
-    For example, the result is None if ``key`` is pydantic's tag for a member of a union.
+    ``key`` may come from the location of a pydantic error. Such locations also contain tags that name a
+    member of a union, such as ``int``. These tags are not fields, so they normally give None.
     """
     for option in alternatives(node):
         if isinstance(key, int) and 0 <= key < len(option.get("prefixItems", ())):

@@ -14,11 +14,14 @@ _DOTTED = "a dotted path"  # matches any dotted path
 
 
 class If(Enum):
-    """A condition on the configuration value at a dotted path.
+    """A condition that one setting must meet for another setting to have an effect.
 
-    A setting has an effect only if all of its conditions hold. Conditions are checked in the order in which
-    this enum defines them. The first condition that fails resets the dependent setting to its default, and
-    the warning names that condition. Conditions that are checked afterwards see the setting's default value.
+    For example, a setting declared with ``If.GRAPHML`` has an effect only if ``environment.topology`` is
+    ``graphml``. A setting may be declared with several conditions, and then all of them must hold.
+
+    Conditions are checked in the order in which this enum defines them. When a condition fails, the settings
+    declared with it are reset to their defaults, with a warning that names the condition. Later conditions
+    are checked against the values after that reset.
     """
 
     ALLOCATION = "environment.factory", "is", None
@@ -78,7 +81,7 @@ class If(Enum):
         self._values = values
 
     def holds(self, value: Any) -> bool:
-        """Return whether the value found at ``path`` meets the condition."""
+        """Return whether ``value``, the current value of the setting that this condition tests, meets it."""
         listed = "." in value if self._values == (_DOTTED,) else value in self._values
         return listed == (self._verb == "is")
 

@@ -25,7 +25,7 @@ class GroupConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check that the group has at least one member. A group with ``lent: true`` may be empty."""
+        """Check that the group has at least one member, unless the group has ``lent: true``."""
         if not self.agents and not self.lent:
             yield "agents", "must have at least 1 entry, got []"
 

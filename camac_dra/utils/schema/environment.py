@@ -334,7 +334,11 @@ class EnvironmentConfig(ForeignProblem):
                 yield path, f"must be one of the resources ({valid}), got {name!r}.{hint}"
 
     def _check_deadlines_and_quotas(self) -> Iterator[tuple[str, str]]:
-        """Check that every agent has a valid deadline and belongs to at most one quota (``lent``) group."""
+        """Yield (path, message) for each problem with the agents' deadlines or quotas.
+
+        If ``patience`` is set, it must give every agent a valid deadline. A quota is a capacity group with
+        ``lent: true``, and each agent may belong to at most one such group.
+        """
         patience = {} if self.patience is None else self.patience
         if not isinstance(patience, dict):
             patience = dict.fromkeys(self.agent_ids, patience)
@@ -381,13 +385,18 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def lent_groups(self) -> list[GroupConfig]:
-        """The groups with ``lent: true``, whose limits describe existing quotas and are not enforced."""
+        """The capacity groups that have ``lent: true``.
+
+        The limits of such a group record the quota that its members have today. The environment does not
+        enforce these limits, but the quota baselines use them.
+        """
         return [group for group in self.constraints.groups or () if group.lent]
 
     def must_have(self, reason: str, **settings: Any) -> None:
-        """Raise `ConfigurationError` unless each setting in ``settings`` has the value given for it.
+        """Raise `ConfigurationError` unless the named settings have the required values.
 
-        ``reason`` is the phrase that explains the requirement in the error message.
+        Each keyword argument names a setting and gives its required value. ``reason`` explains the
+        requirement in the error message, which reads "must be REQUIRED REASON, got ACTUAL".
         """
         for name, required in settings.items():
             if (actual := getattr(self, name)) != required:
@@ -396,9 +405,10 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def drawn_weights(self) -> tuple[list[float], list[float]]:
-        """The possible values of a randomly drawn agent weight, and the probability of each value.
+        """The distribution from which agent weights are drawn, as a list of values and their probabilities.
 
-        Agent weights are drawn only if ``weights`` is null.
+        An agent's weight is the value of serving one unit of its demand. Weights are drawn at random only if
+        the ``weights`` setting is null.
         """
         return ([1.0, 2.0, 4.0], [0.5, 0.3, 0.2]) if self.dynamics.kind == "synthetic" else ([1.0], [1.0])
 

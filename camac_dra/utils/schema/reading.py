@@ -95,10 +95,13 @@ def _accepts(node: Node | None, kind: str) -> bool:
 
 
 def _is_text(text: str, tag: str, node: Node | None) -> bool:
-    """Return whether a scalar should be kept as a string, although YAML would give it the type ``tag``.
+    """Return whether an unquoted command-line value should stay a string instead of being parsed as YAML.
 
-    For example, the name ``007`` must not become an integer. The result is always False for a setting with a
-    fixed set of choices.
+    ``tag`` is the type that YAML would give to ``text``, and ``node`` is the setting's JSON schema. The value
+    stays a string if the setting accepts strings but not that type. A value with a leading zero, such as
+    ``007``, stays a string whenever the setting accepts strings.
+
+    The result is always False for a setting with a fixed set of choices.
     """
     if node is not None and any("enum" in option for option in alternatives(node)):
         return False

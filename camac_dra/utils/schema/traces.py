@@ -360,7 +360,10 @@ class DynamicsConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check that ``kind`` is a built-in name or a dotted path, and that its section is present."""
+        """Check that ``kind`` is a built-in name or a dotted path, and that its settings are present.
+
+        For example, ``kind: replay`` requires a ``replay`` subsection.
+        """
         if self.kind not in KINDS and not re.fullmatch(DOTTED, self.kind):
             rule = (
                 f"must be one of {', '.join(KINDS)}, or the dotted path of a Dynamics class, got "
@@ -401,10 +404,11 @@ class DynamicsConfig(Section):
 
 
 def _held_out(training: _Traced, evaluation: ReplayEvaluation | SessionsEvaluation | None) -> _Traced:
-    """Return a copy of the training settings, overridden by the values in their ``evaluation`` section.
+    """Return the replay or session settings to use for evaluation.
 
-    If that section exists, its ``start`` and ``end`` always replace the training values, even if they are
-    None.
+    The result is ``training`` with its values replaced by those in ``evaluation``. A None in ``evaluation``
+    normally keeps the training value. The exceptions are ``start`` and ``end``, which are always taken from
+    ``evaluation``. If ``evaluation`` itself is None, ``training`` is returned unchanged.
     """
     if evaluation is None:
         return training

@@ -41,10 +41,14 @@ def detect_decimal_signs(cells: pd.Series, separator: str) -> set[str]:
 
 
 def decimal_signs(shown: Sequence[set[str]], separator: str) -> list[str]:
-    """Return the decimal separator of each column, or ``""`` where the separator is unknown.
+    """Choose the decimal separator of each column, or ``""`` if it cannot be determined.
 
-    ``shown`` holds the separators detected in each column. A column with no detected separator uses the
-    separator of the other columns.
+    ``shown`` holds one set per column: the decimal separators found in that column's numbers. If a column's
+    set is empty, the decimal separators found in the other columns are used. A column that is left with both
+    a point and a comma gets ``""``.
+
+    ``separator`` is the character between the cells of a row. If it is a comma and no decimal separator was
+    found in any column, a decimal point is assumed.
     """
     usual = set[str]().union(*shown) or ({"."} if separator == "," else set())
     candidates = [own or usual for own in shown]

@@ -24,9 +24,9 @@ class Header:
 
     @property
     def notes(self) -> list[str]:
-        """Messages for the user. The list has one message if lines above the header are skipped.
+        """A list with one message telling the user that the lines above the header are skipped.
 
-        If no lines are skipped, the list is empty.
+        The list is empty if the header is on the first line.
         """
         return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
 
@@ -37,9 +37,10 @@ def folded(heading: str) -> str:
 
 
 def find_header_with(head: str, names: Sequence[str]) -> Header | None:
-    """Return the row that contains the largest number of ``names``, or None if the text is empty.
+    """Find a table's header row by looking for the expected column ``names`` in the text ``head``.
 
-    If several rows tie, the first is returned.
+    The row that contains the most of these names is returned. If several rows tie, the first is returned. The
+    result is None if the text is empty.
     """
     wanted = set(map(folded, names))
     rows = [header for separator in SEPARATORS for header in _filled_rows(head, separator)]
@@ -64,8 +65,8 @@ def data_above(head: str, header: Header) -> int | None:
 def first_header(head: str) -> Header | None:
     """Detect a table's header row from ``head``, the start of the table's text.
 
-    Returns None if the header cannot be identified. Also returns None if no detection is needed, because
-    ``pandas.read_csv`` would find the header with its default options.
+    A result of None means that the caller should use the defaults of ``pandas.read_csv``. Either the table is
+    an ordinary comma-separated file with its header first, or no header could be identified.
     """
     rows = {separator: _filled_rows(head, separator) for separator in ";\t,|"}  # the first wins a tie
     if not all(rows.values()):
@@ -109,9 +110,10 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 
 
 def _find_header_below_title(head: str, first: Header) -> Header | None:
-    """Return the real header if the row ``first`` is only a title, or None if no such header is found.
+    """Return a header row that lies below ``first``, if ``first`` turns out to be the table's title.
 
-    A row is taken to be a title if it has too few cells to be the header.
+    The row ``first`` counts as a title if it has too few cells to be the header. The result is None if that
+    row is not a title, or if no header is found below it.
     """
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:

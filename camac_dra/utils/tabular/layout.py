@@ -105,7 +105,7 @@ def kind_of(cell: str) -> str:
 
 
 def _usual_kinds(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Return the most common kind of cell in each column."""
+    """Return the most common cell type in each column, as classified by `kind_of` (date, number, etc.)."""
     return [
         Counter(map(kind_of, filled)).most_common(1)[0][0] if (filled := list(filter(None, column))) else ""
         for column in zip(*rows, strict=True)
@@ -113,10 +113,13 @@ def _usual_kinds(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _is_data(row: Sequence[str], usual: Sequence[str], min_cells: float) -> bool:
-    """Return whether a row looks like data rather than a header or a preamble.
+    """Return whether a row looks like data, rather than a header or introductory text above the table.
 
-    A row of consecutive integers, such as the hours 1 to 24, is treated as a header. A data row must have at
-    least ``min_cells`` non-empty cells, because the lines of a preamble may contain the separator too.
+    ``usual`` gives the most common cell type in each column, and the cells of a data row must mostly match
+    those types. A data row must also have at least ``min_cells`` non-empty cells. This rules out introductory
+    lines that happen to contain the separator.
+
+    A row of consecutive integers, such as the hours 1 to 24, is treated as a header.
     """
     if sum(map(bool, row)) < min_cells:
         return False
@@ -134,9 +137,10 @@ def _is_data(row: Sequence[str], usual: Sequence[str], min_cells: float) -> bool
 
 
 def _header_score(row: Sequence[str], usual: Sequence[str]) -> int:
-    """Return a score for how much a row looks like a header.
+    """Return a score that is higher the more a row looks like a header.
 
-    Each distinct, short cell raises the score. Each date in a column of dates lowers the score.
+    Column names tend to be short and distinct, so each distinct short cell raises the score. A cell lowers
+    the score if it holds a date and its column usually holds dates, because that suggests a data row.
     """
     dates = sum(kind == "date" == kind_of(cell) for cell, kind in zip(row, usual, strict=False))
     return len({cell for cell in row if 0 < len(cell) <= _LONG}) - 2 * dates
@@ -154,9 +158,11 @@ def _fit_to_width(names: list[str], width: int, *, last_is_empty: bool) -> list[
 
 
 def _with_groups(groups: list[str], names: list[str]) -> list[str]:
-    """Prefix each column name with the heading of the group of columns that it belongs to.
+    """Merge a two-row header into one list of column names.
 
-    ``groups`` is the row above the column names. It holds each heading only in the group's first column.
+    ``groups`` is the upper row, whose headings each span several columns. A heading appears only in the first
+    column that it spans. ``names`` is the lower row. For example, ``["A", "", "B"]`` above
+    ``["min", "max", "min"]`` gives ``["A min", "A max", "B min"]``.
     """
     results = []
     group = ""

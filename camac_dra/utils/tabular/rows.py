@@ -22,7 +22,10 @@ _LINE_FEED = ord("\n")
 
 @dataclass(frozen=True)
 class _RowBlock:
-    """A block of complete rows. In the shapes below, J is the number of rows and L the number of bytes."""
+    """The raw text of consecutive table rows, with each row's length, cell count and line number.
+
+    In the shape comments on the fields, J is the number of rows and L is the number of bytes.
+    """
 
     text: np.ndarray  # (L,)
     lengths: np.ndarray  # (J,) in bytes, with the line feed
@@ -68,9 +71,9 @@ def too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceErr
 
 
 def _complete_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[_RowBlock]:
-    """Yield blocks of complete rows, starting at the header.
+    """Regroup chunks of a file's text into blocks of complete rows, starting at the header row.
 
-    A row that spans two input chunks is yielded with the rows of the second chunk.
+    If a chunk ends in the middle of a row, that row is held back until a later chunk completes it.
     """
     rest = b""
     line = 1

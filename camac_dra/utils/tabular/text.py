@@ -34,7 +34,8 @@ class TextFile:
         """Open a file of at most ``max_bytes`` bytes.
 
         For a workbook, the sheet named ``sheet`` is read, or by default the first non-empty sheet. If the
-        workbook has other sheets, a message in ``notes`` lists their names after the phrase ``hint``.
+        workbook has other sheets, a message that lists them is added to ``notes``. ``hint`` is the text that
+        precedes the list, such as "left out:" in "Sheet 'A' is read; left out: B, C."
 
         Raises:
             TraceError: the file cannot be read, is too large, or is neither text nor a workbook.
@@ -144,8 +145,9 @@ def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:
 def _guess_encoding(head: bytes) -> str:
     """Guess the encoding of text that is not UTF-8.
 
-    If whole words consist of non-ASCII bytes, the encodings of non-Latin scripts are tried. In all other
-    cases, the guess is Windows-1252.
+    Four or more non-ASCII bytes in a row suggest a non-Latin script. If the text has such a run, the best
+    matching encoding for those scripts is chosen. If it has none, or no encoding matches, the guess is
+    Windows-1252.
     """
     lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
     guess = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None

@@ -49,7 +49,7 @@ def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
 def sheet_as_text(
     name: str, raw: bytes, sheet: str | None, max_bytes: int, hint: str
 ) -> tuple[bytes, list[str]]:
-    """Return a sheet as comma-separated text and, separately, a note that lists any other sheets.
+    """Convert one sheet of a workbook to comma-separated text.
 
     Dates are written in ISO 8601 format.
 
@@ -58,7 +58,11 @@ def sheet_as_text(
         raw: the file's contents.
         sheet: the sheet's name; None selects the first non-empty sheet.
         max_bytes: the size limit for the text.
-        hint: the phrase that introduces the list of other sheets in the note, such as ``left out:``.
+        hint: the text to put before the names of the unread sheets, such as ``left out:``.
+
+    Returns:
+        The text, and a list of messages for the user. If the workbook has other sheets, the list holds one
+        message, such as "Sheet 'A' is read; left out: B, C." Otherwise the list is empty.
 
     Raises:
         TraceError: the file is damaged, is too large when unpacked, or has no such sheet.
@@ -133,9 +137,10 @@ def _check_archive(name: str, raw: bytes, max_bytes: int) -> None:
 
 
 def _check_sheet(name: str, xml: bytes, lengths: np.ndarray, max_bytes: int) -> None:
-    """Raise `TraceError` if a sheet spans too many cells, or its shared strings expand to too much text.
+    """Raise `TraceError` if a sheet spans too many cells or contains too much text.
 
-    ``lengths`` holds the size of each shared string in bytes.
+    An .xlsx file stores each distinct string once, in a shared table that the cells refer to. A small file
+    can therefore expand to a lot of text. ``lengths`` holds the size in bytes of each string in that table.
     """
     if far := set(re.findall(rb' r="([A-Z]{2,3})\d+"[^>/]*>', xml)):  # 26 columns are always few enough
         width = max(sum((sign - 64) * 26**n for n, sign in enumerate(reversed(letters))) for letters in far)
