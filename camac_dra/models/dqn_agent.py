@@ -108,7 +108,10 @@ class DQNAgent(BaseModel):
 
     @cached_property
     def _optimizer(self) -> torch.optim.Optimizer:
-        """The optimiser. It is created lazily, since a process's first optimiser triggers slow imports."""
+        """The optimiser, which is created on first use.
+
+        Creation is delayed because torch runs slow imports the first time that a process builds an optimiser.
+        """
         return torch.optim.Adam(self.online.parameters(), lr=self.learning_rate, fused=True)
 
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> DQNAgent:
@@ -171,7 +174,8 @@ class DQNAgent(BaseModel):
     def act_as(self, trained: TrainedPolicy) -> None:
         """Load the networks of a policy trained with ``model.type: dqn``. On failure the model is unchanged.
 
-        The policy's scaling and activation are loaded too. The replay buffer and the optimiser are reset.
+        This agent also adopts the policy's observation normalisation and activation function. Its replay
+        buffer and optimiser are reset.
 
         Raises:
             CheckpointError: the policy has a different model type or different sizes.

@@ -26,9 +26,10 @@ _BATCH_TOLERANCE = 1e-2  # kernels round differently for different batch sizes
 
 
 class EvaluationMode:
-    """A forward pre-hook that puts a model into evaluation mode.
+    """A forward pre-hook that keeps a model in evaluation mode, even while it is being trained.
 
-    On the first training pass, it warns about any layers that evaluation mode affects.
+    Evaluation mode changes the behaviour of layers such as dropout. The hook warns about such layers once,
+    on the first forward pass that computes gradients.
     """
 
     def __init__(self) -> None:
@@ -60,7 +61,11 @@ def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextMan
 
 
 def _warn_about_layers(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
-    """Warn of the layers that evaluation mode disables, and of any randomness that remains."""
+    """Warn the user about the consequences of always running ``model`` in evaluation mode.
+
+    One warning lists the layers that this mode affects, such as dropout. Another is issued if the model can
+    still give different outputs for the same observation. ``rows`` holds sample inputs for testing this.
+    """
     name = type(model).__name__
     effects = [
         f"{type(layer).__name__} {path!r} {effect}"

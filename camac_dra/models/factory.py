@@ -66,11 +66,13 @@ def make_actor(config: Config, team: PolicyMapping, generator: Generator = None)
 def make_critic(
     config: Config, team: PolicyMapping, values: int, generator: Generator = None
 ) -> nn.Sequential:
-    """Build a critic for the configured policy with `assemble_critic`; ``values`` is its number of outputs.
+    """Build a critic network with ``values`` outputs for the policy that ``config`` describes.
 
-    A centralised critic's input is the features of all agents. If the critic is not centralised and the
-    policy is recurrent, the critic's input is the policy's hidden state. Any other critic has the same
-    architecture as the policy.
+    There are three cases:
+
+    - A centralised critic takes the observation features of all agents as input.
+    - Otherwise, if the policy is recurrent, the critic takes the policy's hidden state as input.
+    - Otherwise, the critic has the same architecture as the policy.
     """
     model = config.model
     shape = input_shape(config.model, team)
@@ -108,7 +110,11 @@ def _has_output_layer(model: ModelConfig) -> bool:
 
 
 def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
-    """Return the shape of one network input: (E, F + 1) for entity rows, otherwise (F,)."""
+    """Return the shape in which the configured network receives one observation.
+
+    The shape is normally (F,), a flat vector of F features. It is (E, F + 1) if the network reads one row for
+    each of E entities, such as neighbouring agents. The extra column marks the rows that are not padding.
+    """
     shape = tuple(team.observation_shape)
     by_row = model.type in ENTITY_MODELS or (
         _has_output_layer(model) and (team.rows or _takes_entity_rows(model))
@@ -117,20 +123,28 @@ def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
 
 
 def _takes_entity_rows(model: ModelConfig) -> bool:
-    """Return whether the network class needs entity rows and a mask as input, whatever the environment."""
+    """Return whether the configured network class always needs its input as one row per entity.
+
+    An entity is, for example, a neighbouring agent. The last column of each row says whether it is padding.
+    """
     return issubclass(_network_class(model), EntityModel | ChoiceNetwork)
 
 
 def _image_shape(team: PolicyMapping) -> tuple[int, ...] | None:
-    """Return the shape of a third-party environment's observations, which may be images or grids.
+    """Return the unflattened shape of an observation, for networks that read it as an image or a grid.
 
-    Returns None if ``team.rows`` is set, which means that observations are feature rows rather than images.
+    Only third-party environments have such observations. Returns None if ``team.rows`` is set, because an
+    observation is then a table with one row of features per entity, not an image.
     """
     return None if team.rows else tuple(team.observation_shape)
 
 
 def num_features(shape: tuple[int, ...]) -> int:
-    """Return F, the number of separately normalised features in an input of this shape."""
+    """Return the number of features, F, in a network input of the given ``shape``.
+
+    ``shape`` is (F,), or (E, F + 1) for E entities with an extra mask column. Observation normalisation keeps
+    separate statistics for each of the F features.
+    """
     return shape[-1] - 1 if len(shape) == 2 else shape[0]
 
 
@@ -174,7 +188,10 @@ def _build_policy_layers(
 
 
 def _build_bidding_body(model: ModelConfig, resources: int, generator: Generator, size: int) -> Any:
-    """Build the network that maps per-resource features (..., R, size) to (..., R, output_size)."""
+    """Build the main network of a bidding policy, which processes a feature vector for each of R resources.
+
+    The network maps (..., R, size) to (..., R, output_size).
+    """
     if model.body is None:
         return MLP(size, model.hidden_sizes, model.activation, generator)
     body_model = model.with_value("type", model.body)
@@ -278,7 +295,7 @@ def _check_storable(model: nn.Module) -> None:
 
 
 def warn_unused_settings(config: Config) -> None:
-    """Warn about non-default layer settings that a custom network class does not accept."""
+    """Warn if the user set ``model.hidden_sizes`` or ``model.activation`` but a custom network ignores it."""
     model = config.model
     layers = model.with_value("type", model.network)
     if (
@@ -307,16 +324,18 @@ def _network_class(model: ModelConfig, setting: str = "model.type") -> type[Base
 
 
 class ModelTorso(nn.Module):
-    """Wraps a model as a torso, which maps a batch of observations to outputs (rows, output_size).
+    """An adapter that lets a model serve as a torso, the part of a policy or critic that reads observations.
+
+    It maps a batch of observations to outputs (rows, output_size).
 
     The model is normally a `BaseModel`. Any torch module is accepted if ``output_size`` is given. If
     ``shape`` is given, each observation is reshaped to ``shape`` first. The model always runs in
     `EvaluationMode`.
 
     Attributes:
-        places: (F,) for each model input, the index of the observation feature that supplies it. None if
-            the features need no reordering. A model that was trained on an older observation layout has
-            these indices saved with its weights.
+        places: (F,) indices that reorder an observation for a model trained on an older feature order. The
+            model receives ``observations[..., places]``. The indices are saved with the weights. None if no
+            reordering is needed.
     """
 
     places: torch.Tensor | None

@@ -139,9 +139,10 @@ def _check_size(size: int, max_bytes: int) -> None:
 
 
 def _check_expanded_size(value: Any, max_bytes: int) -> None:
-    """Reject a value that exceeds ``max_bytes`` when every reference to an object is counted as a copy.
+    """Raise ``ValueError`` if ``value`` would take more than ``max_bytes`` with its shared objects copied.
 
-    A small file that refers to the same objects many times can expand to terabytes.
+    An object is counted again each time that it is referenced. This matters because a small file that refers
+    to the same objects many times can expand to terabytes.
     """
     size = 0
     stack = [value]

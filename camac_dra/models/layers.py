@@ -64,10 +64,13 @@ class MLP(nn.Sequential):
 class ResourceTorso(nn.Module):
     """An MLP applied to each resource separately, with weights shared across resources.
 
-    An observation (..., input_size) starts with ``columns`` blocks, and each block holds one value per
-    resource. For each resource, the MLP's input is that resource's value from every block, followed by the
-    remainder of the observation. The MLP's outputs for all resources are concatenated to (..., output_size),
-    which is the layout that the layer returned by `linear` expects.
+    An observation (..., input_size) starts with ``columns`` per-resource features, each stored as a block of
+    one value per resource. The MLP's input for a resource is that resource's value from every block, followed
+    by the rest of the observation. For example, with two features and two resources, the observation
+    ``[a0, a1, b0, b1, x]`` gives the inputs ``[a0, b0, x]`` and ``[a1, b1, x]``.
+
+    The outputs for all resources are concatenated to (..., output_size). The method `linear` builds an output
+    layer for this layout.
     """
 
     def __init__(
@@ -167,11 +170,13 @@ class RecurrentTorso(nn.Module):
 
 
 def split_entities(observations: torch.Tensor, num_features: int) -> tuple[torch.Tensor, torch.Tensor]:
-    """Split observations into entities (rows, E, F) and a boolean mask (rows, E) of the real entities.
+    """Split observations into entity features (rows, E, F) and a mask (rows, E) that is False for padding.
 
-    The observing agent is the first entity. ``observations`` is either (rows, F), with one entity per row, or
-    (rows, E, F + 1) like the environment's ``graph`` observations, whose last column is 1 for real entities
-    and 0 for padding.
+    An entity is something that an observation describes, such as a neighbouring agent. The first entity is
+    the observing agent itself.
+
+    The environment's ``graph`` observations have shape (rows, E, F + 1). Their last column is 1 for an entity
+    and 0 for padding. Observations of shape (rows, F) are also accepted, and count as one entity each.
 
     Raises:
         ModelError: the observations have neither shape.

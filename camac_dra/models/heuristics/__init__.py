@@ -69,11 +69,11 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
 
 
 def make_heuristic(name: str, config: Config) -> Heuristic:
-    """Create the named heuristic for evaluation on the held-out period.
+    """Create the heuristic called ``name``, ready to be evaluated.
 
-    A heuristic that needs tuning is first tuned on the training period.
-
-    ``config`` is the full configuration, not the result of `Config.held_out`.
+    Recorded data may be split into a training period and a held-out period for evaluation. A heuristic that
+    needs tuning is tuned on the training period. ``config`` must therefore be the full configuration, not the
+    evaluation-only one that `Config.held_out` returns.
 
     Raises:
         ConfigurationError: no heuristic of this name supports the problem.

@@ -1,6 +1,6 @@
-"""The training-period data of a problem with a price trace.
+"""The demand, prices and capacities in the training data of a problem that replays recorded prices.
 
-This data is used to tune the baselines and to initialise their forecasts.
+The heuristic baselines use this data to tune their parameters and to initialise their forecasts.
 
 Axes: T steps, N agents, R resources, K capacity groups.
 """
@@ -68,9 +68,10 @@ def steps_per_day(dynamics: Dynamics) -> int | None:
 
 
 def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
-    """Return the time-of-day index (B or 1,) of step ``time``, where a day has ``day`` steps.
+    """Return the position (B or 1,) of episode step ``time`` within its day, from 0 to ``day - 1``.
 
-    If the dynamics have no clock, the first day is assumed to start with the episode.
+    ``day`` is the number of steps per day. If the scenario does not model the time of day, the episode is
+    assumed to begin at the start of a day.
     """
     if steps_per_day(dynamics) is None:
         return np.array([time % day])
@@ -79,10 +80,11 @@ def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
 
 
 def price_cycle(price: np.ndarray) -> int:
-    """Return the number of steps after which the prices (T, R) repeat.
+    """Estimate the number of steps after which the prices (T, R) repeat.
 
-    The result is the lag with the highest autocorrelation, searching from the first lag at which the
-    autocorrelation is negative. If there is no clear cycle, the result is ``DEFAULT_STEPS_PER_DAY``.
+    The estimate is the lag with the highest autocorrelation. Very short lags always correlate well, so the
+    search starts at the first lag whose autocorrelation is negative. If there is no clear cycle, the result
+    is ``DEFAULT_STEPS_PER_DAY``.
     """
     centred = price.mean(axis=1) - price.mean()
     correlation = np.correlate(centred, centred, "full")[len(centred) - 1 :][: len(centred) // 2 + 1]

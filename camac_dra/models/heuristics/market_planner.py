@@ -116,7 +116,11 @@ class MarketPlanner(Heuristic):
         arrivals: np.ndarray,
         length: np.ndarray,
     ) -> np.ndarray:
-        """Return the marginal value (T, B, N, R, L) of a unit of work that is still queued after a period."""
+        """Estimate the value of leaving one more unit of work in the queue instead of serving it.
+
+        The result (T, B, N, R, L) has a value for the end of each of the T planning periods, and for each of
+        the L possible queue lengths. It is computed backwards from the last period.
+        """
         holding = env.config.holding_cost
         loss = env.config.loss_cost
         value = np.empty((*arrivals.shape, self._lengths + 2))

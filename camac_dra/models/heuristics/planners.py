@@ -28,10 +28,11 @@ _DECAY = 1.0 - 1.0 / 200.0  # decay per step, for an effective window of about 2
 
 
 class DailyCurve:
-    """Forecasts each agent's demand by time of day from the episode so far.
+    """Forecasts each agent's demand as a function of the time of day, using the current episode's demand.
 
-    A constant, a sine and a cosine are fitted by ridge regression, with older steps down-weighted. If the
-    dynamics have no cycle, this reduces to exponential smoothing.
+    The forecast is a weighted sum of a constant and the sine and cosine of the time of day. The coefficients
+    are fitted by ridge regression, in which older steps count less. If the scenario has no daily cycle, the
+    fit reduces to exponential smoothing.
     """
 
     def __init__(self) -> None:
@@ -61,8 +62,8 @@ def _time_of_day(env: VectorEnvironment, time: int) -> np.ndarray:
 def tariff_or_persistence(env: VectorEnvironment, steps: int) -> np.ndarray:
     """Return a price forecast (H, B or 1, R) for the next ``steps`` steps.
 
-    The price in synthetic dynamics depends only on the time of day, so this known tariff is the forecast.
-    For all other dynamics, the forecast repeats the current price.
+    In the synthetic scenario, the price is a known function of the time of day, so the forecast is exact. In
+    all other scenarios, the forecast assumes that the current price stays the same.
     """
     if not isinstance(env.dynamics, SyntheticDynamics):
         return np.repeat(env.state.draw.price[None], steps, axis=0)
@@ -71,12 +72,17 @@ def tariff_or_persistence(env: VectorEnvironment, steps: int) -> np.ndarray:
 
 
 class RecedingHorizon(Heuristic):
-    """Solves a linear programme over the forecast horizon and applies the first step of the plan.
+    """A central planner that solves a linear programme in every step, and applies only the plan's first step.
 
-    The forecast uses the daily demand curve observed in this episode, the current capacity and yield, the
-    tariff, and the agents' announced departures. The horizon never extends past the end of the episode.
-    Distant steps are merged into longer periods (40 steps become 9 periods), which is several times faster
-    and changes the result by less than 1 %.
+    The plan is based on:
+
+    - a demand forecast by time of day, fitted to the current episode (see `DailyCurve`);
+    - the current capacity and the current yield, which is the amount served per granted unit;
+    - a price forecast (see `tariff_or_persistence`);
+    - the departure times that the agents have announced.
+
+    The plan never extends past the end of the episode. Distant steps are merged into longer periods, so that
+    40 steps become 9 periods. This is several times faster, and changes the result by less than 1 %.
     """
 
     name = "receding_horizon"
@@ -116,9 +122,9 @@ class RecedingHorizon(Heuristic):
         return requests
 
     def _update_periods(self, env: VectorEnvironment) -> None:
-        """Set the lengths (T,) of the planning periods, and build the planners if needed.
+        """Divide the steps ahead into T planning periods, which stop at the end of the episode.
 
-        The periods are truncated at the end of the episode.
+        If the number of periods has changed, the `Planner` objects that solve the subproblems are rebuilt.
         """
         starts = np.cumsum(self.periods) - self.periods
         lengths = np.minimum(self.periods, env.episode_length - env.state.time - starts)
@@ -129,9 +135,11 @@ class RecedingHorizon(Heuristic):
         self._starts = starts[: len(lengths)]
 
     def _make_planners(self, env: VectorEnvironment, num_periods: int) -> Iterator[tuple[int, Planner]]:
-        """Split the problem into subproblems, and yield (first environment index, planner) for each.
+        """Split the planning problem into independent subproblems, and yield a `Planner` for each.
 
-        Together, the subproblems cover all environments, agents and resources.
+        A subproblem covers some agents and resources in a consecutive range of environments. Each item is the
+        pair (index of the first environment in that range, planner). Together, the subproblems cover all
+        environments, agents and resources.
         """
         config = env.config
         constraints = env.constraints
@@ -157,7 +165,7 @@ class RecedingHorizon(Heuristic):
         leaving: np.ndarray | None,
         max_backlog: np.ndarray | None,
     ) -> Outlook:
-        """Return the forecast for one planner's subproblem."""
+        """Build the input of ``planner``: the forecasts for its agents and resources in ``envs``."""
         draw = env.state.draw
         periods = len(self._lengths)
         resources = len(planner.resources)
@@ -204,9 +212,9 @@ class RecedingHorizon(Heuristic):
         return np.broadcast_to(mean, (len(mean), env.num_envs, env.num_resources))
 
     def _departures(self, env: VectorEnvironment) -> np.ndarray | None:
-        """Return a mask (T, B, N) that marks the period in which each agent has announced that it will leave.
+        """Return a mask (T, B, N) that is True for the planning period in which each agent is due to leave.
 
-        Returns None if agents never leave.
+        The mask is based on the departure times that the agents announce. Returns None if agents never leave.
         """
         announced = env.state.draw.announced
         if announced is None:

@@ -57,14 +57,18 @@ class PriceRule(Heuristic):
 
     @abstractmethod
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the slack threshold (G or B, R): work with at most this much slack is served in this step.
+        """Decide how urgent work must be to get served at the current price, and return that threshold.
 
-        ``settings`` has shape (G or 1, ...). ``window`` (W, B or 1, R) holds the recent prices, ending with
-        the current price.
+        The threshold (G or B, R) is a slack, which is the number of steps left until a deadline. Work with at
+        most this much slack is served now. ``settings`` (G or 1, ...) holds the rule's parameters. ``window``
+        (W, B or 1, R) holds the recent prices, ending with the current price.
         """
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Select the settings that score best on the training period, and store that period's last prices."""
+        """Choose the rule's parameters by grid search on the training data.
+
+        The last prices in that data are also stored. They serve as the recent prices when an episode starts.
+        """
         history = History.of(training)
         price = _price_signal(history.price, training)
         self._window_length = _WINDOW_DAYS * history.day
@@ -133,10 +137,10 @@ class PriceRule(Heuristic):
 
 
 class CheapHours(PriceRule):
-    """A rule that defers work while the price is above a threshold.
+    """A rule that defers work while the price is above a threshold, unless the work is urgent.
 
-    Its settings are a slack limit and one price threshold per resource. Work whose slack is within the limit
-    is served at any price.
+    Work is urgent if its slack, the number of steps left until its deadline, is at most a given limit. The
+    rule's tuned settings are that limit and one price threshold per resource.
     """
 
     name = "cheap_hours"
@@ -145,8 +149,9 @@ class CheapHours(PriceRule):
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return the candidate settings (G, 1 + R) for the grid search.
 
-        Each row holds a slack limit, followed by one price threshold per resource. The slack limits are fixed
-        fractions of the time allowed until a deadline. The thresholds are quantiles of the training prices.
+        Each row holds a slack limit, followed by one price threshold per resource. Work with no more steps
+        left than the slack limit is served at any price. The candidate limits are fixed fractions of the
+        longest time that work may wait. The candidate thresholds are quantiles of the training prices.
         """
         thresholds = np.quantile(price, _QUANTILES, axis=0)
         slacks = _slacks_at(num_slacks, (0.0, 1 / 12, 1 / 6, 1 / 3, 2 / 3))
@@ -163,13 +168,17 @@ class CheapHours(PriceRule):
 
 
 class PriceRank(PriceRule):
-    """Defers work until the current price is low compared with recent prices.
+    """A rule that defers work until the current price is low compared with recent prices.
 
     The rank of the current price is the fraction of steps in the last two days that had a lower price. Work
-    is served if this rank is within a limit, which is higher for more urgent work.
+    is served if this rank is at most a limit. The limit is higher for more urgent work, so such work accepts
+    higher prices.
 
-    The rule has three settings: the slack up to which work is always served, the rank limit for the least
-    urgent work, and the rank limit for the most urgent work.
+    The rule has three settings:
+
+    - a number of steps: work that is at most this close to its deadline is served at any price;
+    - the rank limit for the least urgent work;
+    - the rank limit for the most urgent work.
     """
 
     name = "price_rank"
@@ -178,17 +187,19 @@ class PriceRank(PriceRule):
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return the candidate settings (G, 3) for the grid search.
 
-        Each row holds a slack limit, followed by two limits on the rank of the current price among recent
-        prices. The slack limits are fixed fractions of the time allowed until a deadline.
+        The first column is a slack limit: work with no more steps left than this is served at any price. Its
+        candidates are fixed fractions of the longest time that work may wait. The other two columns give the
+        highest acceptable price for the least urgent and the most urgent work. Both are expressed as ranks
+        among recent prices, from 0 (cheapest) to 1.
         """
         rows = product(_slacks_at(num_slacks, (0.0, 1 / 6, 1 / 3)), _RELAXED_RANKS, _URGENT_RANKS)
         return np.array([(slack, relaxed, urgent) for slack, relaxed, urgent in rows if relaxed <= urgent])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the largest slack that work may have and still be served at the current price.
+        """Return the largest slack (steps left until the deadline) at which work is served now.
 
-        Work is served if the price's rank among recent prices is within a limit. This limit falls linearly
-        as the slack of the work grows.
+        The current price is ranked among recent prices, and work is served if that rank is at most a limit.
+        The limit falls linearly as the slack grows, so work that can wait longer needs a lower price.
         """
         rank = (window < window[-1]).mean(axis=0)  # (B or 1, R)
         min_slack, relaxed, urgent = settings.T[..., None]  # (G or 1, 1) each
@@ -198,9 +209,10 @@ class PriceRank(PriceRule):
 
 
 def _slacks_at(num_slacks: int, parts: tuple[float, ...]) -> list[int]:
-    """Return the slack at each fraction in ``parts`` of the time allowed until a deadline.
+    """Convert the fractions in ``parts`` to slack values, which count the steps left until a deadline.
 
-    The slacks are rounded to whole steps and sorted, and duplicates are removed.
+    Each fraction is multiplied by ``num_slacks``, rounded, and capped at ``num_slacks - 1``. The results are
+    sorted, without duplicates. For example, ``_slacks_at(12, (0, 0.5, 1))`` is ``[0, 6, 11]``.
     """
     return sorted({min(round(part * num_slacks), num_slacks - 1) for part in parts})
 
@@ -217,8 +229,8 @@ def _price_signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
 
 
 def _work_within_slack(due: np.ndarray, slack: np.ndarray) -> np.ndarray:
-    """Return the amount of work (B, N, R) whose slack is at most ``slack`` (B, R).
+    """Return the amount of work (B, N, R) that has at most ``slack`` (B, R) steps left until its deadline.
 
-    Entry p along the last axis of ``due`` (B, N, R, P) is the work with at most p steps of slack.
+    ``due`` (B, N, R, P) is cumulative: ``due[..., p]`` is the amount of work with at most p steps left.
     """
     return np.take_along_axis(due, slack[:, None, :, None], axis=3)[..., 0]

@@ -91,7 +91,7 @@ class AIMD(Heuristic):
         return self._within_window(env)
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
-        """Return the requests (B, N, R) that the windows allow."""
+        """Return requests (B, N, R): each agent's maximum request, multiplied by its AIMD window."""
         return env.state.offer.most * self._window
 
 
@@ -109,7 +109,10 @@ class TunedAIMD(AIMD):
     max_window = 3.0
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
-        """Return the requests (B, N, R) that the windows allow."""
+        """Return requests (B, N, R): each agent's maximum request, capped at its AIMD window.
+
+        A window is measured in fair shares: a window of 2 allows twice an equal share of the capacity.
+        """
         return np.minimum(env.state.offer.most, self._window * env.state.fair_share)
 
 

@@ -58,11 +58,14 @@ class DailyProfile:
 
 
 class TracePlanner(Heuristic):
-    """The ``receding_horizon`` baseline for problems with a price trace.
+    """The ``receding_horizon`` baseline for problems that replay recorded prices.
 
-    It solves a linear programme at every step, using the current capacity and last week's mean price and
-    demand at each time of day. The horizon is three times the longest deadline (three days without
-    deadlines), split into at most 36 periods. The variables are each agent class's served and waiting work.
+    It solves a linear programme at every step, using the current capacity. The price and demand at each time
+    of day are forecast by their means over the last week.
+
+    The plan looks ahead three times as far as the longest deadline, or three days if there are no deadlines.
+    This horizon is split into at most 36 periods. Interchangeable agents are pooled into classes. For each
+    class and period, the programme decides how much work is served and how much is left waiting.
     """
 
     name = "receding_horizon"
@@ -80,7 +83,7 @@ class TracePlanner(Heuristic):
         self._history = History.of(training)
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Fill the daily profiles with the last week of training data, and build the constraint matrix."""
+        """Initialise the forecasts from the last week of training data, and set up the linear programme."""
         import scipy.optimize  # noqa: F401  # slow import; keep it out of the decision latency
 
         history = self._history

@@ -54,7 +54,11 @@ class UrgentFirst:
         return np.maximum(pending[..., None] - later, overflow[..., None])
 
     def grants(self, due: np.ndarray, wanted: np.ndarray, capacity: np.ndarray) -> np.ndarray:
-        """Return grants (B, N, R): as much of ``wanted`` (B, N, R) as fits ``capacity`` (B or 1, K, R)."""
+        """Reduce the ``wanted`` amounts (B, N, R) to fit ``capacity`` (B or 1, K, R), and return them.
+
+        If capacity is short, the most urgent work is kept. The argument ``due`` says how urgent the work is,
+        and comes from the method of the same name.
+        """
         groups = self._constraints.groups
         grants = np.minimum(wanted, self._constraints.agent_limit)
         capacity = np.broadcast_to(capacity, (len(grants), *capacity.shape[1:]))
@@ -68,9 +72,10 @@ class UrgentFirst:
         return proportional(grants, capacity, groups)
 
     def _serve_within_capacity(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
-        """Return how much work (B, N) is served for one resource.
+        """Allocate one resource to the most urgent work first, and return each agent's amount (B, N).
 
-        The inputs are that resource's work (B, N, P) and its capacities (B, K).
+        ``due[b, n, p]`` is the work of agent n that can wait at most p more steps. ``units`` (B, K) is each
+        group's capacity for the resource.
         """
         cumulative = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
         envs, agents = np.ogrid[: due.shape[0], : due.shape[1]]
@@ -78,10 +83,17 @@ class UrgentFirst:
 
 
 def split_by_slack(due: np.ndarray, amounts: np.ndarray, members: np.ndarray) -> np.ndarray:
-    """Divide each agent class's amount (B, C, R) among its agents, and return their amounts (B, N, R).
+    """Divide the amounts planned for classes of agents among the individual agents, most urgent work first.
 
-    Within a class, the work with the least slack is served first. ``due`` (B, N, R, P) comes from
-    `UrgentFirst.due`. ``members`` (C, N) is 1 where an agent belongs to a class, and 0 elsewhere.
+    A class is a set of interchangeable agents that a planner treats as one.
+
+    Args:
+        due: (B, N, R, P) each agent's work by urgency, from `UrgentFirst.due`.
+        amounts: (B, C, R) the amount to serve for each of the C classes.
+        members: (C, N) 1 where an agent belongs to a class, and 0 elsewhere.
+
+    Returns:
+        The amount (B, N, R) to serve for each agent.
     """
     work = np.diff(due, axis=3, prepend=0.0)
     pooled = np.einsum("cn,bnrp->bcrp", members, work)
