@@ -47,9 +47,9 @@ class PlantState:
     price_known: bool = True  # if False, the price is stale and agents should not defer work for it
 
     def __post_init__(self) -> None:
-        """Raise `PlantError` if an amount is NaN or negative.
+        """Raise `PlantError` if a request limit, fair share, weight or capacity is NaN or negative.
 
-        Observations are not checked, because a bad observation affects only its own agent.
+        The observations are not checked, because a bad observation affects only the agent that receives it.
         """
         for name in ("askable", "fair_share", "weights", "capacity"):
             _check_amounts(f"observed {name}", getattr(self, name), getattr(self, name).shape)
@@ -83,7 +83,7 @@ class Effect:
 
     @property
     def conflict(self) -> bool:
-        """Whether the requests exceeded the capacity of any group."""
+        """Whether any group of agents requested more in total than the capacity that the group shares."""
         return bool((self.load > 1.0 + _ROUNDING).any())
 
 
@@ -95,8 +95,8 @@ class Plant(ABC):
     grants. To connect a real system, subclass `MeasuredPlant`.
 
     Attributes:
-        env: a single-environment model of the plant, with its names, groups, topology, queues and
-            observations.
+        env: a simulation that mirrors the plant, in the form of a `VectorEnvironment` with one environment.
+            It holds the agent and resource names, capacity groups, topology, queues and observations.
         interval: the length of a step in seconds. `apply` waits until the step has ended.
     """
 
@@ -109,11 +109,11 @@ class Plant(ABC):
         *,
         endless: bool = False,
     ) -> None:
-        """Build the model of the plant.
+        """Build ``env``, the simulation that mirrors the plant.
 
         Args:
             config: the `environment` section, or a full configuration.
-            dynamics: the factory for the model's dynamics.
+            dynamics: a function that creates the simulation's dynamics, such as its work queues.
             endless: if True, the plant runs continuously, without episodes.
 
         Raises:
@@ -203,11 +203,11 @@ class Plant(ABC):
         self.env.close()
 
     def _advance(self, grants: np.ndarray) -> Effect:
-        """Advance the plant's model by one step, using the given grants.
+        """Advance the simulation of the plant (``env``) by one step, and return the step's outcome.
 
-        If the grants are the result of the last `allocate` call, the model receives the requests that were
-        passed to that call. The model can then detect requests that exceeded the capacity. Any other grants
-        are passed to the model as if they were the requests.
+        The simulation takes requests as its input, not grants. Normally, ``grants`` is the result of the last
+        `allocate` call, and the simulation is given the requests from that call. This lets it detect requests
+        that exceeded the capacity. If ``grants`` has any other value, it is used as the requests.
         """
         as_allocated = self._last_grants is not None and np.array_equal(grants, self._last_grants)
         requests = self._last_requests if as_allocated and self._last_requests is not None else grants
@@ -233,7 +233,8 @@ class Plant(ABC):
     ) -> tuple[np.ndarray, np.ndarray] | tuple[None, None]:
         """Return two amounts for a step: the work served on time, and the work that missed its deadline.
 
-        Both values are None if work has no deadlines. The fields of `Effect` give the shapes and units.
+        Each amount is an (N, R) array, measured in `Constraints.unit` so that different resources can be
+        added up. Both values are None if work has no deadlines.
         """
         patience = getattr(self.env.dynamics, "patience", None)
         if patience is None or before.offer.recent is None:
@@ -262,7 +263,8 @@ class SimulatedPlant(Plant):
     def apply(self, grants: np.ndarray) -> Effect:
         """Step the environment with the grants (N, R).
 
-        If the requests exceeded the capacity, the environment applies its contention loss, as in training.
+        If the requests that led to these grants exceeded the capacity, the agents are affected in the same
+        way as in training: the environment applies the loss set by its ``contention`` setting.
         """
         return self._advance(grants)
 
@@ -291,15 +293,17 @@ class Measurement:
 class MeasuredPlant(Plant):
     """Base class for adapters to real plants. Subclasses implement `measure` and `actuate`.
 
-    Each step applies the grants, waits for the rest of ``interval``, and takes a measurement. Measurements
-    are therefore evenly spaced. If a step lasts longer than the interval, the next step starts immediately.
-    In shadow mode, the plant is only observed, and `actuate` is never called.
+    Each step applies the grants, waits until ``interval`` seconds have passed since the previous
+    measurement, and then takes a new one. If that time has already passed, the step does not wait. In shadow
+    mode, the agents' decisions are computed but not applied, so `actuate` is never called.
 
     Queues, observations and request limits are computed in the same way as in training. However, there are
     no episodes, so the waiting time of queued work is never reset.
 
-    A measurement that is negative, not finite or of the wrong shape raises `PlantError`. An invalid price
-    raises `PlantError` only in the first measurement. In later measurements, an invalid price sets
+    A measured amount that is negative, not finite or of the wrong shape raises `PlantError`. As exceptions,
+    a capacity may be infinite and a price may be negative.
+
+    An invalid price raises `PlantError` only in the first measurement. In later measurements, it sets
     `PlantState.price_known` to False and is counted in `incidents`.
 
     Attributes:
@@ -365,8 +369,8 @@ class MeasuredPlant(Plant):
     def set_interval(self, seconds: float) -> None:
         """Set the step length in seconds. Call this before the first step.
 
-        The number of steps that work may wait does not change. Deadlines measured in seconds therefore grow
-        or shrink with the step length.
+        Deadlines keep the same length in steps, so their length in seconds changes. For example, a deadline
+        of 5 steps is 50 seconds with 10-second steps, and 100 seconds with 20-second steps.
         """
         self._next += seconds - self.interval
         self.interval = self._measured_queues.interval = seconds
@@ -428,7 +432,8 @@ class MeasuredPlant(Plant):
     def _wait_and_measure(self) -> None:
         """Wait for the end of the step, and take a measurement.
 
-        Measuring can fail, so call this method before advancing the model.
+        Call this method before `_advance`. If measuring fails, the simulation of the plant has then not yet
+        moved to the next step, so the step can be retried.
         """
         self._sleep(max(0.0, self._next - self._clock()))
         self._measurement = self._measure_and_validate()
@@ -436,10 +441,12 @@ class MeasuredPlant(Plant):
         self._publish_measurement()
 
     def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
-        """Return the amount of work (1, N, R) done in the last measured step, or None if usage is unknown.
+        """Estimate the amount of work (1, N, R) that the plant completed in the last measured step.
 
-        Work that the plant still reports as pending does not count as done, even if it was granted capacity.
-        The waiting time of that work is not reset.
+        A grant alone does not prove that work was done. Work that the plant still reports as pending does not
+        count as done, so its waiting time keeps growing.
+
+        Returns None if the measurement does not include the usage.
         """
         used = self._measurement.used
         if used is None:
@@ -456,7 +463,7 @@ class MeasuredPlant(Plant):
         self.env.reset(0)
 
     def _publish_measurement(self, *, first: bool = False) -> None:
-        """Pass the last measurement, the price and the current time to the model."""
+        """Pass the last measurement, the price and the current time to the simulation of the plant."""
         measured = self._measurement
         now = self._wall_clock()
         reading = measured.price if self._price_source is None else self._price_source(now)

@@ -41,7 +41,7 @@ class Protocol:
     agree on their requests using the chosen strategy. The environment then grants the requests, never
     exceeding a capacity. Agents that are not passed to `coordinate` request nothing.
 
-    The agents share a process, so the agreement is computed directly, without messages. The agreed requests
+    The agents share a process, so their agreed requests are computed directly, without messages. The results
     are the same as if the agents ran in separate processes and exchanged messages. `coordinate` reports how
     many rounds and messages such an exchange would need.
 
@@ -69,8 +69,9 @@ class Protocol:
             objective: how to reduce requests that exceed the capacity. `proportional` scales them all
                 equally, `weighted` cuts low-weight agents more, and `max_weight` favours agents with a high
                 product of weight and queue length.
-            timeout: time limit for one decision, in seconds. Agents that have had no turn within this limit
-                request their fair share. A model that is already running is not interrupted.
+            timeout: seconds allowed for all agents to choose their actions in one step. The agents are asked
+                one at a time. Those that have not been asked when the time runs out request their fair share.
+                A model that is already running is not interrupted.
             resolver: the resolver for `resolve_conflicts`; None uses `weighted_random`.
             scheduler: the order in which agents act; None uses `simultaneous`.
 
@@ -145,7 +146,7 @@ class Protocol:
             - `requests`: the requests after the agreement, by agent and resource.
             - `rewards`, `dones`: by agent, as returned by `Environment.step`.
             - `rounds`, `messages`, `bytes`: the cost of the agreement if each agent had its own process.
-            - `residual`: the fraction of the agents that had no turn before the timeout.
+            - `residual`: the fraction of the agents that were skipped because the timeout had expired.
             - `faults`: the error for each agent that fell back to its fair share.
 
         Raises:
@@ -205,10 +206,16 @@ class Protocol:
                 pass
 
     def _decide(self, env: Environment, deadline: float) -> tuple[np.ndarray, dict[str, str], int]:
-        """Let each agent act in turn.
+        """Ask each agent for its action, one at a time, and convert the actions to resource requests.
 
-        Returns the intended requests (N, R), the error of each agent that failed to act, and the number of
-        agents that had no turn before the deadline.
+        An agent fails if its model raises an error, if its action is invalid, or if ``deadline`` passes
+        before it is asked. Such an agent requests its fair share.
+
+        Returns three values:
+
+        - The requests (N, R), not yet reduced to fit the capacity.
+        - An error message for each agent that failed, by agent ID.
+        - The number of agents that failed because the deadline had passed.
         """
         observations = env.step(None) if env.running else env.reset()
         by_id = {agent.id: agent for agent in self._team if agent.id in observations}

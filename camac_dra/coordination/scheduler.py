@@ -28,9 +28,9 @@ class Scheduler:
     The available orders are:
 
     - `simultaneous`: all agents act in a single turn.
-    - `round_robin`: the agent that has waited longest goes first, so the agents' total numbers of turns
-      differ by at most one. If all agents get a turn in a step, the agent that went first goes last in the
-      next step.
+    - `round_robin`: the agent that has waited longest goes first. No agent therefore gets more than one turn
+      ahead of another. If every agent gets a turn in each step, the order rotates: A, B, C in one step is
+      followed by B, C, A in the next.
     - `random`: a new random order in each step.
     - `priority`: the agent with the highest priority goes first. Agents with equal priority keep their input
       order. If ``slots`` limits the number of turns per step, a low-priority agent may never get a turn.

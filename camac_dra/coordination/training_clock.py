@@ -52,7 +52,10 @@ class TrainingClock:
         return str(self.timezone)
 
     def day_fraction(self, timestamp: float) -> float:
-        """Return the fraction of the local day that has passed at a Unix time."""
+        """Return the time of day at a Unix timestamp, as a fraction of a day in this clock's time zone.
+
+        For example, 06:00 gives 0.25.
+        """
         local = datetime.fromtimestamp(timestamp, self.timezone)
         midnight = local.replace(hour=0, minute=0, second=0, microsecond=0)
         return (local - midnight).total_seconds() / SECONDS["d"]
@@ -61,8 +64,11 @@ class TrainingClock:
 def _training_timezone(queues: Queues) -> tzinfo | None:
     """Return the time zone used in training.
 
-    If the training data has timestamps without a time zone, the result is None. If the training data has no
-    timestamps at all, the result is UTC.
+    There are two special cases:
+
+    - The training data has timestamps, but they specify no time zone. The result is None, which stands for
+      this machine's local time zone.
+    - The training data has no timestamps at all. The result is UTC.
     """
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC

@@ -26,10 +26,11 @@ class LearningProgress:
 
 
 class BackgroundLearner:
-    """An `OnlineLearner` whose updates never delay a decision.
+    """Runs the training updates of an `OnlineLearner` in a background thread, so they never delay actions.
 
-    An update starts after a decision, and pauses whenever the actor is making another decision. No new
-    update starts while the previous update is still running. All methods are called from the actor's thread.
+    In each step, a Ray actor chooses its agents' actions inside a `deciding` block. An update starts only
+    after such a block, and pauses whenever the actor is inside a later one. At most one update runs at a
+    time. All methods must be called from the actor's own thread.
     """
 
     def __init__(self, learner: OnlineLearner) -> None:
@@ -47,7 +48,10 @@ class BackgroundLearner:
 
     @contextmanager
     def deciding(self) -> Iterator[None]:
-        """Pause learning inside the ``with`` block. After the block, start an update if one is due."""
+        """Pause training while the actor chooses its agents' actions inside the ``with`` block.
+
+        After the block, a training update starts if one is due and no other update is in progress.
+        """
         self._idle.clear()
         try:
             yield
@@ -57,7 +61,10 @@ class BackgroundLearner:
             self._idle.set()
 
     def act(self, step: int, observations: np.ndarray) -> np.ndarray:
-        """Return the bids (n, P, R) for one decision, and store its observations (n, F) for learning."""
+        """Return the agents' bids (n, P, R) for one step, and store their observations (n, F) for training.
+
+        Axes: n agents in this actor, P prices, R resources, F observation features.
+        """
         if step != self._next_step:
             self._learner.mark_gap()
         self._next_step = step + 1
@@ -73,9 +80,10 @@ class BackgroundLearner:
         return finished.result()
 
     def finish(self, seconds: float) -> LearningProgress | None:
-        """Return the running update's result, or the learner's current state if no update is running.
+        """Return a final progress report, which normally includes the learner's latest state.
 
-        The result is None if the running update does not finish within ``seconds``.
+        If an update is running, this method waits up to ``seconds`` and returns that update's report, or None
+        on timeout. If no update is running, it immediately returns a report with the current state.
         """
         return self.collect(seconds) if self.updating else LearningProgress(self._learner.get_state())
 

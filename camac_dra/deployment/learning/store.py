@@ -61,14 +61,17 @@ def has_learned_online(checkpoint: Path) -> bool:
 
 
 class LearningStore:
-    """Collects the agents' progress and saves it in a background thread. Call `close` when done.
+    """Collects the results of online learning from the actors, and saves them as checkpoints.
+
+    Checkpoints are written in a background thread. Call `close` when done.
 
     Attributes:
         settings: the online learning hyperparameters.
         folder: the checkpoint folder, or None to write nothing.
-        resumed_from: the checkpoint in that folder that an earlier deployment left, if any.
-        is_fresh: whether the agents have no earlier online learning to resume.
-        problems: failed updates and saves, with their counts.
+        resumed_from: the checkpoint from which learning resumed, which an earlier deployment saved in
+            ``folder``. None if there was no such checkpoint.
+        is_fresh: True if the agents have never learned online before this deployment.
+        problems: how often each error message occurred, for failed updates and failed saves.
     """
 
     def __init__(
@@ -79,10 +82,14 @@ class LearningStore:
         checkpoint: Path,
         folder: Path | None,
     ) -> None:
-        """Resume from the latest state in ``folder``, or start from the policy's ``checkpoint``.
+        """Create the store, and load the state from which online learning starts.
+
+        If an earlier deployment saved its progress in ``folder``, learning resumes from the latest save.
+        Otherwise, it starts from ``checkpoint``, the checkpoint from which ``policy`` was loaded.
 
         Raises:
-            CheckpointError: the folder is in use, is damaged, or belongs to a different checkpoint.
+            CheckpointError: the folder is in use or damaged, or the learning saved in it did not start from
+                ``checkpoint``.
             OutputError: the folder cannot be written.
         """
         assert policy.team is not None
@@ -116,9 +123,11 @@ class LearningStore:
         self.accepted = 0
 
     def _restore(self, learner: OnlineLearner, checkpoint: Path) -> None:
-        """Load the latest saved state of the online learning that started from ``checkpoint``.
+        """Load the progress of earlier online learning into ``learner``, if there is any.
 
-        Does nothing if no state has been saved.
+        The progress comes from the latest save in this store's folder. That save must belong to the same
+        learning run as ``checkpoint``, the checkpoint being deployed. If the folder has no save, any progress
+        stored in ``checkpoint`` itself is loaded.
         """
         latest = None if self._checkpoints is None else self._checkpoints.latest()
         source = latest or checkpoint

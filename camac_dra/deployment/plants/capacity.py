@@ -1,6 +1,8 @@
 """Raises the agents' resource limits without exceeding a shared capacity.
 
-The raised limits leave room for agents that still use more than their grants.
+When an agent's limit is lowered, its usage may stay above the new limit for a while. That usage still
+occupies capacity, so it is taken into account when the limits of other agents are raised.
+
 Axes: N agents, R resources, K capacity groups.
 """
 
@@ -36,9 +38,13 @@ class Capacity:
     ) -> np.ndarray:
         """Return a copy of ``limits``, raised towards ``targets`` as far as the shared capacity allows.
 
-        The agents' limits are raised one agent at a time, in the given ``order``. ``taken`` holds the
-        capacity that each agent already occupies, either by using it or by being allowed to use it. All
-        arrays are (N, R).
+        Args:
+            limits: (N, R) the agents' current limits.
+            targets: (N, R) the desired limits.
+            taken: (N, R) the capacity that each agent already occupies. This counts both the capacity that
+                the agent is using and the capacity that its current limit reserves.
+            order: the agents' indices. Limits are raised one agent at a time, so earlier agents get the free
+                capacity first.
         """
         limits = limits.copy()
         taken = taken.copy()

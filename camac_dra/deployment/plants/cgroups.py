@@ -1,11 +1,14 @@
 """A plant that enforces CPU and memory grants on local processes through Linux control groups (cgroup v2).
 
-Each agent is the control group with the same name below one folder, such as
-``/sys/fs/cgroup/teams/search``. The resources are ``cpu`` (cores), capped by ``cpu.max``, and ``memory``
-(GiB), capped by ``memory.high``, which throttles a group instead of killing it.
+Each agent corresponds to a control group with the same name, and all these groups share one parent folder.
+For example, with the folder ``/sys/fs/cgroup/teams``, the agent ``search`` controls
+``/sys/fs/cgroup/teams/search``.
 
-A group's original limits are saved in an extended attribute of its folder. The attribute needs no disk space
-and lasts exactly as long as the limits do.
+There are two resources. ``cpu`` is measured in cores and limited through ``cpu.max``. ``memory`` is measured
+in GiB and limited through ``memory.high``, which throttles a group instead of killing it.
+
+Before a group's limits are changed, their original values are saved in an extended file attribute (xattr) of
+the group's folder. The attribute needs no disk space. Like the limits, it lasts until the group is removed.
 
 Axes: N agents, R resources.
 """
@@ -136,9 +139,10 @@ class CgroupPlant(MeasuredPlant):
             guard.finish()
 
     def _read_original_limits(self) -> None:
-        """Read each group's original limits, which applied before any `deploy` run changed the group.
+        """Read the limits that each control group had before any `deploy` run changed them.
 
-        If an earlier run was killed, the original limits come from the copy that the killed run saved.
+        Usually these are the group's current limits. However, an earlier run may have been killed before it
+        could restore them. In that case, they are read from the backup that the earlier run saved.
         """
         self._original = {
             str(group): {file: _read(group / file) or "max" for file in self._files}
@@ -157,7 +161,11 @@ class CgroupPlant(MeasuredPlant):
             )
 
     def _take_ownership(self) -> None:
-        """Start the cleanup guard process, and save each group's original limits under this run's id."""
+        """Mark each control group as managed by this deployment, and back up the group's original limits.
+
+        The first call also starts a watchdog process (a `Guard`), which restores those limits if the
+        deployment dies.
+        """
         first = self._guard is None
         if first:
             self.check_writable()
@@ -174,13 +182,14 @@ class CgroupPlant(MeasuredPlant):
                 _save_limits(group, self._run, self._original[str(group)])
 
     def _raise_limits(self, limits: np.ndarray, targets: np.ndarray, new: np.ndarray) -> np.ndarray:
-        """Return limits (N, R) raised towards the targets, leaving room for memory that is still in use.
+        """Return ``limits`` (N, R), raised towards ``targets`` as far as the shared capacity allows.
 
-        The room is needed because, without swap, a group's memory usage can stay above the group's limit.
+        Without swap, a group's memory usage can stay above its limit. That memory counts as occupied, and is
+        not given to other groups.
 
-        The mask ``new`` marks the limits that are being set for the first time. Each of these limits starts
-        low and is raised from there. The starting point is the minimum limit, or, for memory, the group's
-        current usage if that is higher.
+        ``new`` (N, R) is True for each limit that is being set for the first time. Such a limit is first
+        reduced to the smallest allowed limit, and is then raised like the others. A memory limit is not
+        reduced below the group's current usage in this step.
         """
         held = np.zeros_like(limits)
         if "memory" in self._resources:
@@ -210,9 +219,12 @@ class CgroupPlant(MeasuredPlant):
 
 
 def restore(before: Mapping[str, Mapping[str, str]], run: str = "") -> None:
-    """Restore each group's original limits, which are given in ``before``.
+    """Restore the original limits of control groups.
 
-    If the run id ``run`` is given, groups that a different run now owns are skipped.
+    Args:
+        before: the original limits. It maps each group's path to the former contents of its control files.
+        run: the ID of the deployment whose changes are being undone. Groups that another deployment has
+            since taken over are skipped. If the ID is empty, no group is skipped.
 
     Raises:
         PlantError: a limit could not be written. The other groups have still been restored.
@@ -271,10 +283,10 @@ def _check_arguments(groups: list[Path], resources: list[str], interval: float) 
 
 
 def _read_saved_limits(group: Path) -> tuple[str, dict[str, str]]:
-    """Return two values: the id of the run that owns a control group, and the group's saved limits.
+    """Read the backup that a deployment made of a control group's original limits.
 
-    The limits are keyed by the name of their control file, such as ``cpu.max``. Both values are empty if no
-    limits have been saved.
+    Returns the ID of that deployment, and the limits. The limits are keyed by the name of their control file,
+    such as ``cpu.max``. Both values are empty if the group has no backup.
     """
     try:
         saved = json.loads(os.getxattr(group, XATTR))  # type: ignore[attr-defined]  # Linux only

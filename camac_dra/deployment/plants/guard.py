@@ -24,7 +24,10 @@ else:
 
 
 class Guard:
-    """Starts a child process that calls ``undo(*arguments)`` if this process exits before `finish`.
+    """A watchdog process that runs a cleanup function if this process exits without cleaning up.
+
+    Creating a `Guard` starts the watchdog as a child process. If this process exits before it has called
+    `finish`, the watchdog calls ``undo(*arguments)``.
 
     ``undo`` must be an idempotent module-level function, and its arguments must be JSON-serializable.
     """

@@ -117,8 +117,9 @@ class HttpClient:
         The request is retried if the response has one of the statuses in `RETRY`. After a connection error,
         the request is retried once, but only if it was sent on a reused connection.
 
-        If the server has asked for a delay with a Retry-After header, the call waits before sending. If the
-        delay would end after the deadline, the call instead returns the response that asked for the delay.
+        An earlier response may have asked for a delay through its Retry-After header. In that case, the call
+        waits for the delay to end before sending. If this wait would use up the call's time limit of
+        `TIMEOUT` seconds, nothing is sent, and that earlier response is returned.
 
         Args:
             on_line: called with each line of a 200 response as it arrives; the returned body is then empty.
@@ -240,7 +241,9 @@ class HttpClient:
 
 
 class _Attempt:
-    """One attempt at a request. At the deadline, the socket is shut down and `TimeoutError` is raised.
+    """A context manager that enforces a deadline on one attempt to send a request and read its response.
+
+    If the deadline passes, the socket is shut down and the ``with`` block raises `TimeoutError`.
 
     urllib3's own timeouts are not sufficient. They apply to each read separately, so they never expire while
     a server keeps sending a few bytes at a time.
@@ -310,7 +313,10 @@ class _TlsConnection(_Connection, HTTPSConnection):
 
 
 class _ResponseStream(io.RawIOBase):
-    """A stream over a response body. Reads return as soon as any bytes arrive, even if more would fit."""
+    """A readable stream over the body of an HTTP response.
+
+    A read returns as soon as some bytes are available, without waiting to fill the caller's buffer.
+    """
 
     def __init__(self, response: BaseHTTPResponse) -> None:
         self._response = response
