@@ -62,10 +62,10 @@ class Agreement(Protocol):
 
 
 class PerfectAgreement:
-    """An ideal agreement that scales all requests down in proportion until they fit.
+    """An ideal agreement that scales all requests down in proportion until they fit the capacity.
 
-    It assumes that every agent sees all requests instantly, and costs one round and no messages. It is the
-    upper bound against which real protocols are measured.
+    It assumes that every agent sees all requests instantly. Its communication cost is therefore counted as
+    one round of negotiation with no messages. Real protocols are compared with this best case.
     """
 
     rounds = 1
@@ -78,14 +78,17 @@ class PerfectAgreement:
 
 @dataclass(frozen=True, slots=True)
 class PriceAgreement:
-    """An agreement in which agents bid a quantity at each of a few prices, and the market clears.
+    """An agreement that fits the requests to the capacity by raising a price until the total demand fits.
 
-    Each agent assigns a value to one unit of a resource. At prices up to that value, the agent bids its whole
-    request. At higher prices, it bids a smaller quantity, so that price times quantity stays constant.
+    Each agent bids a quantity at each of a few prices. The bids follow from the value that the agent assigns
+    to one unit of a resource. At prices up to that value, the agent bids its whole request. At higher prices,
+    it bids less, so that price times quantity stays constant: at twice its value, it bids half its request.
 
-    Each agent receives the quantity that it bid at the clearing price. At the exact clearing price, this
-    allocation maximises ``sum of value * request * log(grant)`` (Kelly, Maulloo and Tan 1998). If the only
-    price is 0, all requests are scaled down in proportion.
+    The clearing price is the price at which the bids just fit the capacity. Each agent receives the quantity
+    that it bid at that price. If the clearing price is found exactly, this allocation maximises
+    ``sum of value * request * log(grant)`` (Kelly, Maulloo and Tan 1998).
+
+    If ``prices`` contains only 0, all requests are instead scaled down in proportion.
 
     Attributes:
         prices: L prices, ascending from 0. Demand is zero above the last one.
@@ -137,9 +140,11 @@ AGREEMENTS = {
 def apply_agreement(
     agreement: Agreement, context: AgreementContext, requests: np.ndarray, repeats: int
 ) -> np.ndarray:
-    """Apply an agreement to ``repeats`` batches of requests, stacked into one array (repeats * B, N, R).
+    """Apply an agreement to several alternative sets of requests in one call.
 
-    All batches use the same ``context``. The agreed requests never exceed the original requests.
+    ``requests`` (repeats * B, N, R) stacks ``repeats`` sets, each for the same B environments. ``context``
+    describes these environments once, and is reused for every set. The agreed requests never exceed the
+    original requests.
     """
     arrays = (context.capacity, context.weights, context.queues)
     capacity, weights, queues = (repeated(array, repeats, len(context.weights)) for array in arrays)

@@ -27,19 +27,20 @@ class RLlibEnvironment(MultiAgentEnv):
     info dict from `Environment.step`. Callbacks can read the metrics of the last episode from
     `env.episode_measures`.
 
-    The end of an episode is signalled only by the truncation flag ``__all__``. If agents were truncated
-    individually, RLlib would treat the episode as terminated and would not bootstrap. Agents are never marked
-    as terminated either, because RLlib does not let a terminated agent return.
+    The end of an episode is signalled only by setting ``truncateds["__all__"]``. No per-agent truncation
+    flags are set, because RLlib would then treat the episode as terminated and would not bootstrap. An agent
+    that leaves is not marked as terminated, because RLlib does not let a terminated agent return.
 
     `graph` and `field` observations are matrices. RLlib has no default network for those, so they need a
     custom RLModule.
 
     Attributes:
-        agents, possible_agents: always all agents.
+        agents, possible_agents: the ids of all agents, including those that are currently absent.
         observation_spaces, action_spaces: spaces by agent.
         core: the underlying `VectorEnvironment`, with one environment.
         gave_way: (N,) fraction of each agent's requests in the last episode that was not granted.
-        vectorized: factory of array-based vector environments, for env runners that support them.
+        vectorized: builds a batched version of this environment that uses arrays instead of dicts. Env
+            runners that support such environments can use it in place of this wrapper.
     """
 
     gave_way: np.ndarray
@@ -79,9 +80,9 @@ class RLlibEnvironment(MultiAgentEnv):
 
         Passing a `seed` makes this episode and all later episodes reproducible. `options` is ignored.
 
-        If no seed is passed and the previous episode has finished, the current random number stream
-        continues. If no seed is passed and the previous episode is unfinished (or there is none), a new seed
-        is generated. A seed is generated only for environments that RLlib itself created.
+        Without a seed, the current random number stream normally continues. The exception is an environment
+        that RLlib itself created: it generates a new seed for its first episode, and after an unfinished one.
+        This keeps RLlib's environments distinct, although its startup check gives them all the same seed.
 
         Raises:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.

@@ -25,13 +25,14 @@ class SequentialEnvironment:
     Implements `VectorMultiAgentEnvironment`. The wrapped environment is never copied, since its closures,
     open files and counters would not survive copying.
 
-    Each `reset` starts a "round" of ``num_episodes`` consecutive episodes. After the round, no agent is
-    present and `step` does nothing. Other code can therefore use the wrapped environment between rounds.
+    Each `reset` starts a series of ``num_episodes`` consecutive episodes. Once the last of them has ended, no
+    agent is present and `step` does nothing. Other code can then use the wrapped environment until the next
+    `reset`.
 
     Attributes:
-        observations: (1, N, *observation_shape) float32; an absent agent keeps its last row.
+        observations: (1, N, *observation_shape) float32; an absent agent keeps its last observation.
         present: (1, N) bool, the agents that received an observation.
-        idle_steps: steps since the round ended.
+        idle_steps: the number of calls to `step` since the last episode of the series ended.
     """
 
     num_envs = 1
@@ -69,7 +70,7 @@ class SequentialEnvironment:
         self._credited_return = 0.0
 
     def reset(self, seed: int | None = None) -> np.ndarray:
-        """Start a round of ``num_episodes`` episodes and return the first observations."""
+        """Start the first of ``num_episodes`` consecutive episodes, and return its initial observations."""
         self._episodes_left = self._num_episodes
         self.idle_steps = 0
         self._begin_episode(seed)
@@ -192,7 +193,10 @@ class SequentialEnvironment:
         return credited
 
     def _read_endings(self, dones: Mapping[str, Any], info: Mapping[str, Any]) -> tuple[np.ndarray, bool]:
-        """Return a mask (N,) of the agents that terminated and, separately, whether the episode is over."""
+        """Return the pair ``(terminated, episode_over)`` for a result of the wrapped environment's ``step``.
+
+        ``terminated`` (N,) marks the agents that are done for a reason other than truncation.
+        """
         over = bool(dones.get("__all__", all(dones.get(agent, False) for agent in self.agent_ids)))
         core = self._env.core
         out_of_time = self._time >= self._max_steps or core.state.time >= core.episode_length

@@ -127,10 +127,10 @@ def _explicit_groups(
 
 
 def lending_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
-    """Return the groups that lend out their unused quota and, separately, their shares of the pool (K', R).
+    """Return the groups that lend their unused quota to other agents, and each group's share of the pool.
 
-    K' is the number of returned groups. The last group holds the agents that belong to no lending group,
-    and its share is zero.
+    One extra group is appended, for the agents that belong to no lending group. Its share is zero. The shares
+    have the shape (K', R), where K' is the number of groups including the extra one.
     """
     membership, limits, _ = _explicit_groups(config, config.lent_groups)
     membership = np.vstack([membership, 1.0 - membership.sum(axis=0)])

@@ -35,8 +35,9 @@ class ContentionModel:
 
     Attributes:
         mechanism: the name of the allocation mechanism, or a user-defined function.
-        contention: the share of capacity lost per unit of relative overload.
-        floor: the share of a capacity that always remains usable.
+        contention: how much capacity is wasted when the requests exceed it. For example, with a value of 0.5,
+            requests that are 20% above a capacity waste 10% of that capacity.
+        floor: the fraction of a capacity that remains usable, however large the requests are.
         whole: indices of the resources that are granted in whole units.
     """
 
@@ -67,10 +68,10 @@ class ContentionModel:
     def order(
         self, offered: np.ndarray | None, weights: np.ndarray, rng: np.random.Generator
     ) -> np.ndarray | None:
-        """Return the order (B, N) in which agents are served.
+        """Return the order (B, N) in which agents are served in this step.
 
-        If the mechanism is a lottery, the order is drawn at random. For any other mechanism, the argument
-        ``offered`` is returned unchanged.
+        ``offered`` is the order that the caller proposes, or None. It is returned unchanged, unless the
+        allocation mechanism is a lottery. A lottery draws a random order instead.
         """
         return lottery(rng, weights.shape, weights) if self._is_random else offered
 

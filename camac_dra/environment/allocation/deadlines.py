@@ -2,8 +2,12 @@
 
 Each agent's queue is served oldest first, so the work left in a queue is always the most recent arrivals.
 The age of that work can be computed from the queue length and the recent arrivals, and need not be stored.
-A deadline therefore acts as a limit on the queue length. This limit varies by step, but does not depend on
-the agents' actions. The slack of work is the number of steps that it can still wait.
+
+A deadline therefore acts as a limit on the queue length. For example, if work may be at most three steps old,
+the queue must not hold more than the arrivals of the last three steps. This limit varies by step, but does
+not depend on the agents' actions.
+
+The "slack" of a piece of work is the number of steps that it can still wait.
 
 Axes: B environments, N agents, R resources, K capacity groups, P steps to the deadline, X load levels,
 L priority ranks.
@@ -21,9 +25,10 @@ from camac_dra.environment.allocation.groups import SMALLEST, Groups
 
 
 def add_arrivals(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
-    """Return a copy of ``recent`` (..., P + 1) that includes the ``arrivals`` of a new step.
+    """Return the running totals of recent arrivals, advanced by one step that brings ``arrivals``.
 
-    Along the last axis of ``recent``, entry p is the total work that arrived during the last p steps.
+    Along the last axis of ``recent`` (..., P + 1), entry p is the total work that arrived during the last p
+    steps. The result has the same layout. ``recent`` is not modified.
     """
     now = np.zeros_like(recent)
     np.add(recent[..., :-1], np.maximum(arrivals, 0.0)[..., None], out=now[..., 1:])
@@ -33,7 +38,8 @@ def add_arrivals(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
 def deferrable_backlog(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
     """Return the largest backlog (B, N, R) that can wait another step without missing its deadline.
 
-    ``recent`` holds the cumulative recent arrivals, and ``patience`` (N,) each agent's deadline in steps.
+    ``recent[..., p]`` is the total work that arrived during the last p steps. ``patience`` (N,) is the number
+    of steps within which each agent's work must be served.
     """
     return np.take_along_axis(recent, (patience - 1)[None, :, None, None], axis=3)[..., 0]
 
@@ -64,11 +70,11 @@ def due_within(
 def max_waiting(
     arrivals: Sequence[np.ndarray], patience: np.ndarray, leaving: Sequence[np.ndarray | None]
 ) -> np.ndarray:
-    """Return the backlog limits (T, B, N, R) that deadlines impose after each of T steps.
+    """Return, for each of T steps, the most work (T, B, N, R) that can stay queued without becoming late.
 
     Args:
-        arrivals: (B, N, R) for each step.
-        patience: (N,) deadlines, in steps.
+        arrivals: for each step, the work (B, N, R) that arrives in it.
+        patience: (N,) the number of steps within which each agent's work must be served.
         leaving: for each step, None or a mask (B, N) of the agents whose queues are dropped after that step.
     """
     recent = np.zeros((*arrivals[0].shape, int(patience.max()) + 1))
@@ -85,12 +91,14 @@ def max_waiting(
 class Order:
     """A priority order for queued work.
 
-    The priority depends on the agent that owns the work, on the work's age, and optionally on the load.
+    The priority depends on the agent that owns the work and on the work's age. It may also depend on the load
+    level, which classifies the ratio of backlog to capacity.
 
-    The order divides the work into ranks, which are served one after another. The array ``newest`` defines
-    the ranks. If ``newest[load, k, agent]`` is s, the work that the agent received in the last s steps
-    (including the current step) lies outside the first k ranks. All of the agent's older work lies within
-    the first k ranks.
+    The order divides the work into ranks, which are served one after another. An agent's older work is always
+    served before its newer work, so an age is enough to mark the boundary between two ranks. The array
+    ``newest[load_level, k, agent]`` holds that age for the boundary after the first k ranks. For example, a
+    value of 2 means that the agent's arrivals of this step and the previous step come after the boundary. All
+    its older work is in the first k ranks.
     """
 
     newest: np.ndarray  # (X, L + 1, N) in steps: the agent's patience at rank 0, and 0 at rank L
@@ -99,14 +107,15 @@ class Order:
 
     @classmethod
     def of(cls, patience: np.ndarray, keys: Sequence[np.ndarray], loads: Sequence[float] = ()) -> Order:
-        """Build the order that serves the work with the lowest key first.
+        """Build a priority order from sort keys, so that the work with the lowest key is served first.
 
         Args:
             patience: (N,) deadlines, in steps.
-            keys: for each load level, the sort keys (N, P). Entry (n, p) is the key of agent n's work that
-                can wait p more steps (its slack).
-                Keys must not decrease with slack, because each agent's work is served oldest first.
-            loads: the values of backlog / capacity at which one load level changes to the next.
+            keys: one array (N, P) of sort keys for each load level. Entry (n, p) is the key of agent n's work
+                that can wait p more steps. The keys must not decrease as p grows, because each agent's work
+                is served oldest first.
+            loads: the thresholds of backlog / capacity that separate the load levels. For example, one
+                threshold gives two levels, and so needs two arrays in ``keys``.
         """
         newest = []
         ranks = []
@@ -148,10 +157,10 @@ QueuePrefix = Callable[[np.ndarray], np.ndarray]
 
 
 class Pools:
-    """Distributes each group's capacity over its members' work, in priority order.
+    """Distributes each group's capacity over its members' queued work, in priority order.
 
-    The remaining capacity may cover only part of a priority rank. In that case, the same fraction of every
-    member's work in that rank is served.
+    The work is divided into priority ranks, which are served one after another. The capacity may run out
+    partway through a rank. Every member then gets the same fraction of its work in that rank served.
     """
 
     def __init__(self, groups: Groups) -> None:
@@ -163,11 +172,16 @@ class Pools:
         self.group = np.zeros(1, int) if groups.num_groups == 1 else groups.members.argmax(axis=0)
 
     def served(self, prefix: QueuePrefix, num_ranks: int, units: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Serve work from the groups' capacities ``units`` (B, K); return the amounts and the cut-off ranks.
+        """Serve queued work in priority order, and return the pair ``(amounts, cut_off_ranks)``.
 
-        The amounts (B, N) are the work served for each agent. A group's cut-off rank (B, K) is the first
-        priority rank that is not fully served. Cut-off ranks are computed only if every agent is in exactly
-        one group, and are zero otherwise.
+        Args:
+            prefix: given a number k, returns each agent's work (B, N) in the first k priority ranks.
+            units: (B, K) the capacity of each group.
+
+        Returns:
+            amounts: (B, N) the work served for each agent.
+            cut_off_ranks: (B, K) for each group, the first priority rank that is not fully served. These
+                ranks are computed only if every agent is in exactly one group, and are zero otherwise.
         """
         if not self.partitioned:
             return self._serve_rank_by_rank(prefix, num_ranks, units), np.zeros(units.shape, int)

@@ -91,10 +91,12 @@ def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) ->
 
 
 def _single_group_level(requests: FloatArray, capacity: FloatArray) -> FloatArray:
-    """Return the water level (B, 1, R) at which the grants min(request, level) use up one group's capacity.
+    """Return the water level (B, 1, R): the cap on every grant at which one group's capacity is just used up.
 
-    The total grant is the minimum over j of S_j + (N - j) * level, where S_j is the sum of the j smallest
-    requests. The level is therefore the maximum over j of (capacity - S_j) / (N - j).
+    Each agent is granted min(request, level). Let S_j be the sum of the j smallest requests. If these j
+    requests are met in full and the other N - j agents each get the level, the total is
+    S_j + (N - j) * level. The actual total is the minimum of this expression over j. Setting it equal to the
+    capacity gives the level as the maximum over j of (capacity - S_j) / (N - j).
     """
     ordered = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     ordered.sort(axis=2)
@@ -115,10 +117,13 @@ def _single_group_weighted_level(
 
 
 def _water_level(capacity: FloatArray, ordered: FloatArray, remaining: FloatArray) -> FloatArray:
-    """Return the water level at which the sorted requests `ordered` (B, R, N) use up the capacity.
+    """Return the water level (the cap on grant / weight) at which the grants just use up the capacity.
 
-    The level is the maximum over agents of (capacity - sum of earlier requests) / `remaining`. For each
-    agent, `remaining` is the total weight of that agent and all agents after it in the sorted order.
+    `ordered` (B, R, N) holds the requests, sorted by request / weight. For each agent in that order,
+    `remaining` is the total weight of that agent and all later ones.
+
+    Each agent gives one candidate for the level: (capacity - sum of earlier requests) / `remaining`. The
+    result is the largest candidate.
     """
     room = np.zeros_like(ordered)  # (B, R, N)
     np.cumsum(ordered[:, :, :-1], axis=2, out=room[:, :, 1:])
@@ -149,7 +154,10 @@ def _fill(
     groups: Groups,
     bundled: bool = False,
 ) -> FloatArray:
-    """Run progressive filling and return the water level at which each agent's grant stops growing.
+    """Raise all grants along with a common "water level", and return the level at which each grant stops.
+
+    A grant stops growing when its request is met or when one of the agent's groups is full. This algorithm is
+    called progressive filling.
 
     The returned level is infinite for an agent whose request is met in full.
 
@@ -186,16 +194,20 @@ def _fill(
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Filling:
-    """The state of progressive filling: the agents whose grants still grow, and the frozen grants.
+    """The state of progressive filling, an algorithm that raises all grants along with a common water level.
 
-    A group's fill level is the water level at which the group would be full if all its unfrozen members kept
-    growing. Freezing a member at or below the fill level never lowers the fill level, so the group cannot
-    stop any member below that level. Each round can therefore freeze two kinds of agents:
+    An agent is "frozen" once its grant is final. A group's "fill level" is the water level at which the group
+    would be full if the grants of all its unfrozen members kept growing.
+
+    Freezing a member at or below the fill level never lowers the fill level. A group therefore cannot run out
+    of capacity before the water reaches its current fill level. This lets each call to `advance` freeze two
+    kinds of agents at once:
 
     - An agent whose request is met at or below the lowest fill level of its groups.
     - All unfrozen members of a group, if each of them reaches that group's fill level before any other limit.
 
-    The group with the lowest fill level always contains one of these kinds, so every round makes progress.
+    The group with the lowest fill level always has members of one of these kinds, so every call freezes at
+    least one agent.
     """
 
     top: FloatArray  # (B, N, R), or (B, N, 1) where bundled
@@ -209,9 +221,11 @@ class _Filling:
     used: FloatArray  # (B, N, R), the amounts of the frozen agents
 
     def advance(self) -> tuple[NDArray[np.bool_], FloatArray]:
-        """Run one round of filling in place; return a mask and the water level at which each agent stops.
+        """Freeze the grants whose final water level is now known, and return the pair ``(mask, levels)``.
 
-        The mask (B, N, R or 1) marks the agents that were frozen in this round because a group became full.
+        The state is updated in place. ``mask`` (B, N, R or 1) marks the agents that this call froze because
+        one of their groups became full. It does not mark agents whose request was met. For each marked agent,
+        ``levels`` holds the water level at which its grant stopped growing.
         """
         groups = self.groups
         pull = groups.load(self.rate * self.growing)  # (B, K, R)

@@ -210,10 +210,13 @@ def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
 def _groups_by_slot(
     pair_groups: IndexArray, pair_agents: IndexArray, per_agent: NDArray[Any]
 ) -> tuple[tuple[IndexArray | slice, IndexArray], ...]:
-    """Return a pair of index arrays for each position g = 0, 1, ... in the agents' lists of groups.
+    """Return index arrays that list every agent's first group, then every agent's second group, and so on.
 
-    The first array selects the agents that belong to more than g groups. The second array holds the group at
-    position g for each of those agents.
+    Entry g of the result is a pair ``(agents, groups)``. ``agents`` selects the agents that belong to more
+    than g groups, and ``groups`` holds group number g of each of them, counting from 0.
+
+    For example, suppose agent 0 is in groups 3 and 5, and agent 1 is only in group 4. Entry 0 then pairs both
+    agents with groups [3, 4], and entry 1 pairs agent 0 with group [5].
     """
     groups = pair_groups[np.argsort(pair_agents, kind="stable")]  # (P,) by agent
     first = np.cumsum(per_agent) - per_agent  # (N,)

@@ -1,9 +1,11 @@
 """A uniform-price market: agents bid a quantity at each of a few prices, and all pay the clearing price.
 
 A group's total demand falls as the price rises. The clearing price is the price at which total demand equals
-the group's capacity. Each member receives the quantity that it bid at that price. Between two grid prices,
-all bids are interpolated in the same way, so the quantities add up to the capacity exactly. An agent in
-several groups pays the sum of those groups' prices.
+the group's capacity. Each member receives the quantity that it bid at that price. An agent in several groups
+pays the sum of those groups' prices.
+
+Agents bid only at a fixed grid of prices, but the clearing price can lie between two of them. Each agent's
+quantity is then interpolated linearly between its two bids, so the quantities add up to the capacity exactly.
 
 Axes: B environments, N agents, K capacity groups, P prices, R resources; ``...`` stands for any leading axes.
 """
@@ -26,14 +28,17 @@ _PRICE_TOLERANCE = 1e-3  # convergence tolerance on prices, in mean weights
 
 
 def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
-    """Return the clearing price (..., R) as a fractional index into the price grid.
+    """Return the price (..., R) at which demand fits the capacity, as a fractional index into the P prices.
+
+    For example, 2.5 is halfway between the prices with indices 2 and 3. Demand is interpolated linearly
+    between prices.
 
     Args:
         total: (..., P, R) total demand at each price, non-increasing.
         capacity: (..., R), infinite where there is no limit.
 
     Returns:
-        A level from 0 (all demand is met) to P (none is met). Demand is interpolated linearly between prices.
+        An index from 0 (all demand is met) to P (none is met).
     """
     first = (total > capacity[..., None, :]).sum(axis=-2)  # (..., R) the first price at which demand fits
     if not first.any():
@@ -71,9 +76,11 @@ def _demand_at_index(demand: FloatArray, index: np.ndarray) -> FloatArray:
 class Clearing:
     """Finds the market-clearing prices of a set of capacity groups.
 
-    Agents that belong to the same groups form a class and pay the same price, the sum of their groups'
-    prices. Only the total demand of each class needs to be communicated. Build an instance with `of`, then
-    reuse it.
+    Each group has its own price, and an agent pays the sum of the prices of its groups. Agents that belong to
+    exactly the same groups therefore pay the same price. Such a set of agents is called a "class". The prices
+    depend only on each class's total demand, so agents need not exchange their individual bids.
+
+    Build an instance with `of`, then reuse it.
     """
 
     classes: Groups  # C classes of agents with the same groups; agents in no group are in no class
@@ -90,11 +97,14 @@ class Clearing:
         return cls(Groups.from_membership(inside, groups.access), Groups.from_membership(members.T))
 
     def among(self, agents: np.ndarray) -> Clearing:
-        """Return a `Clearing` for only the given ``agents``, each of which stays in its class."""
+        """Return a `Clearing` for a subset of the agents, in which each agent keeps its capacity groups."""
         return Clearing(self.classes.among(agents), self.groups)
 
     def total(self, demand: FloatArray) -> FloatArray:
-        """Sum the agents' demand (B, N, P, R) into the total demand of each class (B, C, P, R)."""
+        """Sum the demand (B, N, P, R) of the agents that belong to the same capacity groups.
+
+        Each such set of agents is one of C "classes", so the result has the shape (B, C, P, R).
+        """
         num_envs, _, prices, resources = demand.shape
         flat = self.classes.load(demand.reshape(num_envs, self.classes.num_agents, -1))
         return flat.reshape(num_envs, self.classes.num_groups, prices, resources)
@@ -133,10 +143,13 @@ class Clearing:
 def _class_price_levels(
     total: FloatArray, available: FloatArray, prices: FloatArray, groups: Groups
 ) -> FloatArray:
-    """Return the price level (B, C, R) of each class of agents: the sum of the prices of its groups.
+    """Return the clearing price (B, C, R) for each class of agents, as a fractional index into ``prices``.
 
-    Each group in turn finds its clearing price while the other prices stay fixed. This is coordinate descent
-    on the dual of the allocation problem.
+    A class is a set of agents that belong to the same capacity groups. It pays the sum of those groups'
+    prices.
+
+    The groups' prices are found iteratively. Each group in turn finds its own clearing price while the prices
+    of the other groups stay fixed. This is coordinate descent on the dual of the allocation problem.
     """
     members = groups.members  # (K, C)
     price = np.zeros(available.shape)  # (B, K, R)
@@ -157,13 +170,14 @@ def _class_price_levels(
 
 
 def demand_curves(shares: FloatArray, max_request: FloatArray, pending: FloatArray) -> FloatArray:
-    """Convert bids to demand curves (B, N, P, R).
+    """Convert bids to demand curves (B, N, P, R), which give the capacity that an agent wants at each price.
 
-    ``shares`` holds the bids as fractions of the ``pending`` demand (B, N, R). The curves are clipped to
-    ``max_request`` (B, N, R).
+    ``shares`` holds the bids. A bid is the fraction of its ``pending`` demand (B, N, R) that an agent wants
+    served at a given price. The curves are clipped to ``max_request`` (B, N, R).
 
-    If serving one unit of demand takes k units of capacity, a served unit costs k times the price of
-    capacity. The curve at price p therefore uses the agent's bid for price k * p.
+    Bids refer to the price per unit of served demand, whereas the curves refer to the price per unit of
+    capacity. These differ if serving one unit takes k > 1 units of capacity. The curve at price p then uses
+    the agent's bid for price k * p.
     """
     needed = capacity_per_served_unit(max_request, pending)
     if shares.shape[2] > 1 and (needed > 1.0).any():

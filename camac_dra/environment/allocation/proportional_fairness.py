@@ -96,9 +96,10 @@ class _Programme:
         return self.requests * self.groups.sum_over_groups((prices * self.per_capacity)[:, :, None])[:, :, 0]
 
     def system(self, sensitivity: FloatArray) -> FloatArray:
-        """Return the negated Jacobian (P, K, K) of loads with respect to prices.
+        """Return the negated Jacobian (P, K, K) of the groups' loads with respect to their dual prices.
 
-        `sensitivity` (P, N) is the decrease in each share per unit of cost.
+        A higher price raises the cost of an agent's request, which lowers the fraction of the request that is
+        granted. `sensitivity` (P, N) is the decrease in that fraction per unit of cost.
         """
         shared = (self.overlaps @ (sensitivity * self.requests**2).T).T  # (P, K * K)
         per_capacity = self.per_capacity  # (P, K)
@@ -106,9 +107,10 @@ class _Programme:
         return matrix * per_capacity[:, :, None] * per_capacity[:, None, :]
 
     def solve(self) -> FloatArray:
-        """Return the optimal shares (P, N) of all problems.
+        """Return the optimal fraction (P, N) of each agent's request to grant, for all P problems.
 
-        A share is meaningful only if the mask ``live`` marks its agent as taking part in the problem.
+        The mask ``self.live`` (P, N) marks the agents that take part in each problem. The results for the
+        other agents are meaningless.
         """
         point = self.start()
         shares = point.share  # (P, N)
@@ -167,7 +169,10 @@ class _Programme:
             point.all += length[:, None] * move.all
 
     def polish(self, point: _Point) -> tuple[FloatArray, NDArray[np.bool_]]:
-        """Refine the binding groups' dual prices; return the shares (P, N) and a convergence mask (P,)."""
+        """Refine an interior-point iterate by applying Newton's method to the dual prices of the full groups.
+
+        Return the granted fraction (P, N) of each request, and a mask (P,) of the problems that converged.
+        """
         scale = self.weights.sum(axis=1, keepdims=True)  # (P, 1)
         price = np.where(point.price > point.room * scale, point.price, 0.0)  # (P, K)
         for _ in range(_NEWTON_STEPS):

@@ -85,11 +85,15 @@ def highest_bid(
     most: FloatArray | None = None,
     **_: Any,
 ) -> FloatArray:
-    """Run an all-or-nothing auction in which each request is a bid.
+    """Run an all-or-nothing auction, in which agents are served in descending order of their bids.
 
-    If the maximum requests `most` (B, N, R) are given, an agent's bid is its request divided by its maximum
-    request, and a winner is granted its maximum request. Without `most`, the bid is the size of the request,
-    and a winner is granted its request. Ties go to the lowest arrival rank in `order`, then the lowest index.
+    The bids and the winners' grants depend on whether the maximum requests `most` (B, N, R) are given:
+
+    - With `most`, an agent's bid is its request divided by its maximum request. A winner is granted its
+      maximum request, even if it requested less.
+    - Without `most`, an agent's bid is the size of its request. A winner is granted its request.
+
+    Ties go to the lowest arrival rank in `order`, and then to the lowest agent index.
     """
     scale = requests.max(axis=1, keepdims=True) if most is None else most
     parts = np.divide(requests, scale, out=np.zeros_like(requests), where=scale > 0.0)
@@ -152,13 +156,16 @@ def lottery(rng: np.random.Generator, shape: tuple[int, ...], weights: FloatArra
 
 
 def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: FloatArray) -> FloatArray:
-    """Serve agents by ascending `ranks` (B, N).
+    """Return the grants (B, N, R) that result from serving the agents by ascending `ranks` (B, N).
 
-    If groups overlap, the grants are found by iteration, because the capacity that an agent uses in one group
-    depends on how much its other groups can give it. Overestimating the usage of earlier agents gives a lower
-    bound on the grants, and underestimating that usage gives an upper bound. The loop computes each bound
-    from the other until they agree. Each iteration determines the final grants of at least one more rank, and
-    usually of all ranks that are limited by the same full group.
+    If groups overlap, the grants are found by iteration. The reason is that an agent may be limited by one of
+    its groups, and so leave more capacity for later agents in another group.
+
+    Overestimating the usage of earlier agents gives a lower bound on the grants. Underestimating it gives an
+    upper bound. The loop uses each bound as the usage estimate for the other, until the two bounds agree.
+
+    Each iteration determines the final grants of at least one more rank. It usually determines those of all
+    ranks that are limited by the same full group.
     """
     if groups.single and groups.num_agents <= _MAX_DENSE_AGENTS:
         return _serve_few(requests, capacity, ranks)
@@ -187,17 +194,20 @@ def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) ->
 
 
 class _ServiceQueue:
-    """A list with one entry per (group, member) pair and environment, in the order of service.
+    """The members of every capacity group in the order of service, stored as one flat list.
 
-    Each of the B environments has P pairs. The entries are sorted by environment, group and rank.
+    The list has one entry per (group, member) pair, so an agent in two groups has two entries. There are P
+    such pairs in each of the B environments. The entries are sorted by environment, then by group, then by
+    the member's rank. Lower ranks are served first.
 
     Attributes:
-        agent: (B * P,) each entry's row in an array of amounts (B * N, R).
-        ahead: (B * P,) position of the last entry of the previous rank in the same group; 0 if there is none.
-        leads: (B * P,) whether the entry has the first rank in its group.
+        agent: (B * P,) the row of each entry's agent in an array of amounts that is flattened to (B * N, R).
+        ahead: (B * P,) the position of the last entry that is served before this one in the same group.
+            Entries of equal rank are served together. The value is unused where `leads` is true.
+        leads: (B * P,) whether the entry has the lowest rank in its group.
         by_agent: (B * P,) the positions of the entries, sorted by agent.
-        served: two arrays: the row of each agent that is in a group, and the index in `by_agent` at which
-            that agent's entries begin.
+        served: a pair of arrays, with one element for each agent that belongs to a group. The first array
+            holds the agent's row, as in `agent`. The second holds the index of its first entry in `by_agent`.
         limits: (B * P, R) the capacity of each entry's group.
         requested: (B * P, R) the total request of all entries with the same group and rank as this entry.
     """
