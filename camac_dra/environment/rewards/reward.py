@@ -5,9 +5,9 @@ resources, so they have a similar scale:
 
 - **service**: ``weight * served - holding * weight * waiting - loss * weight * lost``
 - **cost**: ``-price * granted``
-- **fairness**: the increase in `fair_service`, which is the total service so far times Jain's index of the
-  agents' service ratios. The increase is split equally among the present agents. Each agent's part is split
-  across resources in proportion to the amounts served.
+- **fairness**: this step's increase in the score `fair_service`. That score is the total demand served so far
+  times Jain's index of the agents' served / demanded ratios. The increase is split equally among the present
+  agents. Each agent's part is split across resources in proportion to the amounts served.
 
 The reward is a weighted sum of these three objectives, and the setting ``reward_function`` selects the
 weights: (1, 1, 0) for `efficiency`, (0, 0, 1) for `fairness`, and (0.7, 0.7, 0.3) for `hybrid`.
@@ -75,10 +75,10 @@ def call_reward_fn(
 
     ``agents`` (Q,) holds the agents' indices, and ``grants`` (Q, R) holds their grants.
 
-    The function is called as ``reward_fn(agent_id, allocation, resources)``. Both arrays are (R,) and are
-    measured in equal shares, where an equal share is the capacity divided by the number of agents.
-    ``allocation`` is the agent's grant. ``resources`` is one equal share of each resource, so it is all ones.
-    If the function returns an array, the array's mean is the reward.
+    The function is called as ``reward_fn(agent_id, allocation, resources)``. ``allocation`` (R,) is the
+    agent's grant, divided by the capacity per agent. For example, if 4 agents share a capacity of 100, a
+    grant of 50 is passed as 2.0. ``resources`` (R,) is the capacity per agent on the same scale, so it is all
+    ones. If the function returns an array, the array's mean is the reward.
 
     Raises:
         ConfigurationError: the function raised, or did not return a finite number or an array of numbers.
@@ -137,15 +137,16 @@ def share_among_team(rewards: np.ndarray, present: np.ndarray | None) -> np.ndar
 
 
 class Preferences:
-    """The objective weights of B environments, either fixed by the configuration or sampled per episode.
+    """The weights of the objectives (service, cost and fairness) in each of B environments.
 
-    A policy that observes sampled weights learns to act well under any weights (Abels et al. 2019; Yang, Sun
-    and Narasimhan 2019). After training, a user can steer the policy by choosing the weights it observes.
+    The weights are either fixed by the configuration or sampled per episode. A policy that observes sampled
+    weights learns to act well under any weights (Abels et al. 2019; Yang, Sun and Narasimhan 2019). After
+    training, a user can steer the policy by choosing the weights it observes.
 
     Attributes:
-        now: (B, O) the weights of the running episodes, or None if only efficiency is rewarded. Sampled
-            weights add up to 1; configured weights are not normalised.
-        shown: whether agents observe the weights, which they do if the weights are sampled.
+        now: (B, O) the weights in the running episodes. Sampled weights add up to 1, whereas configured
+            weights are not normalised. None if the reward is plain efficiency: service plus cost, unweighted.
+        shown: whether the observations include the weights. This is true exactly if the weights are sampled.
     """
 
     def __init__(self, config: EnvironmentConfig, num_envs: int) -> None:
@@ -224,14 +225,17 @@ class Rewarder:
 
     If there are several objectives, credit is assigned separately for each objective.
 
-    Marginal credit normally compares a step with the same step without the agent's request. That comparison
-    does not suit fairness, which is a property of the whole episode: an agent could collect rewards by
-    repeatedly falling behind and catching up. Fairness therefore uses a difference reward (Wolpert and Tumer
-    2001) that leaves the agent out of the whole episode. This reward is the increase in `fair_service` for
-    all agents, minus the increase in `fair_service` for the other agents alone.
+    Marginal credit normally compares the actual step with a hypothetical one in which the agent requested
+    nothing. This does not work for fairness, which is a property of the whole episode. An agent could let its
+    service fall behind the others' and be rewarded for catching up, again and again.
+
+    For fairness, the comparison therefore leaves the agent out of the whole episode. The agent's reward is
+    the step's increase in the score `fair_service`, minus the increase in the same score computed without
+    that agent. This is a difference reward (Wolpert and Tumer 2001).
 
     Attributes:
-        credit: the credit assignment method. It starts as the configured method, by default marginal.
+        credit: the credit assignment method. It is initialised from the configuration, by default to
+            "marginal".
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, preferences: Preferences) -> None:
@@ -250,11 +254,14 @@ class Rewarder:
     def rewards(
         self, step: Step, step_outcome: StepOutcome, objective: Objective, earned: np.ndarray, totals: Totals
     ) -> tuple[np.ndarray, np.ndarray | None, dict[str, np.ndarray]]:
-        """Return the rewards (B, N), the per-resource rewards (B, N, R) or None, and extra ``info`` arrays.
+        """Compute the agents' rewards for one step; absent agents get zero.
 
-        ``earned`` is the value that each agent earned in this step under ``objective``. If it is (B, N, R),
-        per-resource rewards are returned. If it is (B, N), they are None. Absent agents get zero reward.
-        The episode's running ``totals`` must already include this step.
+        ``earned`` is the value that each agent earned in this step under ``objective``, either in total
+        (B, N) or per resource (B, N, R). The episode's running ``totals`` must already include this step.
+
+        Returns:
+            The rewards (B, N), the rewards per resource (B, N, R), and extra arrays for the step's ``info``.
+            The rewards per resource are None if ``earned`` is (B, N).
         """
         present = step.state.offer.present
         info: dict[str, np.ndarray] = {}
@@ -287,7 +294,11 @@ class Rewarder:
     def _weighted_rewards(
         self, step: Step, step_outcome: StepOutcome, objective: Objective, totals: Totals, by_resource: bool
     ) -> tuple[np.ndarray, dict[str, np.ndarray]]:
-        """Return the weighted rewards (B, N) or (B, N, R), and the per-objective ``info`` arrays."""
+        """Compute the rewards for service, cost and fairness, and return their weighted sum.
+
+        The sum is (B, N, R) if ``by_resource`` is true, and (B, N) otherwise. The second result is a dict for
+        the step's ``info``. It holds each objective's values, rewards and weight.
+        """
         inputs = (step.state.price, step_outcome.resolution.grants, step_outcome.outcome)
         parts = (objective.service(), objective.cost())
         earned = [part.by_resource(*inputs) if by_resource else part.values(*inputs) for part in parts]
@@ -319,13 +330,13 @@ class Rewarder:
     def _fair_service_increase(
         self, outcome: Outcome, totals: Totals, defers: bool
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return two arrays that measure how much the `fair_service` score increased in this step.
+        """Return how much the `fair_service` score increased in this step, with and without each agent.
 
-        The first (B,) is the increase for all agents together. The second (B, N) holds, for each agent, the
-        increase for the other agents alone.
+        The first result (B,) is the increase in the score of all agents together. In the second result
+        (B, N), entry i is the increase in the score of all agents except i.
 
-        If ``defers`` is true, waiting demand counts as already served. In that case, only the demand lost in
-        this step changes `fair_service`.
+        If ``defers`` is true, waiting demand counts as already served. In that case, the score changes only
+        if demand is lost in this step.
         """
         served = totals.served
         demanded = totals.demanded

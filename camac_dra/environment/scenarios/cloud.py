@@ -60,9 +60,10 @@ MAX_SUPPLY = 4.0  # cap on the supply feature, as a multiple of the typical core
 
 
 class _ScoringScheduler(Heuristic):
-    """Base class for schedulers in which each host bids an integer score from 0 to 100, as in Kubernetes.
+    """Base class for schedulers that give each pod to the host with the highest score, as Kubernetes does.
 
-    Ties go to the host with the lowest index, which strongly affects the results.
+    Scores are integers from 0 to 100, and each host submits its score as a bid. Ties go to the host with the
+    lowest index. This tie-breaking rule strongly affects the schedulers' performance.
     """
 
     @abstractmethod
@@ -99,7 +100,10 @@ class BestFit(_ScoringScheduler):
     description = "the host with the least capacity left after placing the pod"
 
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return one minus the mean remaining share of cores and GPUs."""
+        """Return a score that is higher the fewer cores and GPUs a host would have left after taking the pod.
+
+        The score is one minus the mean of the remaining share of cores and the remaining share of GPUs.
+        """
         return 1.0 - (host_features[..., CORES_LEFT] + host_features[..., GPUS_LEFT]) / 2.0
 
 
@@ -138,14 +142,18 @@ class FragmentationGradient(_ScoringScheduler):
     description = "the host whose GPU fragmentation increases least"
 
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return the paper's score: the sigmoid of the decrease in fragmentation."""
+        """Return the sigmoid of the amount by which the pod would reduce each host's GPU fragmentation.
+
+        This is the score defined by Weng et al. (2023).
+        """
         return 1.0 / (1.0 + np.exp(-host_features[..., USABLE]))
 
 
 class Cloud(Dynamics):
-    """A cluster of N hosts at which one pod arrives per step.
+    """A cluster of N hosts, in which one pod arrives per step.
 
-    Pods stop arriving once their total GPU request reaches the fraction ``demand`` of the cluster's GPUs.
+    Pods stop arriving once the GPUs that they have requested add up to ``demand`` times the cluster's number
+    of GPUs. ``demand`` is an option of the scenario.
     """
 
     class Settings(Section):
@@ -266,7 +274,11 @@ class Cloud(Dynamics):
         return events
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """Offer the whole pod to every host with room. Hosts cannot decline: even action 0 is a bid."""
+        """Let every host that has room for the arriving pod bid for it.
+
+        A pod cannot be split among hosts. A host with room cannot decline the pod: discrete action 0 is the
+        lowest bid, not a refusal.
+        """
         cpu, memory, num_cards, part, models = draw["pod"].T[..., None]  # (B, 1) each
         cards = world["cards"]  # (B, G, N)
         cpu_left = world["cpu"] - cpu  # (B, N)
@@ -339,9 +351,10 @@ class Cloud(Dynamics):
     def _allocate(
         self, world: World, env_index: np.ndarray, host: np.ndarray, pod: np.ndarray, taken: np.ndarray
     ) -> World:
-        """Return the state after placing W pods (W, 5) on their hosts.
+        """Return the state after subtracting the resources of W pods (W, 5) from their hosts' free resources.
 
-        ``taken`` (W, G) is the share of each of its host's GPU cards that each pod occupies.
+        ``taken`` (W, G) says how much each pod occupies of each GPU card on its host, in hundredths of a
+        card.
         """
         world = {**world, **{name: world[name].copy() for name in ("cpu", "memory", "cards", "usable")}}
         np.subtract.at(world["cpu"], (env_index, host), pod[:, CPU])
@@ -361,7 +374,9 @@ class Cloud(Dynamics):
         host: np.ndarray,
         taken: np.ndarray,
     ) -> tuple[World, np.ndarray]:
-        """Record new placements, then remove pods that finish before the next step or whose host failed.
+        """Remove the pods that finish before the next step, and the pods whose host fails.
+
+        The pods that were placed in this step are recorded first, since they may have to be removed too.
 
         Returns:
             The new state, and the resources (B, N, R) of the pods killed by failures.
@@ -385,10 +400,11 @@ class Cloud(Dynamics):
         return world, killed
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan | None:
-        """Return the grants that `FragmentationGradient` makes, and an upper bound on the episode's value.
+        """Return a heuristic plan, along with an upper bound on the value of any plan.
 
-        The bound assumes that pods are packed perfectly. Returns None if pods can leave or hosts can fail,
-        since no bound is known for those cases.
+        The plan's grants are those of the `FragmentationGradient` scheduler, so they need not be optimal. The
+        bound assumes that pods are packed perfectly. Returns None if pods can leave or hosts can fail, since
+        no bound is known for those cases.
         """
         if self.settings.stay is not None or self.settings.failures:
             return None
@@ -418,7 +434,10 @@ class Cloud(Dynamics):
 
 
 def _card_shares(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:
-    """Return the share (W, G) of each GPU card that each pod in ``pod`` (W, 5) occupies.
+    """Choose GPU cards for W pods, and return how much each pod occupies of each card on its host (W, G).
+
+    ``pod`` (W, 5) describes the pods, and ``cards`` (W, G) is the free capacity of their hosts' cards. Card
+    capacity is measured in hundredths of a card.
 
     A pod uses only cards that have room for it. By default, it takes the fullest of those cards. If ``lot``
     is given, it holds a random number for each card, and the pod takes the cards with the lowest numbers.

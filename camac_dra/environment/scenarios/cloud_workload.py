@@ -140,12 +140,15 @@ def sample_indices(rng: np.random.Generator, weights: np.ndarray, length: int) -
 
 
 def max_usable_gpus(cards: int, pods: np.ndarray) -> float:
-    """Return an upper bound on the GPU capacity that ``pods`` (J, 5) can use, given the number of ``cards``.
+    """Return an upper bound on the GPU capacity that ``pods`` (J, 5) can use on ``cards`` GPU cards.
 
-    Resources other than GPUs are ignored. The bound is the linear relaxation of the arc-flow model of bin
-    packing, so the number of cards that are packed in a given way may be fractional. In this model, each way
-    of packing a card is a path from node 0 (empty) to node 100 (full). See Valério de Carvalho 1999, "Exact
-    solution of bin-packing problems using column generation and branch-and-bound".
+    Resources other than GPUs are ignored, which leaves a bin-packing problem with the cards as bins. It is
+    written as an arc-flow model: a graph whose nodes 0 to 100 stand for how full a card is, in per cent. Each
+    way of packing a card is a path from node 0 to node 100. The bound is this model's linear relaxation,
+    which allows fractions of a card to follow a path.
+
+    See Valério de Carvalho 1999, "Exact solution of bin-packing problems using column generation and
+    branch-and-bound".
 
     Raises:
         OracleError: the linear programme cannot be solved.
@@ -180,13 +183,16 @@ def count_true(mask: np.ndarray) -> np.ndarray:
 class TypicalPods:
     """Computes how much of a host's idle GPU capacity typical pods can use, following Weng et al.
 
-    Pods with identical requirements form a kind. A kind can use every card that has room for it, provided
-    that the host has enough such cards and enough cores. The usable capacity is the average over kinds,
-    weighted by how often each kind arrives.
+    Pods with identical requirements are of the same kind. The typical pods are those of the most frequent
+    kinds, which together make up `TYPICAL_COVERAGE` of all arrivals.
 
-    This average is computed from two lookup tables. The first table covers pods that need at most one card,
-    and is summed over the host's cards. The second covers pods that need several cards, and is indexed by the
-    number of completely free cards.
+    For one kind, the usable capacity is the free capacity of all cards that have room for such a pod. It is
+    zero if the host has too few such cards or too few cores. The result is the average over the typical
+    kinds, weighted by how often each kind arrives.
+
+    Two lookup tables speed up this computation. The first covers pods that need at most one card. It is
+    looked up for each of the host's cards, and the entries are added. The second covers pods that need
+    several cards. It is looked up by the host's number of completely free cards.
     """
 
     def __init__(self, workload: Workload) -> None:
@@ -206,10 +212,13 @@ class TypicalPods:
         self._max_cards = int(workload.hosts[:, 2].max())  # cards
 
     def tables(self, weights: np.ndarray) -> dict[str, np.ndarray]:
-        """Return the lookup tables for pods that arrive with relative frequencies ``weights`` (B, J).
+        """Build the tables from which `gpus` looks up how much of a host's GPU capacity is usable.
 
-        Besides the tables, the returned dict has the key ``need``. Its value (B, 1) is the mean number of
-        cores requested per GPU.
+        ``weights`` (B, J) holds the relative frequency with which each pod arrives. The result has the keys:
+
+        - ``single``: the table for pods that need one card;
+        - ``several``: the table for pods that need several cards;
+        - ``need``: (B, 1) the mean number of cores that pods request per GPU.
         """
         num_envs = len(weights)
         kinds = len(self._num_cards)
@@ -237,9 +246,10 @@ class TypicalPods:
         return {"single": single, "several": several, "need": (cores / np.maximum(gpus, 1e-9))[:, None]}
 
     def perturbed_weights(self, rng: np.random.Generator, num_envs: int, spread: float) -> np.ndarray:
-        """Return random relative frequencies (B, J) for the pods.
+        """Return random weights (B, J) that make some pods arrive more often than others.
 
-        Pods with identical requirements have their frequencies multiplied by the same random factor.
+        Each weight is log-normal, and ``spread`` is the standard deviation of its logarithm. Pods with
+        identical requirements get the same weight.
         """
         factors = np.exp(spread * rng.normal(size=(num_envs, len(self._num_cards))))
         return factors[:, self._kind]
@@ -247,18 +257,20 @@ class TypicalPods:
     def rows(
         self, tables: dict[str, np.ndarray], env_index: np.ndarray, model: np.ndarray, cpu: np.ndarray
     ) -> np.ndarray:
-        """Return each host's row index in the flattened lookup tables.
+        """Return the row of ``tables`` in which to look up each host's usable GPU capacity.
 
-        The index depends on the host's environment, its GPU ``model`` and its free ``cpu`` in millicores.
+        The tables have one row for each combination of environment, GPU model and range of free CPU. These
+        three axes are flattened into a single row index. ``cpu`` is the host's free CPU in millicores.
         """
         num_envs, models, levels = tables["single"].shape[:3]
         level = np.searchsorted(self._levels, cpu, side="right")
         return ((env_index % num_envs) * models + model) * levels + level
 
     def gpus(self, tables: dict[str, np.ndarray], rows: np.ndarray, cards: np.ndarray) -> np.ndarray:
-        """Return the GPU capacity that typical pods can use on each host, given the hosts' table ``rows``.
+        """Return the GPU capacity that typical pods can use on each host.
 
-        ``cards`` (., G, ...) holds the free capacity of each card, in hundredths of a card.
+        ``rows`` holds each host's row in the lookup ``tables``, as returned by the method `rows`. ``cards``
+        holds the free capacity of each GPU card in hundredths of a card, with the G cards along axis 1.
         """
         single = tables["single"].ravel().take(rows[:, None] * (PARTS + 1) + cards).sum(axis=1)
         free = count_true(cards == PARTS)
@@ -273,9 +285,10 @@ class TypicalPods:
         fullest: np.ndarray,
         part: np.ndarray,
     ) -> np.ndarray:
-        """Return the GPU capacity that typical pods could still use on each host after placing one pod.
+        """Return the GPU capacity that typical pods could still use on each host after placing one pod there.
 
-        The pod takes ``part`` hundredths from each of the ``num_cards`` fullest cards that have room for it.
+        The pod needs ``num_cards`` cards, and takes ``part`` hundredths of each. Among the cards that have
+        room for it, it takes the fullest ones.
         """
         single = tables["single"].ravel()
         at = rows * (PARTS + 1)

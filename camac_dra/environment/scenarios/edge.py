@@ -80,9 +80,10 @@ class LeastLoaded(_ServerRule):
     MOVE_PROBABILITY = 0.15
 
     def score(self, state: EnvironmentState) -> np.ndarray:
-        """Return the servers' loads as scores; the server with the lowest score is chosen.
+        """Return the servers' loads as scores; each user chooses the server with the lowest score.
 
-        If a user must stay on its current server, that server gets the score -1, which is below any load.
+        A user stays on its current server if that server is not overloaded, or if the user randomly decides
+        not to move. That server then gets the score -1, which is below any load.
         """
         load = last_load(state)
         on_server = is_last_server(state)
@@ -92,7 +93,10 @@ class LeastLoaded(_ServerRule):
         return np.where(stays, -1.0, self.candidate_loads(load, state.draw["possible"]))
 
     def candidate_loads(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
-        """Return the loads (B, N, L), with infinity for servers that are not candidates."""
+        """Return the loads (B, N, L) that a user compares when it moves to another server.
+
+        This default returns ``load`` unchanged. A subclass can exclude a server by returning infinity for it.
+        """
         return load
 
 
@@ -233,7 +237,7 @@ class Edge(Dynamics):
         - the distance to the server;
         - the server's load in the previous slot;
         - whether the user was on that server;
-        - the previous load if the user was on that server, and 0 if not;
+        - the product of the two features above: the load if the user was on that server, and 0 if not;
         - the user's demand as a share of the server's capacity;
         - the server's load with this user included;
         - a random number that breaks symmetry between identical users;
@@ -314,9 +318,9 @@ class Edge(Dynamics):
         self._velocity = np.where(moved == self.users, self._velocity, -self._velocity)
 
     def _scatter_by_server(self, server: np.ndarray, values: np.ndarray) -> np.ndarray:
-        """Expand ``values`` (B, N, L) from each user's candidate servers to all servers (B, N, R).
+        """Expand ``values`` (B, N, L), given for each user's L nearest servers, to all R servers (B, N, R).
 
-        ``server`` (B, N, L) holds the candidates' server indices. The entries of all other servers are zero.
+        ``server`` (B, N, L) holds the indices of those nearest servers. All other entries are zero.
         """
         out = np.zeros((*server.shape[:2], self.num_resources))
         np.put_along_axis(out, server, values, axis=2)
@@ -334,17 +338,18 @@ def is_last_server(state: EnvironmentState) -> np.ndarray:
 
 
 def _gather_by_server(values: np.ndarray, server: np.ndarray) -> np.ndarray:
-    """Select from per-server ``values`` (B, R) the entries (B, N, L) of each user's candidate servers.
+    """Look up each user's L nearest servers in the per-server ``values`` (B, R).
 
-    ``server`` (B, N, L) holds the candidates' server indices.
+    ``server`` (B, N, L) holds the indices of those servers. The result has the same shape.
     """
     return np.take_along_axis(values, server.reshape(len(server), -1), axis=1).reshape(server.shape)
 
 
 def best_split(city: dict[str, np.ndarray], gain: np.ndarray) -> tuple[np.ndarray, float]:
-    """Return the allocation (N, R) that maximises the total gain, and that gain.
+    """Split the users' work among the servers so as to maximise the total gain in one time slot.
 
-    ``gain`` (N, L) is the gain per unit of a user's work at each server in range.
+    ``gain`` (N, L) is the gain from running one unit of a user's work on each of its L nearest servers.
+    Returns the amount of each user's work on each server (N, R), and the total gain.
 
     Raises:
         OracleError: the solver failed.

@@ -111,7 +111,11 @@ class GpuCarbon(Queues):
         self._sampled_days = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Sample each episode's first day in the carbon trace, and the days of demand that it replays."""
+        """Choose the recorded data for new episodes.
+
+        Each episode replays the carbon trace from a random starting day. For each day of the episode, a day
+        of recorded demand is sampled independently.
+        """
         spare_days = (len(self._carbon) - self.episode_length) // _HOURS
         self._starts = _HOURS * rng.integers(spare_days + 1, size=self.num_envs)
         self._sampled_days = rng.integers(len(self._days), size=self._sampled_days.shape)
@@ -129,7 +133,7 @@ class GpuCarbon(Queues):
         return math.sin(angle), math.cos(angle)
 
     def _describe_data(self) -> str:
-        """Return the report sentence that describes the recorded data."""
+        """Return a sentence that tells the reader of a report which inputs are real, recorded data."""
         teams = len({name.partition(" / ")[0] for name in self.problem.agent_ids})
         weeks, rest = divmod(self.episode_length, 7 * _HOURS)
         span = f"{self.episode_length}-hour" if rest else f"{weeks}-week"
@@ -140,7 +144,7 @@ class GpuCarbon(Queues):
         )
 
     def _describe_assumptions(self) -> str:
-        """Return the report sentence that lists the assumptions not backed by data."""
+        """Return a sentence that tells the reader of a report which inputs are assumed, not measured."""
         deadlines = "jobs have no deadlines"
         if self.patience is not None:
             sizes = np.array([name.partition(" / ")[2] for name in self.problem.agent_ids])

@@ -41,9 +41,10 @@ MIN_DELIVERY_RATIO = 0.5  # routing ignores links with a lower mean delivery rat
 
 
 class _ChannelRule(Heuristic):
-    """Base class for baselines in which each node independently picks a channel.
+    """Base class for baselines in which each node independently picks a radio channel.
 
-    Nodes request at most a quarter of the airtime, since larger requests make all nodes worse off.
+    A node requests at most a quarter of its channel's airtime. It could request half, but that would make all
+    nodes worse off.
     """
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
@@ -97,9 +98,11 @@ class SlottedAloha(_ChannelRule):
 
 
 class MaxWeight(Heuristic):
-    """Central scheduler that allocates airtime in descending order of queue length times delivery ratio.
+    """A central scheduler that gives airtime first to nodes with long queues and reliable channels.
 
-    Greedy maximal scheduling, after Tassiulas and Ephremides 1992.
+    Each (node, channel) pair is scored by the node's queue length times its delivery ratio on the channel.
+    Pairs receive airtime in descending order of that score. This is greedy maximal scheduling, after
+    Tassiulas and Ephremides 1992.
     """
 
     name = "max_weight"
@@ -228,7 +231,7 @@ class Iot(Dynamics):
         - the delivery ratio on the channel;
         - the channel's load in the previous step;
         - whether the node used that channel;
-        - the previous load if the node used that channel, and 0 if not;
+        - the product of the two features above: the load if the node used that channel, and 0 if not;
         - the channel's load with this request included;
         - the queue length;
         - the battery charge;

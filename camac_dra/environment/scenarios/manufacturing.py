@@ -1,8 +1,11 @@
 """Job shop: every order bids for the next machine on its route, and a machine processes one order at a time.
 
-A step occurs whenever a machine is free and an order is waiting for it, so each environment has its own
-clock. An order may bid for its next machine while it is still being processed on another machine. If such an
-order wins, the free machine stays idle until the next step. Bids therefore also decide when machines wait.
+Steps are not evenly spaced in time. A step occurs whenever a machine is free and an order is waiting for it.
+Each parallel environment therefore has its own clock.
+
+An order may bid for its next machine while it is still being processed on another machine. If such an order
+wins, it cannot start yet, so the machine that it won stays idle until the next step. In this way, bids can
+keep a machine free for an order that is about to arrive.
 
 Any operations that have not started by the episode's last step are assumed to run one at a time, after all
 other operations have finished.
@@ -193,16 +196,17 @@ class Manufacturing(Dynamics):
         return floor
 
     def initial_floor(self, times: np.ndarray, route: np.ndarray) -> World:
-        """Return the initial shop state, given the operations' zero-padded durations and machines (B, N, L).
+        """Return the initial state of the shop.
 
-        The state has the entries described in `shop_floor`, and also:
+        ``times`` and ``route`` (B, N, L) hold each operation's duration and machine. Orders with fewer than L
+        operations are padded with zeros. The state has the entries described in `shop_floor`, and also:
 
         - ``due`` (B, N): each order's due date;
         - ``best`` (B,): a lower bound on the makespan;
         - ``mean`` (B,): the mean duration of an operation;
-        - ``rate`` (B, N): the loss per unit of delay, used by `settle`;
-        - ``near`` (B, N, M): how soon an order will need each machine that comes after its next machine.
-          Larger values mean sooner.
+        - ``rate`` (B, N): the factor with which `settle` converts a delay into lost demand;
+        - ``near`` (B, N, M): how soon an order will need each machine, where larger values mean sooner. The
+          machine of the order's next operation is left out.
         """
         floor = shop_floor.initial_floor(times, route, self.num_resources)
         num_operations = (times > 0.0).sum(axis=2)  # (B, N)
@@ -249,14 +253,16 @@ class Manufacturing(Dynamics):
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
         """Start the operations of the waiting orders that won a machine, and advance to the next event.
 
-        The outcome is measured in operations. Delay counts as lost demand: a step's loss is the number of
-        operations that the shop could have run during the delay that this step made unavoidable.
+        The outcome measures demand in operations. No operation is ever dropped, so lost demand is used to
+        penalise delay instead. A step's decisions may make some additional delay unavoidable. The step's loss
+        is the number of operations that the shop could have run in that time.
 
-        When minimising makespan, delay is the time by which the makespan exceeds its lower bound ``best``.
-        The share of demand lost over an episode then equals the makespan's relative gap to ``best``.
+        The definition of delay depends on the objective. Below, ``best`` is a lower bound on the makespan.
 
-        When minimising tardiness, delay is the time by which each order misses its due date. The share of
-        demand lost over an episode then equals the mean tardiness divided by ``best``.
+        - Makespan: delay is the makespan minus ``best``. The share of an episode's demand that is lost then
+          equals ``(makespan - best) / best``.
+        - Tardiness: delay is the time by which each order misses its due date. The share of an episode's
+          demand that is lost then equals the mean tardiness divided by ``best``.
         """
         clock = world["clock"][:, None]
         arrived = (world["left"] > 0.0) & (world["ready"] <= clock)  # (B, N)
@@ -292,7 +298,10 @@ class Manufacturing(Dynamics):
         return Plan(np.stack(grants), earned)
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
-        """Return the makespan, its gap to the optimum (or a lower bound), and the orders' mean tardiness."""
+        """Return the makespan, its relative gap, and the orders' mean tardiness.
+
+        The gap is measured from the optimal makespan if that is known, and from a lower bound otherwise.
+        """
         left = world["left"]
         exists = world["rate"] > 0.0
         end = world["ready"].max(axis=1) + left.sum(axis=1)  # (B,)
@@ -311,11 +320,11 @@ class Manufacturing(Dynamics):
         return out.reshape(*mask.shape, -1)
 
     def _delay(self, world: World) -> np.ndarray:
-        """Return a lower bound on the quantity that is being minimised.
+        """Return a lower bound on the final makespan or tardiness, given the decisions made so far.
 
-        When minimising tardiness, the result (B, N) bounds each order's tardiness. When minimising makespan,
-        the result (B, 1) bounds the makespan. It is then at least ``world["best"]``, the lower bound that was
-        computed at the start of the episode.
+        If the objective is tardiness, the result (B, N) has one bound per order. If the objective is the
+        makespan, the result is (B, 1). The makespan bound is never below ``world["best"]``, the bound that
+        was computed at the start of the episode.
         """
         clock = world["clock"]
         left = world["left"]
@@ -329,17 +338,18 @@ class Manufacturing(Dynamics):
     def _features(self, world: World, left: np.ndarray, arrived: np.ndarray) -> np.ndarray:
         """Return the order features (B, N, X).
 
-        Times are in mean operation times, and machine loads are relative to
-        `shop_floor.remaining_time_bound`. The features are, in order:
+        Times are divided by the mean duration of an operation. A machine's load is the work that it has yet
+        to start, divided by `shop_floor.remaining_time_bound`. The features are, in order:
 
         - the duration of the next operation;
         - the time until the order reaches its next machine, and whether it is still on its way;
-        - how much later the order would finish on that machine than the order that could finish first;
+        - the time at which the order could finish on that machine, minus the earliest such time among all
+          orders that need that machine next;
         - the order's remaining work, minus the mean remaining work of all orders;
-        - the queued work and the load at the second machine ahead on the order's route;
-        - three measures of how soon the order will reach a bottleneck: one for heavily loaded machines, one
-          for the most heavily loaded machines, and one for heavily loaded machines that will soon be idle;
-        - when minimising tardiness, the order's urgency, where 1 means no slack.
+        - the queued work and the load of the machine that the order needs after its next one;
+        - three measures of how soon the order will reach a bottleneck. They weight each machine by
+          ``load**4``, by ``load**8``, and by ``load**4`` times a factor that grows as it runs out of work;
+        - when minimising tardiness, the order's urgency. It is 1 if any further wait makes the order late.
         """
         clock = world["clock"][:, None]
         mean = world["mean"][:, None]

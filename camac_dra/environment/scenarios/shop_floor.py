@@ -130,10 +130,12 @@ def pad_operations(table: np.ndarray) -> np.ndarray:
 
 
 def entries(table: np.ndarray, index: np.ndarray) -> np.ndarray:
-    """Return one entry of ``table`` for each order (B, N).
+    """Look up one value (B, N) for each order in ``table``, at the position given by ``index`` (B, N).
 
-    ``index`` (B, N) gives the position of each order's entry along the table's last axis. The table either
-    has one row per order (B, N, L + 1), or has one row that all orders share (B, M).
+    ``table`` has one of two shapes:
+
+    - (B, N, L + 1), with a value per operation. The result is ``table[b, n, index[b, n]]``.
+    - (B, M), with a value per machine. The result is ``table[b, index[b, n]]``.
     """
     first = np.arange(0, table.size, table.shape[-1]).reshape(len(table), -1)
     return table.ravel().take(first + index)  # several times as fast as take_along_axis
@@ -151,12 +153,13 @@ def _next_operations(floor: World) -> World:
 
 
 def _next_event_time(floor: World) -> np.ndarray:
-    """Return the time (B,) of the next event: a machine becomes free for a waiting order, or a machine fails.
+    """Return the time (B,) to which the clock advances for the next step.
 
-    If no operations remain, the end of the schedule is returned.
+    This is normally the next time at which an order can start an operation, or at which a machine fails. If
+    no operations remain to be started, it is the time at which the last one finishes.
 
-    An order may have been skipped: it could have started an operation now, but was not chosen. In that case,
-    the end of any running operation also counts as an event. If an order was skipped and no operation is
+    A special case arises if an order could have started an operation now but was not chosen. The clock then
+    also stops when any running operation ends, so that the order gets another chance. If no operation is
     running, the clock advances by one time unit.
     """
     clock = floor["clock"][:, None]

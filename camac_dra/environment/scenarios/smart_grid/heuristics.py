@@ -1,11 +1,14 @@
 """Baseline policies for charging stations and other jobs with deadlines.
 
-First come, equal share, earliest deadline and least laxity are standard: see Z. Lee et al., "Adaptive
-Charging Networks: A Framework for Smart Electric Vehicle Charging", IEEE Transactions on Smart Grid 12, 2021.
+`FirstCome`, `EqualShare`, `EarliestDeadline` and `LeastLaxity` are standard baselines. See Z. Lee et al.,
+"Adaptive Charging Networks: A Framework for Smart Electric Vehicle Charging", IEEE Transactions on Smart Grid
+12, 2021.
 
 All policies except `OwnPlan` are centralised: they see every station's queue, and their requests never exceed
-the capacity. The policies know the announced departure time of each charging session. If that time has passed
-or was never announced, they assume that the session is about to end.
+the capacity.
+
+A session is one vehicle's stay at a station. The policies know the departure time that was announced for each
+session. If that time has passed or was never announced, they assume that the vehicle is about to leave.
 
 Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups; J sessions.
 """
@@ -28,7 +31,7 @@ STAY = 0.994
 
 
 class FirstCome(Heuristic):
-    """Serves stations in arrival order at their maximum rates; stations that tie share the capacity."""
+    """Charges vehicles at their maximum rates in order of arrival; simultaneous arrivals share capacity."""
 
     name = "first_come"
     description = "the session that arrived first goes first"
@@ -65,10 +68,11 @@ class LeastLaxity(FirstCome):
 
 
 class ExperiencedLaxity(FirstCome):
-    """Serves the session with the least laxity first, after correcting the announced departure times.
+    """Charges the vehicle with the least time to spare first, allowing for inaccurate departure times.
 
-    Each announced stay is multiplied by a correction factor. The factor is estimated from the ratios of
-    actual to announced stays in the previous two weeks.
+    The time to spare (laxity) is the time until departure, minus the time needed to finish charging. To
+    predict the departure, the announced length of the stay is multiplied by a correction factor. The factor
+    is estimated by comparing actual with announced stays over the previous two weeks.
     """
 
     name = "experienced_laxity"
@@ -90,11 +94,13 @@ class EqualShare(Heuristic):
 
 
 class OwnPlan(Heuristic):
-    """Every station charges in the most profitable slots before its session's announced departure.
+    """Lets each station independently charge its vehicle in the most profitable steps before departure.
 
-    This policy uses the same forecasts and assumptions as `RollingPlan`, but ignores capacities and
-    other stations. The profit of each slot is computed by `SessionsDynamics.waiting`. If the requests exceed
-    a capacity, the environment's allocation mechanism reduces them.
+    This policy uses the same forecasts and assumptions as `RollingPlan`, including the announced departure
+    times. Unlike `RollingPlan`, it ignores capacities and other stations. If the requests exceed a capacity,
+    the environment's allocation mechanism reduces them.
+
+    `SessionsDynamics.waiting` computes the profit of charging in each step.
     """
 
     name = "own_plan"
@@ -173,9 +179,10 @@ class RollingPlan(Heuristic):
 
 
 def _summing_matrix(row: np.ndarray, part: np.ndarray) -> sparse.csr_array:
-    """Return a sparse matrix that computes weighted sums of a vector's entries.
+    """Return a sparse matrix ``M`` for which ``M @ x`` adds up the entries of ``x`` in groups.
 
-    Entry v of the vector is multiplied by ``part[v]`` and added to the sum with the index ``row[v]``.
+    Entry ``x[v]`` is multiplied by ``part[v]`` and added to entry ``row[v]`` of the result. For example,
+    ``row = [0, 0, 1]`` and ``part = [1, 2, 1]`` give ``M @ x = [x[0] + 2 * x[1], x[2]]``.
     """
     return sparse.csr_array((part, (row, np.arange(len(row)))))
 
