@@ -56,7 +56,7 @@ def check_training_setup(
     Args:
         config: the full configuration.
         team: when resuming, the checkpoint's mapping from agents to policies.
-        gpu_elsewhere: whether training runs on a cluster. If so, this machine does not need a GPU, or memory
+        gpu_elsewhere: whether training runs on a cluster. If so, this machine needs neither a GPU nor memory
             for the sampling processes.
 
     Returns:
@@ -96,10 +96,13 @@ def check_training_setup(
 
 
 def _check_reward_fn(problem: EnvironmentConfig) -> None:
-    """Call the user's reward function on an equal split of the capacity, to detect errors before training.
+    """Test the user's reward function on two sample allocations, to detect errors before training.
 
-    The function is also called on an all-zero allocation. A failure in that call, such as a division by zero,
-    only logs a warning, because training may never produce such an allocation.
+    The first allocation splits the capacity equally among the agents. If the function fails on it, the error
+    is raised.
+
+    The second allocation grants nothing to any agent, which can cause a division by zero, for example. A
+    failure here only logs a warning, because training may never produce such an allocation.
     """
     reward_fn = load_reward_fn(problem.reward_fn)
     assert reward_fn is not None

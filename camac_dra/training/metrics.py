@@ -244,7 +244,10 @@ class TrainingHistory:
 
 
 def team_reward(episode: Mapping[str, float]) -> float:
-    """Return the team's episode return before credit assignment, as evaluations report it."""
+    """Return the team's total reward in an episode, before credit assignment adjusts the agents' rewards.
+
+    Evaluations report the same quantity.
+    """
     return float(episode.get("earned", episode["reward"]))  # third-party environments assign no credit
 
 
@@ -265,13 +268,14 @@ def _curve_stride(iterations: int) -> int:
 
 
 def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return a subset of the evaluations, spread over the whole run.
+    """Thin out a training run's list of evaluations, keeping a subset that is spread over the whole run.
 
     The run is divided into at most ``MAX_ROWS / 2`` intervals, and the first evaluation in each interval is
     kept. The most recent evaluation and the best evaluation are also kept.
 
-    If several evaluations tie for the best score, two of them are kept. The earliest is kept because early
-    stopping counts from that evaluation. The latest is kept because it produced the best checkpoint.
+    If several evaluations tie for the best score, the first and the last of them are kept. Early stopping
+    needs the first, because it measures the time without improvement from there. The last is the one that
+    produced the best checkpoint.
     """
     last = evaluations[-1]
     top = max(evaluation["score"] for evaluation in evaluations)
@@ -361,12 +365,18 @@ def extremes(values: Row) -> Row:
 
 
 def breakdown_scalars(kind: str, names: Sequence[str], metrics: Breakdown) -> Row:
-    """Return one TensorBoard scalar per metric and name, with tags such as ``loss_by_policy/agent_3``.
+    """Convert per-policy or per-agent metrics to TensorBoard scalars, by tag.
 
-    ``kind`` is ``"policy"`` or ``"agent"``. If there are more than `MAX_BREAKDOWN_SIZE` names, each metric is
-    reduced to four scalars. ``least`` and ``most`` are its minimum and maximum. ``least_of`` and ``most_of``
-    are the zero-based indices in ``names`` at which the minimum and maximum occur. If one policy diverges,
-    ``most_of`` stays at that policy's index.
+    ``kind`` is ``"policy"`` or ``"agent"``, and ``names`` lists the policies or agents. Each metric normally
+    gives one scalar per name, with a tag such as ``loss_by_policy/agent_3``.
+
+    If a metric has values for more than `MAX_BREAKDOWN_SIZE` names, it gives only four scalars:
+
+    - ``least`` and ``most``: the minimum and maximum value.
+    - ``least_of`` and ``most_of``: the zero-based indices in ``names`` at which those two values occur.
+
+    The indices help to find outliers. For example, if the loss of one policy diverges, ``most_of`` shows that
+    policy's index in every iteration.
     """
     row: Row = {}
     for quantity, values in metrics.items():

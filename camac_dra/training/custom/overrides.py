@@ -141,7 +141,11 @@ def warn_of_unused_changes(env: Environment) -> None:
 
 
 def changes_outputs(model: BaseModel) -> bool:
-    """Return whether user code alters the built-in layers' outputs in a `DQNAgent` or `PolicyNetwork`."""
+    """Return whether user code makes a model's outputs differ from those of its built-in layers.
+
+    An example is a subclass whose ``forward`` adds a bonus to the outputs. Only a `DQNAgent` or
+    `PolicyNetwork` has built-in layers, so the result is False for any other model.
+    """
     base = _built_in_base(model)
     if base is None:
         return False
@@ -161,10 +165,11 @@ def changes_outputs(model: BaseModel) -> bool:
 
 
 def check_model(model: BaseModel) -> None:
-    """Warn about overridden methods that training does not call.
+    """Warn if the user's model overrides methods that a `Trainer` never calls.
 
     Raises:
-        ModelError: a `DQNAgent` modifies the Q-values of its built-in layers.
+        ModelError: the model is a `DQNAgent` whose custom ``forward`` changes the Q-values that its built-in
+            layers compute. A `Trainer` does not support this.
     """
     base = _built_in_base(model)
     if base is None:

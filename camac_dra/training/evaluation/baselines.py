@@ -32,9 +32,12 @@ def run_baselines(config: Config, names: Sequence[str]) -> BaselineResults:
 
     The heuristics are tuned on the training data. ``config`` is the full configuration.
 
-    Computing the optimum may take up to half of ``evaluation_time_limit``. The heuristics then run one after
-    another in the remaining time. If the problem has a price trace, the heuristic from `at_once_rule` runs
-    before everything else, even if it is not in ``names``.
+    The following steps run in order, and share ``evaluation_time_limit``:
+
+    1. If the problem has a price trace, evaluate the heuristic that runs all work immediately
+       (`at_once_rule`). Savings are measured against it, so it runs even if it is not in ``names``.
+    2. Compute the optimum, using at most half of the time limit.
+    3. Evaluate the heuristics in ``names`` one after another, in the remaining time.
     """
     held_out = config.held_out()
     training = config.training
@@ -71,7 +74,10 @@ def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:
 
 
 def default_price_heuristics(problem: EnvironmentConfig) -> list[str]:
-    """Return the default heuristics for a problem with a price trace, the fastest first."""
+    """Return the names of the heuristics to evaluate by default if the problem has a price trace.
+
+    The heuristics that take the least time to evaluate come first.
+    """
     names = [at_once_rule(problem).name, FixedQuotas.name, QuotasLent.name]
     if len(set(problem.weights or ())) > 1:
         names.append(WorthFirst.name)

@@ -55,7 +55,10 @@ COLUMN_NOTES = (
 
 @dataclass(frozen=True)
 class Comparison(ComparisonResult):
-    """The results of several policies on the same allocation episodes. The evaluated policy comes first."""
+    """The results of several policies on the same episodes of the resource allocation problem.
+
+    The first row belongs to the policy under evaluation, and the other rows to those it is compared with.
+    """
 
     rows: dict[str, Row]  # by name, in input order
     reference: Reference
@@ -109,9 +112,10 @@ class Comparison(ComparisonResult):
         return "\n".join([*_conclusion(self), notes(self)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
-        """Return the column headings and one row of cells per policy.
+        """Return the comparison table's column headings, and one row of cells per policy.
 
-        If the scenario defines its own metrics, they replace the generic columns.
+        By default, the last columns show general queue metrics, such as the shares of work served and lost.
+        If the scenario defines its own metrics, those are shown instead.
         """
         scenario_metrics = next(iter(self.rows.values())).figures
         result_heading = "earned" if self.reference.optimum is None else "of optimum [95 %]"
@@ -174,16 +178,18 @@ def evaluate_against_baselines(
     On the allocation problem, the baselines are the ``heuristics`` and the optimum. In a third-party
     environment, the baselines are random actions and ``environment.baselines``.
 
-    If the agents support online learning, they are evaluated a second time with learning enabled. That
-    evaluation, the optimum and the heuristics run in this order, and share ``evaluation_time_limit``. The
-    optimum may use at most half of the limit. A heuristic that runs out of time is left out of the results.
+    The policy is evaluated first. The following steps then run in order, and share ``evaluation_time_limit``:
+
+    1. If the agents support online learning, evaluate them a second time with learning enabled.
+    2. Compute the optimum, using at most half of the time limit.
+    3. Evaluate the heuristics. A heuristic that runs out of time is left out of the results.
 
     Args:
         policy: the policy to evaluate.
         config: the full configuration.
         heuristics: the names of the heuristics to run, in order.
-        run: the run directory to show in suggested commands.
-        learning: the policy for the online-learning evaluation. By default, it is built from ``policy``.
+        run: the policy's run directory. It appears in the commands that the results suggest to the user.
+        learning: the policy to evaluate with online learning. By default, it is built from ``policy``.
         baselines: precomputed results from `run_baselines`. If given, ``heuristics`` is ignored.
 
     Raises:
@@ -227,10 +233,11 @@ def select_heuristics(config: Config, names: str | None = None) -> list[str]:
     """Resolve the ``--heuristics`` option to a list of heuristic names.
 
     ``names`` is a comma-separated list, ``"none"`` or ``"all"``. The value ``"all"`` selects every heuristic
-    that supports the held-out problem. No heuristic supports a third-party environment.
+    that can run in the environment used for the final evaluation. For a third-party environment, that list
+    is empty.
 
-    Omitting ``names`` is the same as ``"all"``, except for a problem with a price trace. For such a problem,
-    the default leaves out the general-purpose heuristics, because they ignore the price.
+    Omitting ``names`` is normally the same as ``"all"``. If the problem has a price trace, however, omitting
+    it leaves out the general-purpose heuristics, because they ignore the price.
 
     Raises:
         ConfigurationError: a named heuristic is unknown or does not support the problem.
@@ -272,24 +279,27 @@ def evaluate_and_score(
 
 
 def held_out_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
-    """Return the validation metrics: ``avg_reward``, ``std_reward``, ``score`` and the mean of each metric.
+    """Evaluate a policy on the validation episodes, and return its metrics.
 
-    Validation uses the training data with a separate seed, so that the held-out data is reserved for the
-    final comparison. The two must be separate because the checkpoint with the highest validation score is
-    selected, which makes that score an overestimate.
+    The metrics are ``avg_reward``, ``std_reward``, ``score`` and the mean of each episode metric.
+
+    The validation episodes are generated from the training data, with a seed of their own. The held-out data
+    is reserved for the final comparison with the baselines. That comparison needs fresh data: the best
+    checkpoint is chosen by its validation score, so that score overestimates its performance.
     """
     metrics, score = evaluate_and_score(policy, config, validation_episodes(config), selection_seed(config))
     return {**metrics, "score": score}
 
 
 def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
-    """Validate the policy in each action mode: with its most likely actions, and with sampled actions.
+    """Evaluate a policy on the validation episodes in each action mode, and report the better mode.
 
-    Return the metrics and name of the better mode, along with the score of each mode. If the scores are
-    equal, the mode with the most likely actions is chosen.
+    In one action mode, the agents take their most likely actions. In the other, they sample their actions.
+    The result holds the name and metrics of the mode with the higher score, along with the score of each
+    mode. In a tie, the mode with the most likely actions wins.
 
-    Sampling usually lowers the score. However, agents that must break a symmetry, such as identical senders
-    that share one channel, earn no reward unless they sample.
+    Sampling usually lowers the score, but some agents need it to break a symmetry. For example, identical
+    senders that share one channel all make the same choice, and earn no reward, unless they sample.
     """
     by_mode = {
         mode: held_out_measures(config, JointPolicy(policy.actors, policy.team, policy.config, mode))
@@ -301,10 +311,11 @@ def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
 
 
 def validation_episodes(config: Config) -> int:
-    """Return the number of validation episodes.
+    """Return the number of episodes to run in each validation during training.
 
-    Validation episodes may be shorter than those of the final comparison. In that case, their number is
-    increased so that validation runs as many steps in total as the final comparison does.
+    This is normally ``training.evaluation_episodes``, the number used in the final comparison with the
+    baselines. If validation episodes are shorter than that comparison's episodes, more of them are run, so
+    that the total number of steps is the same. For example, half the length means twice as many episodes.
     """
     length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
     return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
@@ -351,13 +362,20 @@ def _format_row(row: Row) -> list[str]:
 
 
 def _format_shares(measures: Mapping[str, float]) -> list[str]:
-    """Return the served, lost and waiting percentages, rounded so that they add up to 100."""
+    """Format the percentages of the demand that were served, lost and left waiting.
+
+    The three percentages are rounded so that they add up to 100.
+    """
     lost, waiting = (round(100 * measures[name]) for name in ("lost_share", "waiting_share"))
     return [f"{share} %" for share in (100 - lost - waiting, lost, waiting)]
 
 
 def notes(comparison: Comparison) -> str:
-    """Return the table's footnotes: the column definitions, a note on the optimum, and the `remarks`."""
+    """Return the footnotes of the comparison table as one text.
+
+    The footnotes define the columns, and give the optimum's value or the reason why it is unknown. They end
+    with the `remarks` on how the policies were evaluated.
+    """
     lines = [_describe_optimum(comparison.reference)]
     definitions = [_OPTIMUM_NOTE] if comparison.reference.optimum is not None else []
     if any(row.interval is not None for row in comparison.rows.values()):
@@ -410,10 +428,11 @@ def _conclusion(comparison: Comparison) -> list[str]:
 
 
 def best_rule(comparison: Comparison) -> Row:
-    """Return the row of the best simple rule.
+    """Return the comparison row of the best-performing heuristic (rule), preferring simple rules.
 
-    A rule is simple if it needs neither a central planner nor extra information. If no rule is simple, return
-    the best of all the rules. If the comparison has no rules, return the evaluated policy's row.
+    A rule is simple if it needs neither a central planner nor information that the agents lack. Other rules
+    are considered only if the comparison has no simple rule. If it has no rules at all, the row of the policy
+    under evaluation is returned.
     """
     first, *others = comparison.rows.values()
     rules = [row for row in others if row.name != LEARNING]
@@ -440,7 +459,11 @@ def answer(row: Row, baseline: Row) -> str:
 
 
 def advice(row: Row, baseline: Row, run: str) -> list[str]:
-    """Return suggested next steps if a simple rule matches or beats the trained agents."""
+    """Return advice for the user if a simple heuristic does at least as well as the trained agents.
+
+    ``row`` holds the agents' results, and ``baseline`` the heuristic's. The advice includes a command that
+    deploys the heuristic from the run directory ``run``. The list is empty if the agents do better.
+    """
     tied = is_tie(row, baseline)
     if not is_trained(row) or row is baseline:
         return []

@@ -93,7 +93,11 @@ class Reference:
 
 @dataclass(frozen=True, kw_only=True)
 class Row(Method):
-    """One method's row in a comparison; metrics are means over its runs and episodes."""
+    """The results of one method, shown as one row of a comparison table.
+
+    A method is a heuristic or a way of training agents. It may have several runs, such as policies trained
+    with different seeds. Each metric is the mean over all runs and episodes.
+    """
 
     runs: int
     measures: dict[str, float]
@@ -204,10 +208,13 @@ def reference_points(
 def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
     """Aggregate the runs of one method into a row of the comparison table.
 
-    The runs must use the same episodes as ``reference``. The row includes a bootstrap confidence interval for
-    the fraction of the optimum achieved. With several runs, the bootstrap resamples the runs separately for
-    each episode. With a single run, it resamples the episodes. Episodes whose optimum is negative or close to
-    zero are excluded from the interval.
+    Each run is the evaluation of one policy, for example one per training seed. All runs must use the same
+    episodes as ``reference``, which holds the optimum of each episode.
+
+    The row includes a bootstrap confidence interval for the fraction of the optimum achieved. With a single
+    run, the bootstrap resamples the episodes. With several runs, it keeps the episodes fixed, and resamples
+    the runs' results within each episode. The interval ignores episodes whose optimum is negative or close to
+    zero.
     """
     first = runs[0]
     means = [run.means() for run in runs]

@@ -136,9 +136,11 @@ def _run_episodes(
     step: Callable[[], StepResult],
     begin: Callable[[ForeignVectorEnvironment], None] | None = None,
 ) -> EpisodeReturns:
-    """Run episodes in batches of ``env.num_envs``, then close ``env``. Used for policies and baselines.
+    """Run ``num_episodes`` episodes of a policy or baseline, and return the returns and episode lengths.
 
-    ``step`` selects actions and advances all environments; ``begin`` is called at the start of each batch.
+    The episodes run in batches of ``env.num_envs``. The callback ``begin`` is called at the start of each
+    batch. The callback ``step`` must select the actions and advance all environments by one step. ``env`` is
+    closed at the end.
     """
     returns = []
     steps = []
@@ -296,8 +298,9 @@ def run_foreign_baselines(problem: EnvironmentConfig, episodes: int, seed: int) 
 def mean_interval(*runs: EpisodeReturns) -> Interval:
     """Return the mean return per agent with its bootstrap confidence interval.
 
-    With several runs, the bootstrap resamples the runs separately for each episode. With a single run, it
-    resamples the episodes.
+    Each of ``runs`` holds one policy's returns on the same episodes. With a single run, the bootstrap
+    resamples the episodes. With several runs, it keeps the episodes fixed, and resamples the runs' returns
+    within each episode.
     """
     scores = np.stack([run.per_agent for run in runs])  # (M, E)
     rng = np.random.default_rng(_BOOTSTRAP_SEED)

@@ -1,8 +1,9 @@
-"""Per-step cost accounting for episodes with a price trace.
+"""Per-step cost accounting for episodes whose prices come from a recorded time series (a price trace).
 
-When work enters the backlog, it is charged as if it had run at the episode's mean price. The charge is
-refunded when the work leaves the backlog. A policy therefore cannot appear cheaper just by pushing work past
-the end of an episode or of a reporting period.
+Work that is postponed enters a backlog. At that moment, the policy is charged a provisional cost, as if the
+work had run at the episode's mean price. This charge is refunded when the work leaves the backlog. A policy
+therefore cannot appear cheaper just by pushing work past the end of an episode, or past the end of a day or
+week for which costs are reported.
 
 Axes: T steps, E episodes, N agents, R resources.
 """
@@ -22,7 +23,10 @@ from camac_dra.environment.rewards.objective import Objective
 
 @dataclass(frozen=True)
 class Ledger:
-    """The per-step cost and work totals of one policy, summed over agents."""
+    """A record of one policy's costs, and of its served and late work, in each step of an evaluation.
+
+    All amounts are summed over the agents.
+    """
 
     objective: np.ndarray  # (T, E) the efficiency objective, with the backlog booked
     cost: np.ndarray  # (T, E) in ``unit``, with the backlog and late work booked at the mean price
@@ -86,9 +90,10 @@ class Bookkeeper:
 
 
 def optimum_ledger(episodes: Episodes) -> Ledger:
-    """Return the ledger of the optimal plan, which is computed with perfect foresight.
+    """Return the per-step costs and work totals of the optimal plan for ``episodes``.
 
-    Work in the backlog is charged at the episode's mean price.
+    The plan is computed with perfect foresight. Work that is still waiting is charged as if it had run at the
+    episode's mean price.
 
     Raises:
         OutOfTimeError: the active time limit is exceeded.

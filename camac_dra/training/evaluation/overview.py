@@ -35,9 +35,11 @@ def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
 
 
 def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:
-    """Return whether to run an extra evaluation, to add a point to the TensorBoard overview curves.
+    """Return whether to run an extra evaluation after this training iteration.
 
-    ``before`` and ``after`` are the environment step counts at the start and end of this iteration. ``total``
+    Extra evaluations add points to the TensorBoard overview curves if too few regular ones are scheduled.
+
+    ``before`` and ``after`` are the environment step counts at the start and end of the iteration. ``total``
     is the step count of the whole run. The decision does not depend on wall-clock time, so a resumed run gets
     the same points as an uninterrupted run.
     """
@@ -65,7 +67,10 @@ def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
 
 
 def write_reference(config: Config, rule: str, run: Path, steps: Sequence[int]) -> None:
-    """Log a heuristic's validation results as horizontal TensorBoard lines, in a subfolder of ``run``.
+    """Evaluate the heuristic ``rule`` on the validation episodes, and log its results to TensorBoard.
+
+    The same results are logged at each of ``steps``, so they appear as horizontal reference lines next to the
+    training curves. The log is written to a subfolder of the run directory ``run``.
 
     Raises:
         OutputError: the disk is full or the folder cannot be written.

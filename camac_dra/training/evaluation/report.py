@@ -104,19 +104,20 @@ def build_comparison_page(
     again: Sequence[str] = (),
     caveats: Sequence[str] = (),
 ) -> Page:
-    """Build the report page of a comparison, including one sample episode if the scenario has queues.
+    """Build the HTML report page that compares a policy with its baselines.
 
-    For a problem with a price trace, the charts use data stored in ``comparison``. For other problems, the
-    sample episode is run again to collect the chart data.
+    If the problem has a price trace, the charts show data that is already stored in ``comparison``.
+    Otherwise, if the scenario has queues, one episode is run again and charted as an example.
 
     Args:
         config: the configuration used for the comparison.
         policy: the evaluated policy.
         comparison: the results of all policies on the same episodes.
         title: name of the run.
-        scores: (training episodes, validation score) pairs.
+        scores: the points of the learning curve, as (training episodes so far, validation score) pairs.
         again: commands that reproduce the report.
-        caveats: caveats about the policy, shown before those of the comparison.
+        caveats: warnings to the reader about the policy. They are shown before the warnings that are
+            derived from ``comparison``.
     """
     commands = {"To reproduce this page:": again}
     settings = as_yaml(config, changed_only=True)
@@ -177,9 +178,10 @@ def _savings_finding(
 def _episode_sections(
     config: Config, policy: RequestPolicy, comparison: Comparison
 ) -> tuple[list[PageSection], dict[str, str]]:
-    """Return report sections and CSV data for one episode, run under both the policy and the best rule.
+    """Return report sections and CSV data that compare the policy with the best heuristic in one episode.
 
-    If the scenario has no queues, the sections and the CSV data are both empty.
+    The episode is run twice, once with each of them. If the scenario has no queues, the sections and the CSV
+    data are both empty.
     """
     problem = config.environment.held_out()
     baseline = best_rule(comparison)

@@ -126,14 +126,15 @@ class Savings:
 
     @property
     def at_once(self) -> Saving:
-        """The baseline, which runs all work immediately."""
+        """The result of running all work immediately, against which all savings are measured."""
         return next(iter(self.rows.values()))
 
     @property
     def best_baseline(self) -> Saving | None:
-        """The rule or planner that saves the most, other than the policy under evaluation.
+        """The result of the heuristic or planner that saves the most, or None if there is none.
 
-        If several are tied, the one that comes first in ``rows`` is returned.
+        Trained agents, the optimum and the policy under evaluation are not candidates. If several candidates
+        are tied, the one that comes first in ``rows`` is returned.
         """
         excluded = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
         candidates = [row for row in self.rows.values() if row.name not in excluded]

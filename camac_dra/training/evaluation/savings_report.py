@@ -65,7 +65,11 @@ def headline(savings: Savings) -> list[str]:
 
 
 def lead(savings: Savings) -> str:
-    """Return the report's opening paragraph, which states the conclusion and names the baseline."""
+    """Return the opening paragraph of the savings report.
+
+    The paragraph states how the evaluated policy performed. It also explains that savings are measured
+    against running all work immediately.
+    """
     return f"{conclusion(savings)} The baseline is to run everything at once."
 
 
@@ -149,10 +153,10 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Page
 
 
 def _period_sections(savings: Savings) -> Iterator[PageSection]:
-    """Yield a section that plots the savings in each period.
+    """Yield a report section that plots the savings period by period, for example week by week.
 
-    The chart shows the evaluated policy and the best rule. If the agents learn online, it also shows the same
-    agents with frozen weights.
+    The chart has one line for the evaluated policy and one for the best heuristic. If the evaluated agents
+    keep learning during the evaluation, a third line shows the same agents with learning turned off.
     """
     row = savings.subject
     best_rule = savings.best_baseline

@@ -74,7 +74,11 @@ def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
 
 
 def full_name(row: Saving) -> str:
-    """Return a policy's readable label, followed in parentheses by the name used in commands and JSON."""
+    """Return a policy's display name in the form ``label (name)``.
+
+    The label is meant for readers, while the name identifies the policy in commands and JSON. If the two are
+    equal, only the name is returned.
+    """
     return row.name if row.label == row.name else f"{row.label} ({row.name})"
 
 
@@ -84,7 +88,7 @@ def percent(share: float, decimals: int = 1) -> str:
 
 
 def span(savings: Savings) -> str:
-    """Return the length of the held-out period, such as ``12 held-out weeks``."""
+    """Return a phrase that says how much held-out data was evaluated, such as ``12 held-out weeks``."""
     ledger = savings.at_once.ledger
     steps, episodes = ledger.cost.shape
     count = steps
@@ -102,7 +106,7 @@ def span(savings: Savings) -> str:
 
 
 def noun(row: Saving) -> str:
-    """Return a lower-case noun phrase for a policy, for use in sentences."""
+    """Return a phrase that refers to a policy within a sentence, such as ``the frozen agents``."""
     agents = {TRAINED: "the frozen agents", LEARNING: "the agents that keep learning"}
     if row.name in agents:
         return agents[row.name]
@@ -115,7 +119,10 @@ def is_agents(row: Saving) -> bool:
 
 
 def standing(savings: Savings, row: Saving) -> int:
-    """Return 1 if a policy beats the best rule or planner, 0 if they tie, and -1 if it loses."""
+    """Compare the policy in ``row`` with the heuristic or planner that saves the most.
+
+    Return 1 if the policy saves more, -1 if it saves less, and 0 if the difference is negligible.
+    """
     best_rule = savings.best_baseline or row
     scale = savings.rows.get(OPTIMUM, best_rule).gain
     lead = row.gain - best_rule.gain
@@ -123,7 +130,10 @@ def standing(savings: Savings, row: Saving) -> int:
 
 
 def cost_change(row: Saving) -> str:
-    """Return the change in cost, such as ``14.0 % less CO2``."""
+    """Return a phrase that compares a policy's cost with the cost of running all work immediately.
+
+    An example is ``14.0 % less CO2``. If no percentage can be computed, the phrase gives the cost itself.
+    """
     quantity = row.ledger.unit.subject
     if math.isnan(row.less):
         return f"{row.cost:.4g} in {quantity}"
@@ -159,9 +169,10 @@ def conclusion(savings: Savings) -> str:
 
 
 def cautions(savings: Savings, run: str) -> list[str]:
-    """Return caveats about the agents' result.
+    """Return warnings that help the reader interpret the savings of the evaluated policy.
 
-    If a rule matches or beats the agents, the last caveat gives the command that deploys the rule.
+    For example, one warning says that the policy makes more work late. If a heuristic does at least as well
+    as the trained agents, the last warning includes the command that deploys that heuristic.
     """
     row = savings.subject
     best_rule = savings.best_baseline
