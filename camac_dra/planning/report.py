@@ -136,7 +136,8 @@ class CapacityPlan:
     def _next_steps(self) -> dict[str, list[str]]:
         """Return the commands to suggest to the user, keyed by their purpose.
 
-        The result is empty if every resource is money, because a budget has no pool of capacity to simulate.
+        The commands simulate a shared pool of capacity. If all resources are measured in money, the plan is
+        a budget and there is no such pool, so the result is empty.
         """
         budget = all(is_money(self.case, resource) for resource in self.case.work)
         return {} if budget else {_NEXT_STEP: self.next_commands()}
@@ -228,9 +229,9 @@ def make_plan(
 
 
 def _override_hint(source: Source) -> list[str]:
-    """Return a hint that lists the options for correcting the automatically detected columns.
+    """Return a hint that tells the user how to choose other columns if the wrong ones were detected.
 
-    The result is an empty list if the table is a built-in example.
+    The result is an empty list if the demand table is a built-in example.
     """
     return [] if source in EXAMPLES.values() else [CORRECTIONS]
 

@@ -42,7 +42,7 @@ class PausableWork:
 
     @property
     def extra_wait(self) -> float:
-        """The allowed increase in a team's mean wait, in steps, compared with the current quotas."""
+        """The number of steps by which a team's mean wait may exceed its mean wait under today's quotas."""
         return WAIT_TOLERANCE * max(1.0, HOUR / (self.step_seconds or HOUR))
 
     @cached_property
@@ -127,7 +127,10 @@ class WholeJobs:
 
     @property
     def extra_wait(self) -> float:
-        """The allowed increase in a team's mean wait, in steps, compared with the current quotas."""
+        """The number of steps by which a team's mean wait may exceed its mean wait under today's quotas.
+
+        There is no limit if the user gave no quotas.
+        """
         if self.quotas_guessed:
             return math.inf
         return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE
@@ -162,7 +165,7 @@ class WholeJobs:
         return round_up_capacity(units, self.whole)
 
     def recommended(self, need: Need, standard: ServiceLevel) -> float:
-        """Return the recommended pool capacity, rounded up and verified by a replay."""
+        """Return the recommended pool capacity, rounded up and verified by simulating the jobs with it."""
         return round_up_until_sufficient(self.jobs, standard, need.enough or self.peak, self.rounded)
 
     def with_patience(self, seconds: float) -> WholeJobs | None:

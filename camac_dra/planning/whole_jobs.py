@@ -23,10 +23,13 @@ _ROUNDING = 5e-7  # seconds: the scheduler counts whole microseconds
 
 @dataclass(frozen=True)
 class Jobs:
-    """A non-empty log of jobs on one resource, in order of submission. Sizes and runtimes are positive.
+    """A non-empty log of jobs on one resource, in order of submission.
 
-    Times are in seconds since the first submission. Weeks are counted from that time too, so shifting a log
-    changes nothing. A remainder of less than half a week is merged into the last full week.
+    Sizes and runtimes are positive. Times are in seconds since the first submission.
+
+    Weeks also start at the first submission, rather than on a fixed weekday. Results therefore do not depend
+    on the date on which the log begins. If the last week is less than half complete, it is merged into the
+    previous week.
     """
 
     submit: np.ndarray  # (J,)
@@ -68,7 +71,10 @@ class Jobs:
 
     @cached_property
     def week_index(self) -> np.ndarray:
-        """The week in which each job was submitted, (J,). The last week ends at the last submission."""
+        """The index of the week in which each job was submitted, (J,).
+
+        Only the period up to the last submission is divided into weeks, even if jobs run beyond it.
+        """
         return np.searchsorted(self._week_boundaries(float(self.submit[-1])), self.submit, side="right")
 
     def waits(self, capacity: float, *, fixed: bool = False) -> np.ndarray:
@@ -125,7 +131,8 @@ def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> QueueO
     waiting time are attributed to the week in which the job was submitted.
 
     A job that is larger than its pool never starts, and its work is reported as both overdue and lost. Its
-    waiting time is set to the larger of the log's length and the longest wait among the jobs that start.
+    infinite wait is replaced by the duration of the whole log. If a job that does start waits even longer,
+    the longest such wait is used instead.
     """
     demanded = jobs.by_week_and_team(jobs.work)  # (W, K)
     overdue, waits = np.zeros((2, len(capacities), *demanded.shape))
@@ -144,12 +151,14 @@ def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> QueueO
 def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = False) -> Need:
     """Return the minimum capacities at which the jobs meet the service level.
 
-    One capacity meets the overall target, and the other meets the weekly targets. Both have three significant
-    digits, and are integers if all job sizes are integers. Each capacity is verified by replaying the jobs at
-    that capacity and at ten capacities up to 5 % larger.
+    `Need.needed` meets the on-time target over the log as a whole. `Need.enough` meets the on-time target and
+    the wait limits in every single week. Both have three significant digits, and are integers if all job
+    sizes are integers. Each is verified by replaying the jobs at that capacity and at ten capacities up to
+    5 % larger.
 
-    The capacity for the weekly targets must also cover the required share of the busiest week's mean usage.
-    With less capacity, the queue would grow without bound if every week were that busy.
+    `Need.enough` also has a lower bound. For example, if the busiest week's mean usage is 100 and 95 % of the
+    work must be on time, the bound is 95. With less capacity, the queue would grow without limit if every
+    week were that busy.
     """
 
     @cache
@@ -173,7 +182,10 @@ def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = F
 def round_up_until_sufficient(
     jobs: Jobs, standard: ServiceLevel, units: float, round_up: Callable[[float], float]
 ) -> float:
-    """Round ``units`` up, then increase it until a replay in one pool meets the service level."""
+    """Round the capacity ``units`` up, then keep raising it until the jobs meet the service level.
+
+    Each capacity is tested by simulating the jobs in one shared pool.
+    """
     capacity = round_up(units)
     while capacity < jobs.peak and not standard.meets_weekly_targets(replay(jobs, np.array([capacity])))[0]:
         capacity = round_up(max(1.001 * capacity, float(jobs.size.min())))
@@ -202,11 +214,12 @@ def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
 
 
 def _smallest_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -> float | None:
-    """Find the smallest candidate capacity that satisfies ``passes``, by bisection.
+    """Search ``candidates`` by bisection for the lowest capacity for which ``passes`` is true.
 
-    A sample of capacities up to 5 % above the result is then checked, and the result is increased until
-    that whole sample passes too. The candidate just below the result always fails. Returns None if even the
-    largest candidate fails.
+    A larger capacity can fail even though a smaller one passes. Several capacities up to 5 % above the result
+    are therefore tested too. If one fails, the result is raised above it and these tests are repeated.
+
+    The candidate just below the result is always one that fails. Returns None if the largest candidate fails.
     """
     last = len(candidates) - 1
     if not passes(candidates[last]):

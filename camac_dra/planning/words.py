@@ -41,9 +41,10 @@ TITLES = {
 
 
 def headline(case: Case, result: ResourcePlan, question: Question) -> tuple[list[str], str]:
-    """Return the report's headline and, separately, a clause to append to the headline's last sentence.
+    """Return the lines of the report's headline, and the text that continues its last line.
 
-    The headline is a list of one or two lines.
+    There are one or two lines, such as "You have 100 gpus." and "80 are enough". The continuation starts
+    with a clause such as "in one pool". It ends with the capacity needed if demand grows or shrinks.
     """
     spending = is_money(case, result.resource)
     lines, clause = budget_headline(case, result) if spending else _capacity_headline(case, result)
@@ -82,7 +83,10 @@ def _capacity_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str
 
 
 def _sharing_clause(case: Case, result: ResourcePlan) -> str:
-    """Return the clause that names the sharing rule behind the recommended capacity."""
+    """Return a clause that states how capacity must be shared for the recommended amount to be enough.
+
+    An example is "in one pool, where urgent work goes first".
+    """
     single_team = len(case.teams) == 1
     if case.jobs:
         scheduling = "if jobs run without interruption, in order of arrival and with backfilling"
@@ -108,7 +112,10 @@ def caveats(case: Case, result: ResourcePlan) -> list[str]:
 
 
 def _unknown_unit_warning(case: Case, result: ResourcePlan) -> list[str]:
-    """Return a warning if costs are computed per hour although the resource might be a consumable."""
+    """Return a warning if the resource's unit is unknown and the reported savings assume hourly billing.
+
+    That assumption would be wrong for a resource that is consumed, such as energy.
+    """
     unknown = case.units[result.resource].measure is Measure.UNKNOWN
     if not unknown or result.saved is None or case.step_seconds == HOUR:
         return []
@@ -185,7 +192,11 @@ def _trend_warning(case: Case, result: ResourcePlan, subject: str) -> list[str]:
 
 
 def _service_order_note(case: Case, result: ResourcePlan) -> list[str]:
-    """Return a note that compares the service orders, if they differ noticeably when capacity is scarce."""
+    """Return a sentence that compares the rules for choosing which waiting work to serve first.
+
+    It gives the value-weighted share of work that each rule finishes on time when capacity is scarce. The
+    result is an empty list if the rules differ only slightly.
+    """
     value_shares = {
         SHARING_RULES[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name]
         for name in _POOLED_RULES
@@ -224,7 +235,7 @@ def _capped_demand_warning(case: Case, result: ResourcePlan) -> list[str]:
 
 
 def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
-    """Return the report's sentence that defines the word "enough" as the service level to be met.
+    """Return the sentence that tells the report's reader which targets a capacity must meet to be "enough".
 
     If the recommended capacity is below peak demand, a second sentence describes the resulting delays.
     """
@@ -245,7 +256,11 @@ def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
 
 
 def _explain_binding_target(case: Case, result: ResourcePlan, question: Question) -> list[str]:
-    """Return a sentence that explains which target a slightly smaller capacity would miss."""
+    """Return a sentence that explains why slightly less capacity than required would not be enough.
+
+    Either too little work would be on time, or a team would wait too long. If neither reason applies, the
+    result is an empty list.
+    """
     if not result.reduced_capacity:
         return []
     opening = f"With {format_number(result.reduced_capacity)}"

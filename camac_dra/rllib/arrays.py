@@ -111,10 +111,10 @@ class _Arrays(AlgorithmConfig):
                 )
 
     def _sharding_errors(self) -> Iterator[str]:
-        """Yield an error message if a learner would receive no data.
+        """Yield an error message if the samples cannot be divided so that every learner receives some.
 
-        PPO gives each learner the samples of whole environments. APPO and IMPALA give each learner whole
-        rollout fragments.
+        Samples are divided in whole blocks. In PPO, a block is all the samples of one environment. In APPO
+        and IMPALA, it is one rollout fragment.
         """
         learners = self.num_learners
         num_envs = self.num_envs_per_env_runner * max(1, self.num_env_runners)
@@ -137,9 +137,11 @@ class _Arrays(AlgorithmConfig):
 
 
 def _find_ignored_override(env: Any) -> str | None:
-    """Return the name of an environment method whose override the array env runner would ignore, or None.
+    """Return the name of a method of the class ``env`` that `ArrayEnvRunner` would bypass, or None.
 
-    An override of ``__init__``, ``reset`` or ``step`` is ignored unless ``vectorized`` is overridden too.
+    That runner creates its environments by calling ``env.vectorized``. It never calls the class's own
+    ``__init__``, ``reset`` or ``step``. A subclass's changes to these methods therefore have no effect,
+    unless the subclass overrides ``vectorized`` too.
     """
     for cls in env.__mro__ if isinstance(env, type) else ():
         if "vectorized" in vars(cls):

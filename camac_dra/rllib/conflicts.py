@@ -22,7 +22,8 @@ class ConflictResolution(RLlibCallback):
 
     ``result["env_runners"]["conflicts"]`` holds these metrics, averaged over recent episodes:
 
-    - ``rate``: the fraction of steps in which requests exceeded a capacity, averaged over the capacities.
+    - ``rate``: the fraction of steps in which the agents requested more than a capacity limit allows. It is
+      computed for each limit, and then averaged over the limits.
     - ``fairness``: Jain's index of the service that the agents received.
     - ``gave_way``: for each agent, the fraction of the requested amount that was not granted.
 
@@ -65,7 +66,7 @@ class ConflictResolution(RLlibCallback):
             core.set_mechanism(self.strategy)
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
-        """Raise the `ConfigurationError` of any remote env runner that could not install the strategy."""
+        """Raise `ConfigurationError` if a remote env runner failed to set up the conflict resolution."""
         for group in filter(None, (algorithm.env_runner_group, algorithm.eval_env_runner_group)):
             for error in group.foreach_env_runner(lambda runner: getattr(runner, "resolver_error", None)):
                 if error is not None:

@@ -1,8 +1,12 @@
-"""Conversion of RLlib's env runner connectors into checkpoint weights.
+"""Builds the effect of RLlib's env runner connectors into the weights that are saved in a checkpoint.
 
-A checkpoint cannot store connectors, so their effect is built into the actor. A `MeanStdFilter` becomes the
-actor's observation scaler. If actions are not normalised, the actor's output layer is rescaled. Any other
-non-default connector is rejected.
+A checkpoint cannot store connectors, so the saved actor must reproduce their effect:
+
+- A `MeanStdFilter` becomes the actor's observation scaler.
+- A checkpoint expects continuous actions in [-1, 1]. If the actor was trained with
+  ``normalize_actions=False``, its output layer is rescaled to that range.
+
+Any other non-default connector is rejected.
 """
 
 from __future__ import annotations
@@ -53,9 +57,10 @@ class Connectors:
     """The transformations applied by an env runner's connectors, in the form that a checkpoint stores.
 
     Attributes:
-        scalers: per agent, the weights of an observation scaler equivalent to its `MeanStdFilter`; empty if
-            there is no filter.
-        normalize_actions: whether networks output continuous actions in [-1, 1], as checkpoints do.
+        scalers: for each agent, the weights of an observation scaler that reproduces the agent's
+            `MeanStdFilter`. Empty if no such filter is used.
+        normalize_actions: whether the networks output continuous actions in [-1, 1]. This is the range that
+            a checkpoint expects.
     """
 
     scalers: dict[str, Weights]
@@ -141,10 +146,11 @@ def _filter_to_scalers(connector: env_to_module.MeanStdFilter) -> dict[str, Weig
 
 
 def check_filter_is_supported(actor: Actor, scales: bool) -> None:
-    """Raise `CapabilityError` unless the actor's observation scaler can replace a `MeanStdFilter`.
+    """Raise `CapabilityError` if a `MeanStdFilter` cannot be saved as the actor's observation scaler.
 
-    ``scales`` is True if the actor already scales its observations. The check then fails, because a
-    checkpoint can scale observations only once.
+    ``scales`` is True if the actor already uses its own scaler. The filter cannot be saved in that case,
+    because a checkpoint holds only one scaler per actor. Nor can it be saved if the actor takes one input row
+    per entity.
     """
     if scales:
         raise CapabilityError(
@@ -160,7 +166,7 @@ def check_filter_is_supported(actor: Actor, scales: bool) -> None:
 
 
 def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weights:
-    """Rescale the weights so that the actor outputs actions in [-1, 1], not in the units of ``space``.
+    """Return weights with which the actor outputs actions in [-1, 1] instead of the range of ``space``.
 
     Raises:
         CapabilityError: the actor does not end in the built-in linear output layer.

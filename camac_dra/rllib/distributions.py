@@ -12,11 +12,13 @@ from ray.rllib.core.distribution.torch.torch_distribution import TorchCategorica
 
 
 class Categorical(Distribution):
-    """Replacement for RLlib's `TorchCategorical` that is four times as fast. Logits have shape (..., A).
+    """Replacement for RLlib's `TorchCategorical` that is four times as fast.
 
-    Torch vectorises softmax poorly over a short last axis, so this class moves the category axis to the
-    front. The logits are normalised only on first use, because PPO builds a distribution from the old logits
-    even when there is no KL loss to use it.
+    Logits have shape (..., A). Torch vectorises softmax poorly over a short last axis, so this class moves
+    the category axis to the front.
+
+    The logits are normalised only on first use. This saves time in PPO, which always builds a distribution
+    from the old policy's logits, but uses it only if the KL loss is enabled.
     """
 
     def __init__(self, logits: torch.Tensor) -> None:

@@ -45,9 +45,9 @@ class ArrayEnv:
 
     Attributes:
         core: the wrapped vector environment.
-        envs: one object per environment. Each object has a reference to ``core`` and two results of the
-            environment's last episode: ``episode_measures``, the episode's metrics, and ``gave_way`` (N,),
-            the fraction of each agent's requests that was not granted.
+        envs: one stand-in object per environment, for callbacks to read. Each has three attributes. ``core``
+            is the wrapped vector environment. ``episode_measures`` holds the metrics of the last finished
+            episode. ``gave_way`` (N,) is the fraction of each agent's requests denied in that episode.
     """
 
     def __init__(self, core: VectorMultiAgentEnvironment) -> None:

@@ -22,8 +22,8 @@ MASK = "action_mask"  # column, or entry of a Dict observation: which actions ar
 class ArrayEpisodes(MultiAgentEpisode):
     """A batch of T steps from B environments, stored as arrays in place of RLlib's episodes.
 
-    RLlib counts the steps of episodes and shards them across learners by slicing. Slices of this class always
-    contain whole environments.
+    RLlib divides episodes among its learners by slicing them at step indices. This class adjusts those
+    indices, so that all T steps of one environment stay in the same slice.
 
     Attributes:
         columns: (T, B, N, ...) arrays by name; observations are (T + 1, B, N, ...).
@@ -61,9 +61,11 @@ class ArrayEpisodes(MultiAgentEpisode):
         """Return the samples of the environments that ``slice_`` selects.
 
         The bounds of ``slice_`` are step indices, as if the environments' steps were concatenated. Each bound
-        is rounded down to the first step of an environment. The exception is a nonzero bound within the first
-        environment, which is rounded up to the start of the second. Rounding that bound down would give an
-        empty slice, and RLlib keeps slicing until every learner has received its share of the steps.
+        is rounded down to a multiple of T, the number of steps per environment. For example, with T = 10,
+        ``10:35`` selects the second and third environments.
+
+        A bound between 1 and T - 1 is rounded up instead, so ``0:5`` selects the first environment. An empty
+        result would make RLlib loop forever, since it slices until each learner has enough steps.
         """
         steps = len(self.done) or 1
         first, last = (bound and max(1, bound // steps) for bound in (slice_.start, slice_.stop))
@@ -77,11 +79,18 @@ class ArrayEpisodes(MultiAgentEpisode):
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:
-        """Ignore RLlib 2.61's request to delete an inactive agent. The agent's rows are masked out anyway."""
+        """Do nothing when RLlib 2.61 tries to delete an inactive agent from the episode.
+
+        Deletion is unnecessary, because the steps of inactive agents are excluded from the loss.
+        """
 
 
 def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
-    """Return each agent's module; raise `ConfigurationError` if the mapping depends on the episode."""
+    """Return the ID of the RLModule that ``config.policy_mapping_fn`` assigns to each agent.
+
+    Raises:
+        ConfigurationError: the function fails when it is called without an episode.
+    """
     try:
         return [config.policy_mapping_fn(agent, None) for agent in agents]
     except (AttributeError, TypeError) as error:

@@ -26,9 +26,10 @@ class MaskedLoss(TorchLearner):
     def compute_loss_for_module(
         self, *, module_id: str, config: Any, batch: dict[str, Any], fwd_out: dict[str, Any]
     ) -> torch.Tensor:
-        """Return the algorithm's loss, or zero if every row is masked out.
+        """Return the algorithm's loss, or zero if the loss mask excludes every row of the batch.
 
-        The zero is computed from the actor's and critic's outputs, so both networks still get gradients.
+        In the second case, the actor's and critic's outputs are multiplied by 0. Backpropagation then gives
+        both networks zero gradients, whereas a constant loss would give them none.
         """
         if _valid_rows(batch):
             return super().compute_loss_for_module(
@@ -52,7 +53,10 @@ class InStep(MaskedLoss):
     """
 
     def build(self) -> None:
-        """Build the learner, and use fused Adam unless an Adam implementation was already chosen."""
+        """Build the learner, and switch its Adam optimisers to the fused implementation.
+
+        An optimiser is left unchanged if its ``fused`` or ``foreach`` option is already set.
+        """
         super().build()
         keep_freed_memory()
         for name in self.module.keys():  # noqa: SIM118 (not a dict)
@@ -130,7 +134,7 @@ def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) 
 
 
 def _valid_rows(batch: Any) -> int:
-    """Return the number of rows in a module's batch, or 0 if all are masked out."""
+    """Return the total number of rows in a module's batch, or 0 if the loss mask excludes every row."""
     if Columns.LOSS_MASK in batch and not batch[Columns.LOSS_MASK].any():
         return 0
     return len(batch[Columns.OBS]) if Columns.OBS in batch else 0

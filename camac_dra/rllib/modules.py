@@ -96,7 +96,11 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
 
 
 def _to_portable_type(kind: Any) -> Any:
-    """Return the network type in a form that remote env runners and learners can resolve to a class."""
+    """Convert a ``model.type`` value to a form that can be sent to remote env runners and learners.
+
+    A class becomes its import path. Other processes cannot import a class that is defined in a script or
+    notebook, so such a class becomes a `ScriptPath`. Other values are returned unchanged.
+    """
     if isinstance(kind, str) and kind.startswith(SCRIPT):
         kind = import_callable(kind, "model.type")
     if not isinstance(kind, type):
@@ -142,9 +146,9 @@ class NetworkSpec(RLModuleSpec):
 
 
 class _Catalog:
-    """Stub of the catalog that RLlib queries for the action distribution.
+    """A stub for RLlib's ``Catalog``, needed because RLlib asks it for the action distribution class.
 
-    The catalog builds no networks, because each module builds them in its ``setup`` method.
+    RLlib's own catalog also builds networks. The RLModules here build theirs in ``setup`` instead.
     """
 
     def __init__(self, **_: Any) -> None:
@@ -279,7 +283,8 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
 class QNetworkModule(DefaultDQNTorchRLModule):
     """An RLModule that runs the project's networks in RLlib's DQN.
 
-    The network outputs Q-values. If ``dueling`` is set, it outputs advantages instead.
+    Without ``dueling``, the network's outputs are the Q-values. With ``dueling``, they are advantages, which
+    the module combines with a separate state value to obtain the Q-values.
     """
 
     def setup(self) -> None:

@@ -65,8 +65,8 @@ def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any
 def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     """Write the trained policies as a checkpoint for `evaluate`, `deploy` and `load_policy`.
 
-    The checkpoint stores the environment settings used in training, including conflict resolution. It also
-    reproduces the effects of ``MeanStdFilter`` and ``normalize_actions=False``. ``MeanStdFilter`` keeps
+    The checkpoint stores the environment settings used in training, including conflict resolution. Its actors
+    reproduce the effects of ``MeanStdFilter`` and ``normalize_actions=False``. ``MeanStdFilter`` keeps
     separate statistics for each agent, so if the filter is used, each agent gets its own copy of its policy.
     An existing checkpoint is replaced.
 

@@ -74,7 +74,11 @@ _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linear
 
 
 class RunEnvironment(RLlibEnvironment):
-    """`RLlibEnvironment` that takes its agreement protocol and rewards from a run's configuration."""
+    """An `RLlibEnvironment` that is configured from the full `Config` of a training run.
+
+    Besides the ``environment`` section, it applies the run's protocol for agreement between agents, and its
+    ``training.deferral_price``.
+    """
 
     def __init__(self, config: EnvContext) -> None:
         """Create the environment from the `Config` in ``config["run"]``."""
@@ -180,9 +184,10 @@ class RLlibTraining:
         return {"learner": dict(self._learner_state()), "counters": asdict(self.counters)}
 
     def _learner_state(self) -> dict[str, Any]:
-        """Return the weights and optimiser state after the last iteration.
+        """Return the learner's weights and optimiser state, fetching them at most once per iteration.
 
-        The result is cached because APPO and IMPALA keep learning between iterations.
+        APPO and IMPALA keep learning in the background between iterations. The result is cached so that all
+        callers see the same state until the next iteration.
         """
         if self._latest is not None:
             return self._latest
@@ -215,7 +220,10 @@ class RLlibTraining:
         self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)
 
     def lost_on_resume(self) -> str | None:
-        """Return a description of the state that resuming would lose, or None before the first iteration."""
+        """Return a message that names the training state that a checkpoint cannot restore.
+
+        An example is DQN's replay buffer. The result is None before the first iteration.
+        """
         if not self.counters.iterations:
             return None
         replays = self._run.training.algorithm in ("DQN", "SAC")
@@ -336,9 +344,10 @@ def _configure_off_policy(config: AlgorithmConfig, run: Config, rates: Any, step
 
 
 def _schedule(run: Config, steps_done: int, kind: str, start: float, end: float) -> Any:
-    """Return an RLlib schedule that covers the rest of a run that has done ``steps_done`` environment steps.
+    """Return an RLlib schedule for a hyperparameter that moves from ``start`` to ``end`` over the whole run.
 
-    The schedule for the whole run goes from ``start`` to ``end``. If the scheduled value never changes, the
+    RLlib counts steps from 0 again when a run is resumed. The returned schedule therefore skips the first
+    ``steps_done`` environment steps, which are already complete. If the hyperparameter never changes, the
     result is a plain number.
     """
     if kind == "constant" or start == end:
