@@ -86,9 +86,10 @@ class OnlineLearner:
     def __init__(
         self, networks: Sequence[SlackNetwork], agents: Sequence[int], settings: OnlineSettings
     ) -> None:
-        """Initialise the agents with copies of the trained ``networks``.
+        """Initialise the agents with copies of the offline-trained ``networks``.
 
-        Each agent's index in ``agents`` is used to seed the sampling of its minibatches.
+        ``agents`` holds each agent's index in the whole team. That index is part of the random seed with
+        which the agent samples its minibatches.
         """
         self._agents = list(agents)
         self._settings = settings
@@ -131,7 +132,10 @@ class OnlineLearner:
         return self.steps >= self._settings.day and self.steps % self._settings.interval == 0
 
     def update(self, pause: Callable[[], object] = lambda: None) -> Update:
-        """Train the candidate networks, and start bidding with each candidate that passes the checks.
+        """Train each agent's candidate network on recent observations, and bid with it if it proves better.
+
+        The candidate is a separate copy of the network that currently makes the agent's bids. It replaces
+        that network only if it passes the checks in `_accept_or_reject`.
 
         ``pause`` is called at short intervals during the update. It may block, so that an urgent bidding
         decision can use the CPU first.
@@ -150,16 +154,18 @@ class OnlineLearner:
     def _accept_or_reject(
         self, history: ObservationHistory, loss: torch.Tensor, acting_loss: torch.Tensor
     ) -> torch.Tensor:
-        """Return a mask (n,) of the candidate networks that should replace the acting networks.
+        """Return a mask (n,) of the agents that should start bidding with their newly trained network.
 
-        Both networks are backtested on the last few days of history. A candidate is rejected for any of these
-        reasons:
+        The newly trained network is the candidate, and the one that currently bids is the acting network.
+        Both are backtested: their bids are replayed against the prices of the last few days. A candidate is
+        rejected for any of these reasons:
 
         - Its loss is NaN, or at least ``_MAX_LOSS_RATIO`` times the acting network's loss. This catches a
-          diverged network, which can do well in the backtest by luck but cannot fit the targets.
-        - Too few steps can be scored. Scoring a step requires all prices up to the deadline of its work.
-        - The load on the resource pool exceeds ``_MAX_LOAD``. At such a load, different bids would mostly
-          change the price, so a backtest at the recorded prices is misleading.
+          diverged network, which can do well in the backtest by luck but cannot fit the regression targets.
+        - The backtest has too few usable steps. A step is usable only if, for work that arrives in that step,
+          all prices up to the deadline are known.
+        - The load on the resource pool exceeds ``_MAX_LOAD``. At such a load, different bids would have led
+          to different prices, so a backtest at the recorded prices is misleading.
         - Its cost in the backtest is not lower than the acting network's cost.
         """
         trial = history.last(self._trial_steps)
@@ -176,7 +182,11 @@ class OnlineLearner:
     def _fit(
         self, history: ObservationHistory, pause: Callable[[], object]
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Train the candidate networks; return the final losses (n,) of the candidate and acting networks."""
+        """Train each agent's candidate network on ``history``, and return two losses (n,) for comparison.
+
+        The first is the loss of the candidate after training. The second is the loss, on the same data, of
+        the network that currently makes the agent's bids.
+        """
         hindsight = compute_hindsight(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]
@@ -197,11 +207,11 @@ class OnlineLearner:
             return torch.where(known.any(1), loss_of(self._candidate), math.nan), loss_of(self.acting)
 
     def _shrink_targets(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
-        """Blend the targets (n, rows, K) with the predictions of the offline-trained network.
+        """Return a weighted mean of ``targets`` (n, rows, K) and the offline-trained network's predictions.
 
-        Blending guards against overfitting to a few days of data. The mixing weight of the predictions decays
-        over time. The weight is also reduced immediately if the predictions fit the targets worse than a
-        constant would, for example after a tariff change.
+        Mixing in the predictions guards against overfitting to a few days of data. Their share of the average
+        decays as more steps are observed. Their share is also reduced whenever they fit ``targets`` worse
+        than a constant would. This can happen after a tariff change, for example.
         """
         trained = self._trained.estimate(columns)
         error = (trained - targets).square().mean((1, 2))
@@ -210,9 +220,10 @@ class OnlineLearner:
         return targets.lerp(trained, fading * skill[:, None, None])
 
     def _draw_rows(self, known: torch.Tensor) -> torch.Tensor:
-        """Sample each agent's training rows, favouring recent steps.
+        """Return the indices of random training examples from each agent's history, favouring recent steps.
 
-        ``known`` (n, R, T) marks the steps that may be sampled.
+        An example is one resource in one step. ``known`` (n, R, T) marks the examples that may be sampled.
+        The returned indices refer to its last two axes, flattened.
         """
         age = np.arange(known.shape[2])[::-1]
         odds = known.numpy() * 0.5 ** (age / (_HALF_LIFE_DAYS * self._settings.day))
@@ -224,7 +235,10 @@ class OnlineLearner:
         return torch.from_numpy(np.stack(rows))
 
     def _reset_diverged(self) -> None:
-        """Reset each candidate network that has non-finite weights to a copy of the acting network."""
+        """Reset each network in training (candidate) whose weights are no longer finite.
+
+        The candidate gets the weights of the network that currently makes the same agent's bids.
+        """
         parameters = list(self._candidate.parameters())
         diverged = ~torch.cat([part.detach().flatten(1) for part in parameters], 1).isfinite().all(1)
         if diverged.any():
@@ -310,9 +324,10 @@ def make_online_settings(
 
 
 class LearningPolicy:
-    """A policy whose agents learn online in a vector environment, like ``deploy --learn`` but without Ray.
+    """A policy whose agents keep learning while they act in a vector environment.
 
-    At the start of each episode, the weights are reset to the result of offline training.
+    The agents learn as they do under the ``deploy --learn`` command, but Ray is not used. At the start of
+    each episode, their weights are reset to the result of offline training.
     """
 
     name = "learning"

@@ -1,8 +1,10 @@
 """Mirroring of a local run directory to a `Store`, so that the run survives the loss of its machine.
 
-The store has the same layout as the run directory. A checkpoint's manifest is uploaded last, so a stored
-checkpoint is complete if it has a manifest. Object stores have no locks, so the writing process claims the
-run with a lease file, which it updates regularly.
+The store has the same layout as the run directory. Each checkpoint has a manifest, a file that lists the
+hashes of its other files. The manifest is uploaded last, so a stored checkpoint is complete if it has one.
+
+Only one process may write to a stored run, but object stores have no locks. The writing process therefore
+claims the run by creating a lease file in the store. It updates that file regularly to show that it is alive.
 """
 
 from __future__ import annotations
@@ -50,10 +52,11 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def mirrored(open_store: Callable[[], Store], folder: Path, label: str) -> Iterator[None]:
-    """Download a run into ``folder``, then upload local changes during the ``with`` block and on exit.
+    """Keep a stored run in sync with the local ``folder`` for the duration of a ``with`` block.
 
-    A store failure during the block is logged as a warning and retried. ``label`` names the store in
-    messages.
+    On entry, the run is downloaded from the store that ``open_store`` returns. Local changes are then
+    uploaded periodically, and once more on exit. If a periodic upload fails, a warning is logged and the
+    upload is retried. ``label`` is the store's name in warnings and error messages.
 
     Raises:
         OutputError: the store cannot be reached or written on entry or exit.
@@ -87,10 +90,10 @@ def fetch(url: str, folder: Path) -> None:
 
 
 def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
-    """Upload the remaining changes.
+    """Upload the last local changes to the store when mirroring ends.
 
-    The function waits for the upload even if the store is slow, because the local folder may be deleted
-    when the job ends.
+    The function waits for the upload even if the store is slow. Changes that are not uploaded could be lost,
+    because the local folder may be deleted when the job ends.
     """
     local_note = f"the run is in {folder.absolute()}"
     pushed = _in_thread(lambda: mirror.push(last=True))
@@ -102,7 +105,10 @@ def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
 
 @contextmanager
 def _leased(store: Store, label: str) -> Iterator[_Lease]:
-    """Hold the run's lease while the block runs."""
+    """Hold the exclusive right to write to a stored run (its lease) for the duration of a ``with`` block.
+
+    The lease is renewed periodically, and released on exit.
+    """
     with _as_output_error(f"{label}: cannot be opened"):
         lease = _Lease(store, label)
     try:
@@ -139,7 +145,10 @@ class _Lease:
         self._store.write(LEASE, self._owner + str(time.time()).encode())
 
     def check(self) -> None:
-        """Raise `CheckpointError` if another process has taken the lease, as can happen after an outage."""
+        """Raise `CheckpointError` if another process has taken over the right to write to the run.
+
+        This can happen if an outage kept this process from renewing its lease in time.
+        """
         lease = self._store.read(LEASE)
         if lease is not None and not lease.startswith(self._owner):
             raise CheckpointError(
@@ -193,10 +202,11 @@ class _Mirror:
                 store.delete(partial)
 
     def _continues_store(self) -> bool:
-        """Return whether the local folder is new, or is a continuation of the stored run.
+        """Return whether the local folder can be kept, meaning that it agrees with the stored run.
 
-        The folder is a continuation if its ``provenance.json`` records every start and resume of the stored
-        run.
+        Each copy of a run has a ``provenance.json``, with one record for every time the run was started or
+        resumed. The result is True if the local file begins with all the records of the stored file. It is
+        also True if the local folder has no such file yet.
         """
         if not (self._folder / PROVENANCE).exists():
             return True
@@ -241,9 +251,11 @@ class _Mirror:
                 self._upload({RESULT: now[RESULT]})
 
     def _upload(self, stamps: dict[str, tuple[int, int]]) -> bool:
-        """Upload one file, or all files of one checkpoint with the manifest last.
+        """Upload the files named in ``stamps``, which are either a single file or a whole checkpoint.
 
-        Return False, without uploading anything, if one of the local files no longer exists.
+        A checkpoint's manifest is uploaded last, because it marks the checkpoint as complete.
+
+        Return True on success. If one of the local files no longer exists, upload nothing and return False.
         """
         try:  # read everything first: on a slow link, training may prune a checkpoint during its upload
             contents = {name: (self._folder / name).read_bytes() for name in stamps}
@@ -263,7 +275,10 @@ class _Mirror:
 
 
 def _complete_files(names: list[str]) -> list[str]:
-    """Return the files of a run, excluding checkpoints that have no manifest."""
+    """Return the paths in ``names`` that belong to a run, leaving out incomplete checkpoints.
+
+    A checkpoint is incomplete if its manifest file is missing from ``names``.
+    """
     complete = {_checkpoint_of(name) for name in names if name.endswith(f"/{MANIFEST}")} | {""}
     return [name for name in names if _is_run_file(name) and _checkpoint_of(name) in complete]
 
@@ -317,7 +332,10 @@ def _is_run_file(name: str) -> bool:
 
 
 def _checkpoint_of(name: str) -> str:
-    """Return the checkpoint folder that contains a file, or an empty string if the file is in none."""
+    """Return the checkpoint folder that contains the file ``name``.
+
+    Return an empty string if the file is not part of a checkpoint.
+    """
     parts = PurePosixPath(name).parts
     return "/".join(parts[:2]) if len(parts) > 2 and parts[0] == FOLDER else ""
 

@@ -48,8 +48,8 @@ class CheckpointStore:
     def save(self, checkpoint: Checkpoint) -> Path:
         """Write a checkpoint, prune old ones, and return its folder.
 
-        If a checkpoint already exists for this iteration, it contains the same training state. It is
-        therefore overwritten only if it has no score and the new checkpoint has one.
+        A checkpoint for the same iteration may already exist. Both then hold the same training state, so the
+        existing one is normally kept. It is overwritten only to add a validation score that it lacks.
 
         Raises:
             OutputError: the checkpoint cannot be written; existing checkpoints are preserved.
@@ -70,7 +70,7 @@ class CheckpointStore:
         return best_checkpoint_in(self.folder)
 
     def recover(self) -> None:
-        """Restore any checkpoint whose replacement was interrupted by a crash."""
+        """Restore any checkpoint that was being overwritten when the process crashed."""
         for aside in self.folder.glob(f".*{REPLACED}"):
             recover_directory(self.folder / aside.name.removeprefix(".").removesuffix(REPLACED))
 
@@ -301,9 +301,10 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
 
 
 def check_same_settings(folder: Path, before: Mapping[str, Any], now: Mapping[str, Any]) -> None:
-    """Raise `ConfigurationError` if the current settings differ from the folder's original settings.
+    """Raise `ConfigurationError` if the work saved in ``folder`` was started with different settings.
 
-    ``before`` and ``now`` are both keyed by section, then by setting name.
+    ``before`` holds the settings with which that work was started, and ``now`` holds the current settings.
+    Both are keyed by section, then by setting name.
     """
     differing = [
         f"{section}.{name}"

@@ -59,14 +59,16 @@ class StoredRun:
 
 @contextmanager
 def stored(config: Config, storage: str) -> Iterator[StoredRun]:
-    """Yield the run's location under ``storage``, which is a local path or a URL.
+    """Prepare a run to be kept under ``storage``, and yield its configuration and location.
 
-    For a URL, a local copy of the run is mirrored to the URL for the duration of the ``with`` block.
+    ``storage`` is a local path or a URL. With a URL, the run works in a local folder, and changes to that
+    folder are uploaded for the duration of the ``with`` block.
 
     If ``training.name`` is not set, the run's name is derived from a hash of its settings and data files.
 
     Raises:
-        ConfigurationError: a run of that name has other settings or data, or the URL contains a password.
+        ConfigurationError: ``storage`` already holds a run with the same name but different settings or data.
+            Also raised if the URL contains a password.
         OutputError: the remote store cannot be reached or written.
         CheckpointError: another process is using the run, or has taken it over.
     """
@@ -93,7 +95,9 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
 
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
-    """Return a mapping from old to new paths for data files that have moved.
+    """Find the input data files that have moved since a run started, and map their old paths to the new ones.
+
+    ``data`` maps each file's current path to a hash of its content. A moved file is recognised by its hash.
 
     Raise `ConfigurationError` if a data file has been modified since the run started.
     """

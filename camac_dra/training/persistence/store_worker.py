@@ -53,7 +53,11 @@ class ArrowFolder:
 
 
 def _serve(requests: queue.SimpleQueue[Any], replies: BinaryIO) -> None:
-    """Answer each request ``(url, method, arguments)`` with a result or an exception."""
+    """Answer the parent process's requests by calling `ArrowFolder` methods, until this process ends.
+
+    Each request is a tuple ``(url, method, arguments)``. The reply is the method's result, or the exception
+    that it raised.
+    """
     folder = None
     while True:
         url, method, arguments = requests.get()

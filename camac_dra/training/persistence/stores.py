@@ -42,7 +42,10 @@ def check_no_credentials(url: str, option: str) -> None:
 
 
 def working_copy(url: str, folder: str) -> Path:
-    """Return the path under ``folder`` for the local copy of a URL, such as ``runs/s3/bucket/prefix``."""
+    """Return the local path, under ``folder``, that holds the copy of a remote folder.
+
+    For example, the URL ``s3://bucket/prefix`` and the folder ``runs`` give ``runs/s3/bucket/prefix``.
+    """
     parts = urlsplit(url)
     names = [parts.scheme, parts.netloc, *parts.path.split("/")]
     if sys.platform == "win32":  # HOST:PORT is not a valid folder name, and C: would restart the path

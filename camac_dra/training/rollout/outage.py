@@ -22,11 +22,12 @@ class OutageTimer:
         self._since = None
 
     def check(self) -> None:
-        """Record that no process has responded, and fail if the outage has lasted too long.
+        """Record that no sampling process is responding, and fail if this has been the case for too long.
+
+        The time limit is set by the ``--wait`` option, but is always at least two minutes.
 
         Raises:
-            ClusterError: the outage has exceeded the ``--wait`` timeout. That timeout is never shorter than
-                two minutes.
+            ClusterError: no process has responded within the time limit.
         """
         if self._since is None:
             self._since = time.monotonic()

@@ -204,7 +204,11 @@ class EnvRunner:
         self._generator.manual_seed(int(action_seed))
 
     def reset_episodes(self, env_steps: int) -> None:
-        """Start new episodes, seeded from ``env_steps`` so that earlier episodes are not repeated."""
+        """Start new episodes with fresh random seeds.
+
+        The seeds depend on ``env_steps``, the progress of the run so far. The new episodes therefore differ
+        from earlier ones.
+        """
         self._draw_seeds(env_steps)
         self._episodes.begin(self.env_seed)
         self.policy.reset()
@@ -212,9 +216,11 @@ class EnvRunner:
     def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
         """Load weights produced by `Learner.inference_weights`.
 
-        ``counters`` gives the training progress at the time the weights were produced. If a worker receives
-        its first weights when training is already under way, the worker must have been restarted. The worker
-        then reseeds itself, so that it does not repeat the episodes from the start of the run.
+        ``counters`` gives the training progress at the time the weights were produced.
+
+        A runner in a sampling process normally receives its first weights before the first iteration. If they
+        arrive later, the process must have been restarted. The runner then picks new random seeds, so that it
+        does not repeat the episodes from the start of the run.
         """
         for name, actor in zip(self._team.policies, self.policy.actors, strict=True):
             actor.load_inference_weights(weights[name])
@@ -223,9 +229,10 @@ class EnvRunner:
         self._updates = counters.iterations
 
     def sample(self, acting: tuple[dict[str, Any], Counters] | None = None) -> Fragment:
-        """Sample one fragment, which is shorter than usual if the time limit expires.
+        """Sample one fragment of experience, stopping early if the time limit expires.
 
-        If ``acting`` is given, ``set_weights(*acting)`` is called before sampling.
+        ``acting`` is an optional pair of policy weights and training counters. If it is given, it is passed
+        to `set_weights` before sampling.
         """
         started = time.monotonic()
         if acting is not None:

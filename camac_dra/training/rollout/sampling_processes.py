@@ -79,9 +79,10 @@ class SamplingProcesses:
             self._pings[self.actors[index].__ray_ready__.remote()] = index
 
     def _wait_for_start(self, free: int) -> None:
-        """Wait until as many processes have started as there are free cores.
+        """Wait for the sampling processes to start, as far as the number of ``free`` cores allows.
 
-        ``free`` is the number of free cores. If it is 0, wait until one process has started.
+        Each process needs one core. For example, with 8 processes and 3 free cores, this method waits for 3
+        processes. If no core is free, it still waits for one process.
         """
         count = len(self.actors)
         if free < count:
@@ -101,7 +102,10 @@ class SamplingProcesses:
             )
 
     def _check_pings(self) -> dict[int, str]:
-        """Process the completed pings: put responsive processes back into service, and replace dead ones.
+        """Handle the results of the pings sent to sampling processes that were starting or unreachable.
+
+        A process that answered is used for sampling from now on. A process whose ping failed is either
+        replaced (see `_should_replace`) or pinged again.
 
         Return the reason for each failed ping, keyed by process index.
         """
@@ -127,19 +131,20 @@ class SamplingProcesses:
         return failures
 
     def _drop_late_fragment(self, index: int, seconds: float) -> None:
-        """Wait up to ``seconds`` for a process's overdue fragment, and drop the fragment if it is not ready.
+        """Give up on the overdue fragment of process ``index``, unless it arrives within ``seconds``.
 
-        The wait is limited because Ray can take a minute to resend a fragment.
+        The wait is limited because, after an outage, Ray can take a minute to resend a fragment.
         """
         refs = [ref for ref, owner in self._pending.items() if owner == index]
         if refs and not ray.wait(refs, timeout=seconds)[0]:
             del self._pending[refs[0]]
 
     def _should_replace(self, index: int, error: RayError) -> bool:
-        """Return whether a process should be replaced.
+        """Return whether to replace the sampling process ``index``, whose ping failed with ``error``.
 
-        A dead process is replaced. An unreachable process is replaced after ``UNREACHABLE_TIMEOUT`` seconds,
-        provided that a core is free. Ray would take much longer to declare such a process dead.
+        A dead process is replaced. A process that is only unreachable is replaced after
+        ``UNREACHABLE_TIMEOUT`` seconds, provided that a core is free. Waiting for Ray to declare it dead
+        would take much longer.
         """
         now = time.monotonic()
         if self._started[index] and now - self._started[index] < RESTART_INTERVAL:

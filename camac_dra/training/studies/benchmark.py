@@ -84,7 +84,10 @@ Log = Callable[[str], None]
 
 @dataclass(frozen=True)
 class Run:
-    """One benchmark run: an algorithm, a scenario and a seed. A scenario's baseline run has no seed."""
+    """One run of a benchmark, identified by a scenario, an algorithm and a seed.
+
+    Each scenario also has one run that evaluates the baselines instead of training. Its ``seed`` is None.
+    """
 
     scenario: str
     algorithm: str
@@ -186,10 +189,11 @@ def _check_scenario_names(names: Sequence[str]) -> None:
 def _with_algorithm(
     base: Config, algorithm: str, scenario: str, overrides: Mapping[str, Any], size: str | None
 ) -> Config:
-    """Return the scenario's ``base`` configuration, switched to another algorithm.
+    """Return a scenario's configuration ``base``, changed to train with ``algorithm``.
 
-    If a built-in configuration is named after the algorithm, it supplies the model and training settings.
-    Otherwise the default settings are used. The evaluation episodes stay the same.
+    The model and training settings are replaced. If there is a built-in configuration with the same name as
+    ``algorithm``, they are taken from that configuration. Otherwise, the defaults are used. The settings that
+    determine the evaluation episodes are kept from ``base``.
     """
     if algorithm in (OWN, base.model.type):
         return base
@@ -267,9 +271,10 @@ def execute_runs(
 def execute_run(
     settings: Mapping[str, Any], *, configs: Mapping[str, str], shared: SharedFolder | None = None
 ) -> None:
-    """Execute one run in this process, and write its result.
+    """Execute one run of a benchmark in this process, and write its ``result.json``.
 
-    On a cluster, ``shared`` mirrors the run's files to the node that started the benchmark.
+    On a cluster, the run may execute on any node. ``shared`` then copies the run's files to the node that
+    started the benchmark.
     """
     quiet_ray()
     name = settings["run"]["name"]

@@ -1,8 +1,11 @@
 """Benchmark results as a terminal table, CSV files and an HTML report.
 
 A run's **score** is its result on the held-out episodes, normalised to make scenarios comparable. Random
-actions score 0, and the optimum scores 1. If the optimum is unknown, the best heuristic rule scores 1. If, in
-addition, no rule beats random actions, the best training run scores 1.
+actions score 0. A score of 1 is defined by the first of these that applies:
+
+1. The optimum, if it is known.
+2. The best heuristic rule, if it beats random actions.
+3. The best training run.
 
 ::
 
@@ -310,10 +313,11 @@ def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:
 
 
 def _shared_scores(trained: Rows) -> dict[str, np.ndarray]:
-    """Return each algorithm's scores (runs, scenarios) on the scenarios that all algorithms ran on.
+    """Return each algorithm's scores on the scenarios that all algorithms ran on.
 
-    For each algorithm, a seed is included only if its runs have finished in all of these scenarios. If any
-    algorithm has no such seed, the result is an empty dict.
+    The scores of an algorithm form a matrix with one row per seed and one column per scenario. A seed gets a
+    row only if its runs have finished in all of these scenarios. If that leaves any algorithm without a row,
+    the result is an empty dict.
     """
     by_algorithm = {
         name: _group_by("scenario", group) for name, group in _group_by("algorithm", trained).items()
@@ -357,9 +361,10 @@ def _aggregate_scores(
 
 
 def _performance_profiles(shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """Return each algorithm's performance profile: the fraction of its runs that exceed each threshold.
+    """Return each algorithm's performance profile, which shows how its scores are distributed over runs.
 
-    The thresholds go up to 1, which is the score of the optimum.
+    For each of a range of thresholds, the profile gives the fraction of runs that score above the threshold.
+    The highest threshold is 1, which is the score of the optimum.
     """
     lowest = min((float(scores.min()) for scores in shared_scores.values()), default=0.0)
     thresholds = np.linspace(min(0.0, max(lowest, MIN_THRESHOLD)), 1.0, THRESHOLDS).tolist()
@@ -391,9 +396,10 @@ def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.
 
 
 def _curve_bands(curves: Rows) -> Rows:
-    """Return each algorithm's learning curve, as the interquartile mean over seeds.
+    """Return each algorithm's learning curve with its confidence band, as table rows.
 
-    A curve covers only the range of training episodes for which every seed has data.
+    Each point is the interquartile mean over the seeds after a given number of training episodes. A curve
+    covers only the range in which every seed has data. For example, it ends where the shortest run ends.
     """
     rows = []
     rng = np.random.default_rng(0)

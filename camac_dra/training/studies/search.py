@@ -70,9 +70,11 @@ class Search:
     """A hyperparameter search that keeps its state in a folder and can resume from it."""
 
     def __init__(self, config: Config, space: Space, folder: Path, samples: int) -> None:
-        """Set up a search that varies ``config`` over ``space``, with ``samples`` trials per grid point.
+        """Set up a search that varies the settings of ``config`` as specified in ``space``.
 
-        `read_space` describes the format of ``space``.
+        `read_space` describes the format of ``space``. The search runs ``samples`` trials for each
+        combination of the values of the ``grid`` settings. With no such settings, it runs ``samples`` trials
+        in total.
         """
         self._config = config
         self._space = space
@@ -168,8 +170,8 @@ class Search:
     def _report(self, errors: Mapping[str, Exception]) -> list[Trial]:
         """Read the trials' results, and write the results table and the best configuration.
 
-        ``errors`` has the error of each crashed trial. Its keys are Tune's folder names, each of which
-        includes the trial's name.
+        ``errors`` holds the exception of each trial that crashed. It is keyed by the name of the folder that
+        Ray Tune created for the trial. That folder name contains the trial's name.
         """
         trials = []
         for path in sorted((self._folder / TRIALS).glob("*")):  # empty if the folder is missing
@@ -284,9 +286,10 @@ def domains(space: Space) -> dict[str, Any]:
 
 
 def num_grid_points(space: Space) -> int:
-    """Return the number of combinations of the ``grid`` settings' values.
+    """Return the number of value combinations of the settings that ``space`` marks as ``grid``.
 
-    Ray Tune runs this many trials for each sample.
+    For example, two such settings with 2 and 3 values give 6. The total number of trials in a search is this
+    number times the requested number of samples.
     """
     return math.prod(len(domain["grid"]) for domain in space.values() if "grid" in domain)
 
