@@ -1,10 +1,12 @@
 """Read a table into a `Demand`: parse it, infer the column roles, select rows and aggregate them into steps.
 
-To avoid double counting, these rules apply to agents, and likewise to resources:
+Tables often list a total as if it were another agent. The following rules prevent double counting. They
+apply to resources as well as to agents.
 
 - An agent whose demand is the sum of other agents' demand is dropped.
-- An agent named ``Total`` may be the sum of all other agents except one, X. If X never exceeds ``Total``, the
-  demand of X is assumed to be included in the other agents' demand, and X is dropped too.
+- An agent named ``Total`` sometimes leaves exactly one agent out of its sum, as when ``Total`` is ``North``
+  plus ``South`` and the table also lists ``Online``. If ``Online`` never exceeds ``Total``, it is assumed to
+  be counted within ``North`` and ``South`` already, and is dropped too.
 - An agent whose demand is only roughly equal to the sum of all other agents' demand is kept, with a warning.
 
 Shapes: J rows, T steps, N agents, R resources, A amount columns.
@@ -172,10 +174,10 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
 
 
 def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
-    """Return whether rows may be sessions that consume energy, such as EV charging sessions.
+    """Return whether each row may record energy used over a period, such as one charge of an electric car.
 
-    Having two timestamps does not make a row a session. In a meter reading, for example, the second timestamp
-    may be the time at which the data was downloaded.
+    Such a row is called a session. Two timestamps in a row are not enough to identify one. In a meter
+    reading, for example, the second timestamp may be the time at which the data was downloaded.
     """
     energy = all(map(is_energy, roles.amounts))
     ends = roles.ends or any(has_topic(name, "end") for name in roles.when.end)
@@ -186,10 +188,11 @@ def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
 def _remap_indices(
     cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
 ) -> list[tuple[np.ndarray, np.ndarray]]:
-    """Renumber the agent and resource indices in ``cells`` to match the lists of names in ``demand``.
+    """Renumber the agent and resource indices in ``cells`` to match the final lists of names in ``demand``.
 
-    The original indices refer to ``names``, which holds the agent names and the resource names. An agent or
-    resource that was dropped for being the sum of others gets the index -1.
+    ``cells`` holds one pair (agent indices, resource indices) per amount column. These indices refer to
+    ``names``, which holds the agent names and the resource names before any totals were dropped. An agent or
+    resource that was dropped gets the index -1.
     """
     agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
     resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
@@ -197,9 +200,11 @@ def _remap_indices(
 
 
 def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
-    """Record an alternative to suggest to the user: counting the rows in each step.
+    """Record in ``roles.close`` that the user may prefer to measure demand by simply counting rows.
 
-    By default, each row is instead treated as a job that occupies one unit of a resource.
+    This concerns tables that have end times or durations, but no clear amount column. By default, each row
+    is a job that occupies one unit of a resource until it ends (``--amount held:rows``). The alternative is
+    to count each row only in the step in which it starts (``--amount rows``).
     """
     unnamed = (
         end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
@@ -213,9 +218,12 @@ def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
 def _apply_kind_and_quota(
     roles: Roles, table: Table, overrides: RoleOverrides
 ) -> tuple[dict[str, dict[str, float]], dict[str, tuple[str, str]]]:
-    """Split each team into one agent per kind of work, and read the quota column.
+    """Apply the ``--kind`` and ``--quotas`` options, each of which may name a column of the table.
 
-    Return the quotas, and a mapping from each new agent to its team and kind of work.
+    The ``--kind`` column splits each team into one agent per kind of work. For example, the team "maps" may
+    become the agents "maps / batch" and "maps / serving".
+
+    Return the quotas, and a mapping from each new agent's name to its (team, kind of work).
     """
     kind = table.column(overrides.kind) if overrides.kind else None
     parts = dict[str, tuple[str, str]]()
@@ -269,10 +277,11 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
 
 
 def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
-    """Return the agent names, the resource names, and the agent and resource indices of every amount.
+    """Determine which agent and which resource each amount in the table belongs to.
 
-    The third result has one pair (agent indices, resource indices) per amount column. Each element of a pair
-    is either an array (J,) with one index per row, or a single index that applies to all rows.
+    Return the agent names, the resource names, and a list of indices into those names. The list has one pair
+    (agent index, resource index) per amount column. An index is an array (J,) if it varies from row to row,
+    and a single integer if it is the same for the whole column.
     """
     names = [column.name for column in roles.amounts]
     if roles.agent is None and roles.resource is None:
@@ -301,9 +310,10 @@ def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[s
 
 
 def _count_steps(grid: Grid, rows: Rows) -> int:
-    """Return the number of steps needed to cover the start of every row.
+    """Return the number of time steps that the demand trace will have.
 
-    The count is extended to the end of the last job, provided that this adds only a few steps.
+    The trace normally ends with the step in which the last row starts. If rows have durations, the trace is
+    extended until all of them have ended, provided that this makes it only slightly longer.
     """
     places = grid.places(rows.times)
     count = int(places.max()) + 1
@@ -364,11 +374,13 @@ def _mean_readings(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.nd
 def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tuple[list[str], np.ndarray]:
     """Remove the agents whose amounts (T, N, R) are the sum of other agents' amounts.
 
-    An agent with a name such as "Total" is also removed if it matches the sum only over the whole table.
-    This catches totals that are reported once per week, or once at the end of the table.
+    Normally, the sum must match step by step. For an agent with a name such as "Total", it is enough that the
+    amounts match when added up over all steps. This catches totals that are reported once per week, or once
+    at the end of the table.
 
-    A "Total" agent may also be the sum of all other agents except one, X. If X never exceeds the total, X is
-    assumed to be included in the other agents' amounts, and is removed too.
+    A total sometimes leaves exactly one agent out of its sum, as when "Total" is "North" plus "South" and the
+    table also lists "Online". If "Online" never exceeds "Total", it is assumed to be counted within "North"
+    and "South" already, and is removed too.
 
     To apply the same rules to resources, swap the last two axes of ``amounts``.
     """
@@ -407,7 +419,11 @@ def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
 
 
 def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
-    """Return a note if some rows end after the last of the ``count`` steps, so that demand is cut off."""
+    """Return a message for the user if some rows last beyond the end of the demand trace.
+
+    The trace has ``count`` steps. The message says how much demand is lost by cutting those rows off. The
+    result is a list with that one message, or an empty list.
+    """
     if grid.form not in LASTING or rows.durations is None:
         return []
     ends = rows.times + rows.durations

@@ -1,6 +1,12 @@
 """Determine what a table's rows represent, and choose a suitable grid of time steps for them.
 
-The rows may be time steps, readings, events, jobs or sessions.
+A row may be one of the following:
+
+- a time step, if the rows are evenly spaced;
+- a reading, which measures a level such as the number of GPUs in use;
+- an event, such as one request;
+- a job, which occupies resources from its start to its end;
+- a session, which consumes an amount over a period, such as one charge of an electric car.
 
 Shapes: J rows.
 """
@@ -60,9 +66,10 @@ def _names_held_units(roles: Roles) -> bool:
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
-    """Decide whether the rows are steps, readings, events, jobs or sessions, and store this in ``grid.form``.
+    """Decide which kind of record the rows are, such as events or jobs, and store it in ``grid.form``.
 
-    On entry, ``grid.form`` is a guess based on the times alone. The amounts and durations refine this guess.
+    On entry, ``grid.form`` is a guess based on the rows' times alone. This function revises the guess by
+    examining the rows' amounts and durations.
     """
     used_up = rows.counted or any(
         column.has_topic("consumed") and not column.has_topic("gauge") for column in roles.amounts
@@ -131,10 +138,13 @@ def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
 
 
 def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
-    """Treat the rows as jobs that occupy resources for their duration.
+    """Mark the rows as jobs that occupy resources for their duration, if their durations justify it.
 
-    The rows are not treated as jobs if each row lasts exactly one step. They are also not treated as jobs if
-    they are very short and do not state a job size, such as a number of CPUs.
+    The grid and the rows are left unchanged in two cases, unless the user passed ``--amount held:...``:
+
+    - Each row lasts exactly one step, so it is simply the demand of that step.
+    - The rows are very short, and do not state a job size such as a number of CPUs. If ``however_short`` is
+      true, only a typical duration of 0 counts as very short.
     """
     durations = np.zeros(0) if rows.durations is None else rows.durations
     steps = durations[np.isfinite(durations)] / grid.step
@@ -187,9 +197,9 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
 def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
     """Return each job's duration (J,), filling in the durations of jobs that have no end time.
 
-    A job without an end time is normally assumed to run until the end of the table. However, if most such
-    jobs started so long ago that they should have finished, all jobs without an end time are treated as
-    cancelled.
+    A job without an end time is normally assumed to run until the end of the table. Such a job is overdue if
+    it would then run much longer than any finished job. If most of the jobs without an end time are overdue,
+    all of them are treated as cancelled instead.
     """
     durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
     unknown = np.isnan(durations)

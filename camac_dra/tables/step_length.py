@@ -1,6 +1,7 @@
 """Choose the length of a time step.
 
-The length is given by ``--step``, or is derived from the deadlines and the durations of charging sessions.
+The user can give the length with ``--step``. With ``--step auto``, it is derived from the deadlines (how long
+work may wait). If the rows are charging sessions of electric vehicles, their durations are considered too.
 
 Shapes: J rows, T steps, N agents, R resources.
 """
@@ -57,8 +58,8 @@ class StepChoice:
     def made(self) -> bool:
         """Whether the user set ``--step``, either to a duration or to ``auto``.
 
-        If so, even very short rows are treated as jobs that have a duration. Without ``--step``, the
-        durations of very short rows are ignored.
+        This affects rows whose duration is much shorter than a step. With ``--step``, such rows are treated
+        as jobs that occupy resources from start to end. Without it, their durations are ignored.
         """
         return self.automatic or self.seconds is not None
 
@@ -105,7 +106,12 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
 
 
 def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
-    """Return the longest step that divides every deadline evenly and fits inside most charging sessions."""
+    """Return the step length, in seconds, to use for ``--step auto``.
+
+    The preferred length is the longest that meets two conditions. Every deadline must be a whole number of
+    steps. If the rows are charging sessions of electric vehicles, a step must also be shorter than most of
+    the sessions.
+    """
     unit = roles.when.unit
     current = grid.step * unit
     longest = min(current, _session_step(grid, rows, unit))
@@ -126,9 +132,10 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
 
 
 def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
-    """Return the longest step, in seconds, that fits inside nearly every charging session.
+    """Return the longest step, in seconds, that suits a table of electric vehicle charging sessions.
 
-    Return infinity if the rows are not sessions.
+    The step is short enough for 90 % of the sessions to last at least two steps, but is never shorter than a
+    minute. Return infinity if the rows are not charging sessions.
     """
     if grid.form is not Form.SPREAD or not rows.sessions or rows.durations is None:
         return math.inf

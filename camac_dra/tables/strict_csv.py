@@ -117,9 +117,10 @@ class Trace:
         return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
 
     def places(self, column: str, known: Sequence[str], settings: str) -> np.ndarray:
-        """Return the index (J,) of each cell of a column in the list of ``known`` names.
+        """Look up each cell of a column in the list of ``known`` names, and return the indices (J,).
 
-        An unknown name is an error. The message cites ``settings`` as the place where the names are defined.
+        A cell that is not in the list raises `TraceError`. ``settings`` names the configuration settings that
+        define the list, so that the error message can point the user to them.
         """
         listed = known if len(known) <= 8 else [*known[:3], "...", known[-1]]
         rule = f"must be one of {', '.join(listed)} (set by {settings})"
@@ -296,10 +297,11 @@ def parse_utc_offsets(times: pd.Series) -> np.ndarray:
 
 
 def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> list[str]:
-    """Return the headings, replacing each one that matches a ``requested`` name with that name's spelling.
+    """Return the headings, respelled to match the ``requested`` column names.
 
-    A heading matches a name if they are equal, either exactly or after normalisation with `folded`. An exact
-    match takes precedence.
+    A heading matches a requested name if the two are equal after normalisation with `folded`. For example,
+    the heading "Amount" becomes "amount" if that name is requested. If another heading already equals the
+    name exactly, only that heading matches. Headings that resemble no requested name are normalised.
     """
     inexact = {folded(name): name for name in requested if name not in headings}
     taken = {folded(name) for name in requested}

@@ -128,11 +128,13 @@ class Table:
         option: str = "",
         most: float = _MAX_UNUSABLE_SHARE,
     ) -> None:
-        """Record a note for the user that the rows marked by ``wrong`` (J,) are unusable and were skipped.
+        """Add a note that tells the user that the rows marked in ``wrong`` (J,) are unusable and left out.
+
+        This method only reports the rows; the caller removes them.
 
         Raises:
-            TraceError: the fraction of unusable rows exceeds ``most``. The message suggests choosing another
-                column with the command-line option ``option``.
+            TraceError: the fraction of unusable rows exceeds ``most``. If ``option`` names a command-line
+                option, the error message suggests using it to choose another column.
         """
         if not (number := int(np.count_nonzero(wrong))):
             return

@@ -72,7 +72,10 @@ class TrainingAlgorithm(Protocol):
         ...
 
     def lost_on_resume(self) -> str | None:
-        """Return a warning about state that was not restored, or None if the resume was exact."""
+        """Return a warning that names any training state that could not be restored from the checkpoint.
+
+        Return None if the run resumed exactly where it had stopped.
+        """
         ...
 
     def stop(self) -> None:
@@ -96,8 +99,8 @@ class ArrayAlgorithm:
         counters: the training progress.
         episodes: metrics of the episodes that ended in the last iteration.
         returns: (episodes, N) per-agent returns of those episodes.
-        off_policy_lag: the mean number of updates by which the weights that sampled the latest fragments
-            were behind the learner's weights; at most `Learner.max_lag`.
+        off_policy_lag: how outdated the env runners' weights were when they sampled the latest fragments.
+            It is the mean number of learner updates that those weights lacked; at most `Learner.max_lag`.
         stopping: set when the process is about to shut down.
         num_envs: the number of environments per sampling process.
         env_runner: the local env runner, or None if there are sampling processes.
@@ -194,11 +197,14 @@ class ArrayAlgorithm:
     def _roll_back_if_interrupted(
         self, learner: dict[str, Any], sampling: dict[str, Any] | None, learned: bool = False
     ) -> bool:
-        """Roll back an iteration that a shutdown cut short, so that a resumed run can repeat it in full.
+        """Undo an iteration that a shutdown cut short, so that a resumed run can repeat it in full.
 
-        Return whether the iteration was rolled back. ``learned`` is true if the learner has already trained
-        on the iteration's fragments. No rollback is possible if ``learned`` is true and the learner saves its
-        replay buffer in checkpoints.
+        ``learner`` and ``sampling`` are the states of the learner and the env runner from before the
+        iteration. Return whether they were restored.
+
+        ``learned`` is true if the learner has already trained on this iteration's samples. If that learner
+        also saves a replay buffer in its checkpoints, the iteration is not undone, because the buffer already
+        contains the new samples.
         """
         if not self.stopping or self.env_runner is None or sampling is None or seconds_left() > 0.0:
             return False
@@ -272,10 +278,11 @@ class ArrayAlgorithm:
             self._sampler.reset_episodes(env_steps)
 
     def _resample_reused_iterations(self, starts: Sequence[dict[str, Any]]) -> None:
-        """Rebuild the fragments that the learner keeps from recent iterations, by sampling them again.
+        """On resume, regenerate the experience that the learner reuses from recent iterations.
 
-        ``starts`` holds the state at the start of each of those iterations. A checkpoint stores these states
-        instead of the fragments, because the fragments would make it hundreds of times larger.
+        Storing that experience would make a checkpoint hundreds of times larger. The checkpoint instead
+        stores ``starts``, which holds the weights and the env runner's state at the start of each of those
+        iterations. Sampling again from each of these states reproduces the same experience.
         """
         self._iteration_starts.clear()
         if self.env_runner is None or not self._iteration_starts.maxlen:
@@ -290,7 +297,10 @@ class ArrayAlgorithm:
         self.learner.set_state(current, self.counters.env_steps)
 
     def lost_on_resume(self) -> str | None:
-        """Return a warning about state that was not restored, or None if the resume was exact."""
+        """Return a warning that names any training state that could not be restored from the checkpoint.
+
+        Return None if the run resumed exactly where it had stopped.
+        """
         if not self.counters.iterations:
             return None  # there was nothing to lose yet
         lost = self.learner.lost_on_resume()

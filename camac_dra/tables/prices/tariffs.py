@@ -150,10 +150,11 @@ def _parse_day_name(name: str) -> list[int]:
 
 
 def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column | None, list[list[int]]]:
-    """Return the column that names the days of the week, and the weekday numbers that its cells stand for.
+    """Find the column that gives the day of the week, and convert its cells to weekday numbers.
 
-    The second result is a list of length D + 1, with the weekday numbers of each distinct cell. The extra
-    last entry stands for empty cells, and contains no days.
+    Return the column, and a list of weekday numbers for each of its D distinct cells. For example, "Mon-Wed"
+    gives [0, 1, 2]. An empty list is appended for empty cells, which makes D + 1 lists in all. Return
+    ``(None, [])`` if there is no such column.
     """
     for column in columns:
         if column.kind is Kind.NAME and column.distinct <= WEEK / 60.0:

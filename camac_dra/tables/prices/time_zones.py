@@ -53,9 +53,11 @@ def fixed_zone(offset: float | None) -> str | None:
 
 
 def in_zone(demand: Demand, zone: str) -> Demand:
-    """Convert the demand's timestamps to the UTC offset that ``zone`` has at the first step.
+    """Return the demand with its timestamps converted to the time zone ``zone``.
 
-    If the timestamps have no UTC offset, the demand is returned unchanged.
+    All timestamps get the same UTC offset, namely the offset of ``zone`` at the first step. Later changes
+    for daylight saving are not applied. If the timestamps have no UTC offset to convert from, the demand is
+    returned unchanged.
     """
     if demand.utc_offset is None:
         return demand

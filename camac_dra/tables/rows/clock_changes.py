@@ -22,11 +22,13 @@ _FORWARD = "Clocks went forward on {}: the hour from {} is missing, so it is int
 
 
 def remove_clock_shifts(times: np.ndarray) -> np.ndarray | None:
-    """Remove daylight saving shifts from times (J,) in seconds; return None if there are no such shifts.
+    """Undo daylight saving shifts in times (J,) given in seconds; return None if there are no such shifts.
 
-    If steps are several hours or days long, a clock change can shift the local start time of all later steps
-    by an hour. This function undoes that shift. If steps are an hour or a fraction of an hour long, they stay
-    aligned after a clock change, and `even_out_clock_changes` handles them instead.
+    This is needed if steps last several hours or days. For example, daily readings at 00:00 local time may
+    move to 01:00 after the clocks change. This function moves them back to 00:00.
+
+    Steps of an hour or less are not shifted in this way. Instead, one hour is repeated or skipped, which
+    `even_out_clock_changes` repairs.
     """
     seen = np.unique(times)
     gaps = np.diff(seen)
@@ -90,14 +92,14 @@ def _find_clock_changes(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return the steps that daylight saving time repeats, and the steps that it skips.
 
-    Tables do not state their time zone, so clock changes are inferred. A step counts as a clock change if
-    all of these conditions hold:
+    Tables do not state their time zone, so clock changes are inferred from the number of rows in each step.
+    A step is attributed to a clock change if all of these conditions hold:
 
-    - The agents have two rows in that step, or none.
+    - The step has two rows per agent (a repeated hour), or no rows at all (a skipped hour).
     - Almost all other steps have one row per agent.
     - Some time zone changed its clocks at that hour.
 
-    If several time zones fit, the zone that explains the most steps is used.
+    If several time zones fit, the zone that accounts for the most repeated and skipped steps is used.
     """
     twice = missing = np.zeros(0, int)
     max_rows = rows.max(axis=(1, 2))  # (T,)

@@ -22,11 +22,12 @@ _SAWTOOTH_SHARE = 0.9  # share of equal increases that makes a sawtooth rather t
 
 
 def is_counter(values: np.ndarray, times: np.ndarray, series: np.ndarray, *, likely: bool = False) -> bool:
-    """Return whether ``values`` (J,) behave like a cumulative counter within each series.
+    """Return whether ``values`` (J,) behave like the readings of a cumulative counter, such as a meter.
 
-    ``series`` (J,) identifies the series of each value. A counter keeps rising, and falls only when it is
-    reset to near 0 or slightly corrected. Set ``likely`` if the column's heading suggests a counter; the test
-    is then less strict.
+    A counter keeps rising. It falls only when it is reset to near 0 or slightly corrected. The table may
+    hold several counters, such as one per agent, so ``series`` (J,) says which one each value belongs to.
+
+    Set ``likely`` if the column's heading suggests a counter. The test is then less strict.
     """
     values = values[:SAMPLE_ROWS]
     times = times[:SAMPLE_ROWS]
@@ -62,10 +63,13 @@ def increases(values: np.ndarray, times: np.ndarray, series: np.ndarray) -> np.n
 def _consecutive_readings(
     values: np.ndarray, times: np.ndarray, series: np.ndarray
 ) -> tuple[np.ndarray, ...]:
-    """Pair each reading with the next reading of the same series.
+    """Pair each reading of a cumulative counter with the next reading of the same counter.
 
-    Return three arrays: the row index of the earlier reading, its value, and the value of the next reading.
-    A reading of 0 is skipped as a glitch if the counter then continues from its previous level.
+    ``series`` (J,) says which counter each row belongs to. Return three arrays with one entry per pair: the
+    row index of the earlier reading, the earlier value, and the later value.
+
+    A reading of 0 is skipped as a glitch if the counter then continues from its previous level. For example,
+    the readings 500, 0 and 510 give the single pair (500, 510).
     """
     order = np.lexsort((values, times, series))
     order = order[np.isfinite(values[order])]

@@ -1,4 +1,4 @@
-"""Decide whether the empty cells of a wide table are missing readings or zero demand.
+"""Decide whether empty cells mean missing data or zero demand, in a table with one column per time series.
 
 An empty cell is taken to mean zero demand in any of these cases:
 
@@ -53,9 +53,11 @@ def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[st
 
 
 def _active_steps(known: np.ndarray) -> np.ndarray:
-    """Return a mask (T,) of the steps during which a data source, such as a pod or a meter, exists.
+    """Return a mask (T,) of the steps during which a data source, such as a pod or a meter, was in service.
 
-    ``known`` (T,) marks the steps in which the source has a reading.
+    ``known`` (T,) marks the steps in which the source has a reading. If three or more steps precede its first
+    reading, the source is assumed to have been out of service during those steps. The same applies to the
+    steps after its last reading.
     """
     before = ~np.logical_or.accumulate(known)
     after = ~np.logical_or.accumulate(known[::-1])[::-1]

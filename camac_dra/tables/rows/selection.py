@@ -151,9 +151,10 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
 
 
 def _difference_counters(roles: Roles, rows: Rows, notes: list[str]) -> None:
-    """Replace cumulative readings with the increase between consecutive readings.
+    """Replace the readings of cumulative counters with the increase from each reading to the next.
 
-    A cumulative column that is the running total of another column is dropped instead.
+    If a counter is merely the running total of another amount column, it is dropped instead, because the
+    other column already holds the same increases.
     """
     counters = dict[int, list[str]]()  # by column of amounts: the resources that count up
     kinds = [np.flatnonzero(rows.resource == code) for code in np.unique(rows.resource)]
@@ -185,10 +186,12 @@ def _difference_counters(roles: Roles, rows: Rows, notes: list[str]) -> None:
 
 
 def held_until_changed(rows: Rows) -> np.ndarray | None:
-    """Return the duration (J,) of each row's state if the rows report state changes, or else None.
+    """Detect a table that has a row only when a value changes, and return how long each value (J,) lasts.
 
-    For example, a door sensor reports 1 when the door opens and 0 when it closes. Each state lasts until the
+    For example, a door sensor reports 1 when the door opens and 0 when it closes. Each value lasts until the
     next row of the same agent and resource. If there is no next row, the duration is infinite.
+
+    Return None if the table is not such a log of changes.
     """
     if rows.amounts.shape[1] != 1 or not (rows.amounts[:SAMPLE_ROWS] == 0).mean() > _CHANGE_LOG_SHARE:
         return None
@@ -204,9 +207,11 @@ def held_until_changed(rows: Rows) -> np.ndarray | None:
 def _duplicate_rows(rows: Rows) -> np.ndarray:
     """Return a mask (J,) of the rows that repeat another row's time, agent, resource and amounts.
 
-    Such duplicates occur, for example, if a table repeats a reading once for each comment on it. Rows are
-    flagged only if nearly all simultaneous rows of an agent and resource have identical amounts. This
-    prevents independent requests that happen to have the same size from being flagged.
+    Such duplicates occur, for example, if a table repeats a reading once for each comment on it.
+
+    Two independent requests could also be identical by chance, and must not be flagged. The function
+    therefore examines all rows that share their time, agent and resource with another row. It flags
+    duplicates only if nearly all of those rows share their amounts too.
     """
     duplicates = np.zeros(len(rows.times), bool)
     order = np.lexsort((rows.series(), rows.times))
@@ -236,9 +241,10 @@ def _time_outliers(times: np.ndarray) -> np.ndarray:
 
 
 def _summary_rows(when: TimeCandidate, usable: np.ndarray) -> np.ndarray:
-    """Return a mask (J,) of summary rows, whose duration covers most of the table's time range.
+    """Return a mask (J,) of the rows that summarize other rows, such as a yearly total among hourly rows.
 
-    Rows are flagged only if nearly all other rows have the same, much shorter duration.
+    A summary row is recognized by its duration, which covers more than half of the table's time range. Rows
+    are flagged only if nearly all other rows have one common, much shorter duration.
     """
     if when.durations is None or not usable.any():
         return np.zeros(len(usable), bool)

@@ -75,10 +75,10 @@ class Auction(PPO):
 
     @staticmethod
     def watch(env: Any) -> tuple[np.ndarray, np.ndarray]:
-        """Return two arrays (B, N) that describe each agent's part in the auctions.
+        """Read from ``env`` which resource each agent can bid on, and which agents have just won.
 
-        The first array holds the index of the resource that the agent can bid on, or -1 if it cannot bid. The
-        second array says whether the agent won an auction in the previous step.
+        Return two arrays (B, N). The first holds the index of the resource that the agent can bid on, or -1
+        if it cannot bid. The second says whether the agent won an auction in the previous step.
         """
         max_request = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
         return np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1), env.state.last_grant.any(
@@ -100,7 +100,11 @@ class Auction(PPO):
 
     @torch.no_grad()
     def _payments(self, fragment: Fragment) -> np.ndarray:
-        """Return the winners' payments (T, B, N). Each winner pays the runner-up's value of winning."""
+        """Return the amount (T, B, N) that each agent pays, which is 0 unless the agent won an auction.
+
+        Each agent's policy estimates its value of winning: how much higher its return would be after a win
+        than after a loss. The winner pays the highest such estimate among the losers.
+        """
         win_value = np.zeros(fragment.rewards.shape, np.float32)
         for name, policy in self.policies.items():
             agents = self.team.members(name)
@@ -118,9 +122,10 @@ class Auction(PPO):
         return np.where(won & np.isfinite(price), price, 0.0)
 
     def build_batch(self, name: str, fragments: list[Fragment]) -> Batch:
-        """Return a training batch with the rows of each auction's winner and of one of its losers.
+        """Return a training batch that has one winning bid and one losing bid from each auction.
 
-        `_sample_pairs` chooses the losers. The batch also includes extra rows, drawn at random from all rows.
+        A row of the batch is one agent's data from one step. `_sample_pairs` chooses which loser to include.
+        The batch also has some extra rows, drawn at random from all of the policy's experience.
         """
         batch = super().build_batch(name, fragments)
         agents = self.team.members(name)
@@ -139,9 +144,9 @@ class Auction(PPO):
     def _sample_pairs(self, fragment: Fragment) -> np.ndarray:
         """Pair each auction's winner with one random loser, and return float32 labels (T, B, N).
 
-        The label is 0.5 for the winner, -0.5 for the chosen loser, and 0 for all other agents. Because
-        equally many wins and losses are labelled, the critic's errors cancel out in the estimated value of
-        winning.
+        The label is 0.5 for the winner, -0.5 for the chosen loser, and 0 for all other agents. The labels are
+        used to estimate the difference in return between winning and losing. Labelling equally many wins and
+        losses makes the critic's errors cancel out in that difference.
         """
         auction, won = (column.ravel() for column in self._auctions(fragment))
         winners, losers = (np.flatnonzero((auction >= 0) & side) for side in (won, ~won))
