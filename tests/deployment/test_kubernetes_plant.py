@@ -38,9 +38,7 @@ from tests.real_kubernetes import eventually
 
 
 @pytest.mark.slow
-def test_demand_includes_existing_pods_and_pods_that_controllers_have_yet_to_create(
-    teams: list[Team], start: Start, monkeypatch
-) -> None:
+def test_demand_counts_both_existing_and_planned_pods(teams: list[Team], start: Start, monkeypatch) -> None:
     search, ads = teams
     monkeypatch.setattr(api, "PAGE", 3)
     search.run("deployments", "web", 1, replicas=1)
@@ -61,7 +59,7 @@ def test_demand_includes_existing_pods_and_pods_that_controllers_have_yet_to_cre
 
 
 @pytest.mark.slow
-def test_undersized_nodes_trigger_a_warning_and_daemon_set_demand_is_still_measured(
+def test_plant_warns_when_the_nodes_offer_less_than_the_configured_capacity(
     kubernetes, teams, start: Start, caplog
 ) -> None:
     status = {"allocatable": {"cpu": "16"}, "capacity": {"cpu": "16"}}
@@ -155,7 +153,7 @@ def test_report_names_the_team_whose_pods_block_another(teams: list[Team], start
 
 
 @pytest.mark.slow
-def test_jobs_are_limited_to_their_share_until_the_plant_closes(teams: list[Team], start: Start) -> None:
+def test_closing_the_plant_lifts_its_limits_on_jobs(teams: list[Team], start: Start) -> None:
     search, ads = teams
     search.create("resourcequotas", "theirs", {"hard": {"pods": "50"}})
     before = [team.limits() for team in teams]
@@ -176,7 +174,7 @@ def test_jobs_are_limited_to_their_share_until_the_plant_closes(teams: list[Team
 
 
 @pytest.mark.slow
-def test_blocked_controllers_are_prompted_to_retry_when_their_pods_fit_or_the_plant_closes(
+def test_plant_prompts_blocked_controllers_to_retry_creating_their_pods(
     kubernetes, teams, start: Start
 ) -> None:
     def woken(events: list[dict[str, Any]]) -> set[str]:
@@ -210,9 +208,7 @@ def test_rounding_error_in_a_grant_does_not_shrink_the_quota(teams: list[Team], 
 
 
 @pytest.mark.slow
-def test_namespace_with_an_idle_controller_gets_at_most_an_equal_share_of_spare_capacity(
-    teams, start: Start
-) -> None:
+def test_spare_capacity_given_to_an_idle_namespace_is_capped_at_an_equal_share(teams, start: Start) -> None:
     for team in teams:
         team.run("replicasets", "web", 1, replicas=0)
     decide_until(start(cpu=8.0), lambda: all(team.quota() for team in teams))
@@ -220,7 +216,7 @@ def test_namespace_with_an_idle_controller_gets_at_most_an_equal_share_of_spare_
 
 
 @pytest.mark.slow
-def test_standalone_pods_are_admitted_one_at_a_time_while_another_team_competes_for_capacity(
+def test_team_with_standalone_pods_gets_room_for_one_more_pod_at_a_time(
     teams: list[Team], start: Start
 ) -> None:
     search, ads = teams
@@ -235,7 +231,7 @@ def test_standalone_pods_are_admitted_one_at_a_time_while_another_team_competes_
 
 
 @pytest.mark.slow
-def test_demand_is_capped_by_a_tighter_quota_that_the_plant_does_not_manage(
+def test_demand_of_a_team_is_capped_by_the_teams_own_stricter_quota(
     teams: list[Team], start: Start, caplog
 ) -> None:
     search, ads = teams
@@ -270,7 +266,7 @@ def test_quota_with_a_wrong_usage_count_is_recounted(teams: list[Team], start: S
 
 
 @pytest.mark.slow
-def test_controllers_are_not_prompted_to_retry_while_the_quota_undercounts_usage(
+def test_plant_waits_for_a_correct_usage_count_before_prompting_controllers_to_retry(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
     def is_woken() -> bool:
@@ -379,7 +375,7 @@ def test_newer_deployment_takes_over_the_quotas_of_an_older_deployment(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("grant", [1.0, 3.0], ids=["lowering", "raising"])
-def test_pending_decision_of_an_older_deployment_does_not_undo_a_quota_takeover(
+def test_older_deployment_fails_to_write_quotas_after_a_newer_one_takes_them_over(
     teams, start: Start, monkeypatch, grant
 ) -> None:
     search = teams[0]
@@ -400,7 +396,7 @@ def test_pending_decision_of_an_older_deployment_does_not_undo_a_quota_takeover(
 
 
 @pytest.mark.slow
-def test_leftover_quota_is_reused_when_no_new_quota_is_allowed(teams, start: Start) -> None:
+def test_leftover_quota_is_reused_when_the_namespace_is_at_its_quota_count_limit(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0"}})
     search.create("resourcequotas", "theirs", {"hard": {"resourcequotas": "2"}})
@@ -447,7 +443,7 @@ def test_no_quota_is_written_if_one_namespace_refuses_it(teams: list[Team], tmp_
 
 
 @pytest.mark.slow
-def test_deploy_command_in_the_manifest_sends_only_list_requests_in_shadow_mode(
+def test_shadow_deployment_from_the_manifest_only_lists_kubernetes_objects(
     kubernetes, teams, tmp_path: Path, monkeypatch
 ) -> None:
     parts = {item["kind"]: item for item in yaml.safe_load_all(MANIFEST.read_text())}
@@ -510,7 +506,7 @@ def test_auditor_detects_violations() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("evict", [False, True], ids=["by default", "with eviction"])
-def test_quotas_never_overcommit_capacity_when_the_deploy_process_is_killed_three_times(
+def test_quotas_stay_within_capacity_when_the_deploy_process_is_killed_repeatedly(
     kubernetes, tmp_path: Path, evict: bool
 ) -> None:
     findings = kubernetes_day(kubernetes, tmp_path, seed=0, decisions=6, evict=evict)

@@ -54,9 +54,7 @@ def test_plant_does_not_loosen_admission_policies_or_scoped_quotas(with_policy, 
 
 
 @pytest.mark.slow
-def test_pods_without_resource_requests_trigger_a_warning_and_are_admitted_unchanged(
-    teams, start: Start, caplog
-) -> None:
+def test_pods_without_resource_requests_are_admitted_with_a_warning(teams, start: Start, caplog) -> None:
     search = teams[0]
     assert search.try_pod("before", {})
     plant = start(cpu=4.0, memory=4.0)
@@ -96,7 +94,7 @@ def test_gpu_quota_applies_to_a_pod_that_requests_only_a_gpu(teams, start: Start
     ],
     ids=["only memory", "init container", "only a limit", "whole pod", "zero"],
 )
-def test_plant_raises_before_writing_quotas_that_would_refuse_existing_workloads(
+def test_plant_raises_if_its_quotas_would_reject_existing_workloads(
     teams, start: Start, spec, is_refused
 ) -> None:
     search, ads = teams
@@ -118,7 +116,7 @@ def test_plant_raises_before_writing_quotas_that_would_refuse_existing_workloads
 
 
 @pytest.mark.slow
-def test_workload_with_incomplete_requests_added_after_startup_causes_a_warning_but_allows_a_restart(
+def test_plant_only_warns_if_a_workload_added_after_startup_omits_a_resource_request(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]
@@ -155,7 +153,7 @@ def test_default_pod_requests_left_by_an_earlier_package_version_are_removed(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("left_behind", [False, True], ids=["stopped", "crashed"])
-def test_workloads_that_relied_on_old_default_requests_fail_the_startup_check(
+def test_startup_check_rejects_workloads_that_rely_on_obsolete_default_requests(
     teams, start, left_behind
 ) -> None:
     search = teams[0]
@@ -172,7 +170,7 @@ def test_workloads_that_relied_on_old_default_requests_fail_the_startup_check(
 
 
 @pytest.mark.slow
-def test_pod_requests_are_checked_despite_a_leftover_quota_on_other_resources(teams, start: Start) -> None:
+def test_startup_checks_cpu_requests_even_if_a_leftover_gpu_quota_exists(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {f"requests.{GPU}": "1"}})
     search.create("pods", "old", BARE_INIT_CONTAINER, finalizers=["example.com/keep"])
@@ -195,9 +193,7 @@ def test_limit_on_the_number_of_quotas_is_detected_before_the_first_write(teams,
 
 
 @pytest.mark.slow
-def test_namespace_whose_quota_cannot_be_recreated_does_not_block_other_namespaces(
-    teams, start: Start, caplog
-) -> None:
+def test_other_namespaces_keep_scaling_when_recreating_one_quota_fails(teams, start: Start, caplog) -> None:
     search, ads = teams
     assert ads.try_pod("first", 1)
     plant = start(cpu=8.0)
@@ -240,7 +236,7 @@ def test_missing_pod_level_request_triggers_a_warning(teams, start: Start, caplo
 
 
 @pytest.mark.slow
-def test_extra_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
+def test_pod_count_limit_added_to_the_plants_quota_applies_to_best_effort_pods(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]

@@ -86,7 +86,7 @@ def test_decisions_continue_while_an_update_hangs(trained: Path, seen: np.ndarra
 
 
 @pytest.mark.slow
-def test_an_update_pauses_during_a_decision(trained: Path, seen: np.ndarray) -> None:
+def test_learning_update_pauses_while_the_agents_make_a_decision(trained: Path, seen: np.ndarray) -> None:
     learner = make_learner(trained)
     deciding = threading.Event()
     started = threading.Event()
@@ -164,7 +164,7 @@ def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_store_rejects_a_folder_that_is_locked_or_holds_state_learned_from_another_checkpoint(
+def test_store_rejects_a_locked_folder_and_a_mismatched_starting_checkpoint(
     trained: Path, tmp_path: Path
 ) -> None:
     with open_store(trained, tmp_path), pytest.raises(CheckpointError, match="another process"):
@@ -357,7 +357,7 @@ def expensive_plant(environment: Any, seed: int) -> ExpensivePlant:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_online_learning_on_a_real_plant_handles_a_missing_price_and_a_restart(
+def test_online_learning_on_a_real_plant_resumes_after_a_restart(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     copy = shutil.copytree(trained, tmp_path / "run")

@@ -141,7 +141,7 @@ def with_deadlines(decision, on_time, late):
         (replace(entry([4.0, 2.0, 0.0]), used=column(4, 0, 0)), ledger.GRANT_UNUSABLE),
     ],
 )
-def test_only_late_work_counts_as_a_shortfall_if_work_has_deadlines(decision, why):
+def test_shortfall_counts_only_late_work_when_work_has_deadlines(decision, why):
     shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
     shortfalls.add(with_deadlines(entry([0.0, 0.25, 0.0]), column(0, 0.25, 0), column(0, 0, 1e-15)))
     assert shortfalls.worst() == []  # deferring work within its deadline is not a shortfall

@@ -59,7 +59,7 @@ class TestAgainstEvaluation:
                 distinct.add(requests.tobytes())
         assert len(distinct) > 12
 
-    def test_policy_used_in_these_tests_changes_its_actions_when_messages_are_removed(self) -> None:
+    def test_actions_of_the_test_policy_depend_on_its_messages(self) -> None:
         """Without this dependence, the comparison with evaluation would not test messages at all."""
         config = communication_config()
         policy = communication_policy(config)
@@ -137,7 +137,7 @@ def values(received: ReceivedMessages) -> list[float | None]:
     return [float(m[0]) if ok else None for m, ok in zip(received.messages[0], received.mask[0], strict=True)]
 
 
-def test_host_waits_only_once_for_a_silent_sender_and_reuses_the_last_message() -> None:
+def test_host_stops_waiting_for_a_silent_sender_after_one_timeout() -> None:
     ring = Ring()
     _, first = ring.decide()
     assert values(first[0]) == [1.0, 2.0]
@@ -170,7 +170,7 @@ def test_messages_arrive_after_the_configured_delay() -> None:
     ]
 
 
-def test_no_messages_are_missed_from_a_consistently_slow_sender() -> None:
+def test_message_delay_lets_all_messages_from_a_slow_sender_arrive_in_time() -> None:
     """With a configured delay, older messages suffice, so the sender does not count as silent."""
     ring = Ring(message_delay=1.0)
     ring.bus.late["agent_2"] = 0.02

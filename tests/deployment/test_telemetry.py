@@ -79,7 +79,9 @@ def test_summary_has_default_values_before_the_first_decision() -> None:
         (True, "99.9% of the work, under the plant's own allocation", SHADOW_ONLY),
     ],
 )
-def test_on_time_share_is_reported_with_deadlines(shadow: bool, line: str, why: str) -> None:
+def test_share_of_work_done_on_time_is_reported_when_work_has_deadlines(
+    shadow: bool, line: str, why: str
+) -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=shadow)
     no_grants = np.zeros((2, 1))
     shares = []
@@ -96,7 +98,7 @@ def test_on_time_share_is_reported_with_deadlines(shadow: bool, line: str, why: 
     assert lines["Got least"] == f"b: 75% of its cpu work on time; late mostly because {why}"
 
 
-def test_on_time_share_is_omitted_without_deadlines() -> None:
+def test_share_of_work_done_on_time_is_omitted_when_work_has_no_deadlines() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"])
     no_grants = np.zeros((2, 1))
     assert "allocation/on_time" not in telemetry.add(

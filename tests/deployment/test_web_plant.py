@@ -337,7 +337,7 @@ def test_price_can_be_a_single_number_or_one_number_per_resource(price: Any, sho
 @pytest.mark.parametrize(
     "bad", ["low", True, {}, {"GPU": 1}, {"gpu": None}, [1], pytest.param(10**400, id="huge")]
 )
-def test_malformed_price_raises_at_startup_but_only_counts_as_an_incident_afterwards(bad: Any) -> None:
+def test_malformed_price_is_fatal_only_at_startup(bad: Any) -> None:
     state = {**IDLE, "price": 0.5}
     with serving(lambda request: request.reply(state)) as url:
         plant = WebPlant(url, problem(gpu=4.0), 0.0)

@@ -31,7 +31,7 @@ def test_grants_are_rounded_up_to_whole_pods_only_while_capacity_remains() -> No
     assert quotas(70, [35, 35], make_namespace(10, (10, 9)), make_namespace(20, (10, 9))) == [40, 30]
 
 
-def test_full_cluster_admits_no_new_pod_while_a_namespace_exceeds_its_grant() -> None:
+def test_full_cluster_blocks_new_pods_while_one_namespace_exceeds_its_grant() -> None:
     assert quotas(40, [20, 20], make_namespace(30, (10, 9)), make_namespace(10, (10, 9))) == [20, 10]
 
 
@@ -39,7 +39,7 @@ def test_quota_does_not_exceed_the_grant_even_if_there_is_spare_capacity() -> No
     assert quotas(90, [20], make_namespace(10, (10, 9))) == [20]
 
 
-def test_first_pod_of_a_namespace_is_admitted_without_a_grant_if_it_fits_the_agent_limit() -> None:
+def test_empty_namespace_may_start_one_pod_even_with_a_zero_grant() -> None:
     assert quotas(40, [40, 0], make_namespace(30, (10, 9)), make_namespace(0, (20, 1), (10, 1))) == [30, 10]
     assert quotas(40, [0], make_namespace(0, (10, 1)), allowed=5) == [0]
 
@@ -58,7 +58,7 @@ def test_spare_capacity_rotates_among_idle_namespaces() -> None:
     assert seen.max(axis=0).tolist() == [50, 30, 30]
 
 
-def test_namespaces_with_controllers_get_at_most_an_equal_share_of_capacity_without_a_grant() -> None:
+def test_spare_capacity_raises_a_quota_to_at_most_an_equal_share() -> None:
     namespaces = make_namespace(20), make_namespace(0), make_namespace(0)
     for item in namespaces:
         item.has_controllers = True

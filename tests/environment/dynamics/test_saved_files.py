@@ -121,7 +121,7 @@ def test_ignored_columns_are_reported(
     assert warning in caplog.text
 
 
-def test_gpu_spec_parsing_ignores_letter_case_and_the_order_and_repetition_of_models(
+def test_equivalent_spellings_of_a_gpu_spec_select_the_same_gpu_models(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     specs = ["A10|A10", "l4", "A10 | L4", "L4|l4", "L40", ""]
@@ -149,7 +149,7 @@ def test_station_names_that_do_not_match_the_config_are_reported(
     assert "line 3: environment.agent_names leaves out 1 of 2 sessions, those at 'West'" in caplog.text
 
 
-def test_forecast_headings_are_case_insensitive_and_malformed_headings_log_a_warning(
+def test_forecast_columns_are_recognised_by_their_heading_in_any_letter_case(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     prices = write_file(
@@ -170,7 +170,7 @@ def test_agent_names_that_differ_only_in_case_trigger_warnings(
     assert "agent_names: 'oak' and 'Oak' differ only in case" in caplog.text
 
 
-def test_manufacturing_scenario_reports_duplicate_names_and_an_unused_instances_option(
+def test_manufacturing_scenario_reports_mistakes_in_order_names_and_instance_lists(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     orders = write_file(tmp_path, "instance;order;machine;time\nmay;B7;saw;1,5\nmay;b7;saw;2\n")
