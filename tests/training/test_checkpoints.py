@@ -199,7 +199,7 @@ def test_state_with_arbitrary_objects_is_rejected(tmp_path: Path) -> None:
         ({"action_size": 5}, {"actions": "actions: Discrete(10), here Discrete(5)"}),
     ],
 )
-def test_differences_between_the_saved_and_the_current_environment_are_listed(
+def test_environment_settings_that_differ_from_the_checkpoint_are_listed(
     saved: Path, changes: dict[str, Any], differing: dict[str, str]
 ) -> None:
     other = PolicyMapping.of(VectorEnvironment({**ENVIRONMENT, **changes}))
@@ -292,7 +292,7 @@ def test_latest_and_best_checkpoints_are_kept(
     assert latest.name == f"iteration_{len(scores) - 1:06d}"
 
 
-def test_existing_checkpoint_is_rewritten_only_to_add_a_score(tmp_path: Path) -> None:
+def test_saving_an_iteration_again_only_adds_a_missing_score(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path, keep=1)
     path = store.save(make_checkpoint(1, score=None))
     before = path.stat().st_ino
@@ -305,7 +305,7 @@ def test_existing_checkpoint_is_rewritten_only_to_add_a_score(tmp_path: Path) ->
     assert names(store) == ["iteration_000001"]
 
 
-def test_crash_recovery_removes_partial_checkpoints_and_restores_the_replaced_checkpoint(
+def test_recovery_restores_a_checkpoint_whose_replacement_was_interrupted(
     tmp_path: Path,
 ) -> None:
     store = CheckpointStore(tmp_path, keep=2)
@@ -317,7 +317,7 @@ def test_crash_recovery_removes_partial_checkpoints_and_restores_the_replaced_ch
     assert [path.name for path in tmp_path.iterdir()] == ["iteration_000001"]
 
 
-def test_damaged_checkpoints_are_never_the_best(tmp_path: Path) -> None:
+def test_choice_of_the_best_checkpoint_skips_damaged_checkpoints(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path, keep=3)
     store.save(make_checkpoint(1, score=1.0))
     flawed = store.save(make_checkpoint(2, score=9.0))
@@ -361,7 +361,7 @@ def test_non_finite_numbers_become_null_in_json() -> None:
 
 @pytest.mark.parametrize("value", [np.nan, np.inf])
 @pytest.mark.parametrize("part", ["weights", "optimizers", "score"])
-def test_non_finite_checkpoint_is_rejected_without_writing_or_pruning(tmp_path, part, value):
+def test_saving_a_non_finite_checkpoint_fails_and_leaves_the_store_unchanged(tmp_path, part, value):
     store = CheckpointStore(tmp_path, keep=1)
     good = store.save(make_checkpoint(1, score=None))
     spoiled = {

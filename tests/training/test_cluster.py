@@ -39,7 +39,7 @@ def test_job_waits_for_resources_only_if_the_cluster_can_autoscale(
     assert ("Waiting up to 3 s" in caplog.text) == launched
 
 
-def test_data_file_over_the_size_limit_is_not_shipped_and_causes_a_warning(tmp_path, monkeypatch, caplog):
+def test_data_file_too_large_to_send_to_the_cluster_causes_a_warning(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(shipping, "MAX_BYTES", 100)
     small = tmp_path / "small.csv"
     large = tmp_path / "large.csv"

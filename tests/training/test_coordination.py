@@ -45,7 +45,7 @@ def test_training_environments_apply_the_coordination_protocol(agreed: Config) -
     assert (result.info["load"] <= 1.0 + 1e-9).all()
 
 
-def test_highest_action_requests_all_pending_demand_when_a_protocol_is_configured() -> None:
+def test_largest_action_requests_all_pending_demand_under_a_coordination_protocol() -> None:
     """Trained agents could not match greedy if their requests were capped at a few fair shares."""
     config = build_config({"coordination": {"protocol": "distributed_consensus"}})
     env = vector_environment(config, 2, SEED)
@@ -56,7 +56,7 @@ def test_highest_action_requests_all_pending_demand_when_a_protocol_is_configure
     assert build_config(None).environment.max_multiple == 3.0
 
 
-def test_dqn_defaults_to_per_resource_actions_under_a_protocol(root: Path) -> None:
+def test_dqn_defaults_to_one_action_per_resource_under_a_coordination_protocol(root: Path) -> None:
     """A single level for all resources loses more demand than greedy, but is all a `DQNAgent` supports."""
     path = root / "rllib_configs" / "specification.yaml"
     config = build_config(path)
@@ -108,7 +108,7 @@ def test_resumed_gossip_run_matches_an_uninterrupted_run(small: Any) -> None:
     assert_same_training(whole, cut)
 
 
-def test_evaluation_uses_the_protocol_when_given_a_full_config(agreed: Config) -> None:
+def test_evaluation_applies_the_coordination_protocol_from_the_config(agreed: Config) -> None:
     greedy = HEURISTICS["greedy"]()
     together = evaluate(greedy, agreed, 2, SEED)
     assert (together.decides, together.episodes["conflict_rate"].tolist()) == ("together", [0.0, 0.0])
@@ -120,7 +120,7 @@ def test_evaluation_uses_the_protocol_when_given_a_full_config(agreed: Config) -
     assert (alone.rounds, alone.messages, alone.bytes) == (0, 0, 0)
 
 
-def test_non_bidding_policy_uses_the_coordination_protocol_when_the_action_type_is_bids(
+def test_greedy_policy_uses_the_coordination_protocol_in_a_bidding_environment(
     agreed: Config,
 ) -> None:
     greedy = HEURISTICS["greedy"]()
@@ -130,7 +130,7 @@ def test_non_bidding_policy_uses_the_coordination_protocol_when_the_action_type_
     assert beside.episodes["conflict_rate"].tolist() == [0.0, 0.0]
 
 
-def test_policy_with_a_built_in_agreement_protocol_ignores_the_configured_protocol(agreed: Config) -> None:
+def test_agreement_protocol_of_a_policy_overrides_the_configured_protocol(agreed: Config) -> None:
     result = evaluate(HEURISTICS["greedy_agreed"](), agreed, 2, SEED)
     assert (result.rounds, result.messages) == (PerfectAgreement.rounds, PerfectAgreement.messages)
 
@@ -146,9 +146,7 @@ def test_reference_optimum_is_independent_of_the_protocol(agreed: Config) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["centralized", "distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", ["proportional", "weighted", "max_weight"])
-def test_greedy_policy_is_nearly_as_efficient_with_any_protocol_as_with_perfect_agreement(
-    protocol: str, objective: str
-) -> None:
+def test_every_protocol_is_nearly_as_efficient_as_perfect_agreement(protocol: str, objective: str) -> None:
     config = build_config(
         None,
         {
@@ -185,7 +183,9 @@ def test_deferral_price_changes_rewards_but_not_metrics(small: Any) -> None:
 
 
 @pytest.mark.parametrize("gamma", [1.0, 0.95])
-def test_discounted_deferral_price_adds_an_interest_term_for_the_backlog(small: Any, gamma: float) -> None:
+def test_deferral_price_adds_interest_on_the_backlog_to_the_discounted_return(
+    small: Any, gamma: float
+) -> None:
     """Apart from this interest, only the final backlog makes the reward shaping depend on the actions."""
     environment = small(environment__credit="individual").environment
     rest = []

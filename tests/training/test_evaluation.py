@@ -110,7 +110,7 @@ def test_central_planner_exchanges_two_messages_per_agent() -> None:
 # Shares ------------------------------------------------------------------------------------------
 
 
-def test_share_of_optimum_is_a_ratio_of_sums() -> None:
+def test_share_of_optimum_is_total_efficiency_divided_by_total_optimum() -> None:
     reference = Reference(optimum=np.array([10.0, 20.0]))
     row = summarise([result([4.0, 20.0], jain=[0.5, 1.0])], reference)
     assert row.share_of_oracle == pytest.approx(24.0 / 30.0)
@@ -126,7 +126,7 @@ def test_share_of_optimum_is_none_if_the_optimum_is_not_positive() -> None:
     assert (row.share_of_oracle, row.interval) == (None, None)
 
 
-def test_near_zero_optimum_does_not_distort_the_interval() -> None:
+def test_confidence_interval_is_robust_to_an_episode_with_a_near_zero_optimum() -> None:
     reference = Reference(optimum=np.array([30.0, 0.04, 40.0]))
     row = summarise([result([15.0, -5.0, 20.0])], reference)
     assert row.interval is not None
@@ -138,7 +138,7 @@ def test_single_episode_of_a_single_run_has_no_confidence_interval() -> None:
     assert (row.share_of_oracle, row.interval) == (0.5, None)
 
 
-def test_bootstrap_resamples_runs_if_there_are_several_and_episodes_otherwise() -> None:
+def test_confidence_interval_is_computed_across_runs_when_there_are_several() -> None:
     reference = Reference(optimum=np.full(8, 10.0))
     efficiency = np.arange(1.0, 9.0)
     one = summarise([result(list(efficiency))], reference)
@@ -263,7 +263,7 @@ def test_table_reports_whether_the_trained_policy_beats_the_best_rule(
 @pytest.mark.parametrize(
     ("served", "guess"), [(1.0, "because it was a weekend."), (0.0, "that no policy can do better.")]
 )
-def test_table_suggests_using_real_capacities_when_a_heuristic_is_already_optimal(
+def test_table_suggests_checking_the_capacities_when_a_heuristic_is_optimal(
     served: float, guess: str
 ) -> None:
     result = evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)

@@ -37,7 +37,7 @@ def divergence(algorithm: ArrayAlgorithm) -> float:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", IN_TRAINING_MODE)
-def test_layers_with_a_training_mode_do_not_change_ppo_action_probabilities(
+def test_ppo_action_probabilities_are_the_same_in_training_and_evaluation_mode(
     make: Make, layer: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     algorithm = with_layer(make, layer)
@@ -56,7 +56,9 @@ def test_layers_that_ignore_evaluation_mode_trigger_a_warning(
     assert "even in evaluation mode" in caplog.text
 
 
-def test_no_warning_for_layer_norm_or_for_sampling_only(make: Make, caplog: pytest.LogCaptureFixture) -> None:
+def test_training_with_layer_norm_and_sampling_with_dropout_log_no_warning(
+    make: Make, caplog: pytest.LogCaptureFixture
+) -> None:
     with_layer(make, "LayerNorm").train()
     with_layer(make, "Dropout").env_runner.sample()
     assert not caplog.messages

@@ -77,7 +77,7 @@ def test_invalid_transition_is_rejected_and_not_stored(wrong: tuple[Any, ...], m
     assert len(buffer) == 3
 
 
-def test_oversized_sample_and_zero_capacity_are_rejected() -> None:
+def test_invalid_sample_size_or_buffer_capacity_is_rejected() -> None:
     with pytest.raises(ExperienceError, match=r"must be between 1 and the buffer's length \(3\), got 4"):
         filled(3).sample(4)
     with pytest.raises(ConfigurationError, match="max_size must be a whole number of at least 1, got 0"):

@@ -131,7 +131,7 @@ def test_seed_determines_the_run(small: Any, finished: Path) -> None:
 
 
 @pytest.mark.slow
-def test_early_stopping_triggers_only_after_the_configured_period_without_improvement(
+def test_training_stops_early_when_the_score_stops_improving(
     small: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scores = iter([1.0, 3.0, 2.0, 3.0, 2.5, 9.0])
@@ -177,7 +177,7 @@ def test_final_evaluation_runs_even_without_an_evaluation_interval(small: Any) -
 
 
 @pytest.mark.slow
-def test_divergence_stops_and_keeps_the_last_good_checkpoint(small: Any) -> None:
+def test_diverged_run_stops_and_keeps_the_last_good_checkpoint(small: Any) -> None:
     _, run = train(small(model__activation="relu", training__grad_clip=None), SignalAfter(3))
     with pytest.raises(
         TrainingDivergedError,
@@ -253,7 +253,7 @@ def share_of_own(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -
     [(per_unit, "per_unit.* raised ZeroDivisionError"), (share_of_own, "must return a finite number")],
 )
 @pytest.mark.filterwarnings("ignore:invalid value encountered:RuntimeWarning")
-def test_reward_function_that_fails_on_a_zero_allocation_causes_a_warning_at_setup(
+def test_setup_warns_when_the_reward_function_fails_on_a_zero_allocation(
     small: Any, caplog: pytest.LogCaptureFixture, reward_fn: Any, pattern: str
 ) -> None:
     config = rewarded_by(small(environment__credit="team"), reward_fn)
@@ -378,7 +378,7 @@ def test_failed_setup_leaves_no_folder(
 
 
 @pytest.mark.slow
-def test_non_finite_model_buffer_is_rejected_with_a_remedy(small):
+def test_error_for_a_non_finite_model_buffer_suggests_a_fix(small):
     causal = {"model__type": "tests.training.custom_model.Causal", "training__num_episodes": 4}
     with pytest.raises(ModelError, match=r"Causal\.mask must be finite .* persistent=False"):
         train(small(**causal, model__options={"persistent": True}))

@@ -85,7 +85,7 @@ def test_component_log_probabilities_sum_to_the_joint_log_probability() -> None:
 
 
 @pytest.mark.parametrize("present", [1.0, 0.6])
-def test_advantages_of_a_component_come_from_its_own_rewards_and_values(present: float) -> None:
+def test_advantages_are_computed_separately_for_each_action_component(present: float) -> None:
     rng = np.random.default_rng(0)
     T = 9
     B = 2
@@ -154,7 +154,7 @@ def trained_probability(factored: bool) -> float:
 
 
 @pytest.mark.slow
-def test_component_learns_despite_noisy_rewards_of_other_components() -> None:
+def test_factored_credit_shields_an_action_component_from_noise_in_other_rewards() -> None:
     assert trained_probability(True) > 0.95
     assert trained_probability(False) < 0.8  # drowned out by the other component's noise
 

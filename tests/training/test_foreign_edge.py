@@ -27,7 +27,7 @@ STRICT = f"{HERE}.Strict"
     ("algorithm", "box"),
     [("actor_critic", [0.1, 0.3, "float64"]), ("sac", [-2, 3, "int32"])],
 )
-def test_box_actions_of_any_dtype_can_be_trained_resumed_and_evaluated(
+def test_training_resuming_and_evaluation_support_box_actions_of_any_dtype(
     algorithm: str, box: list[Any], tmp_path: Path
 ) -> None:
     config = foreign(tmp_path, STRICT, environment__factory_options={"box": box}, model__type=algorithm)
@@ -42,7 +42,7 @@ def test_non_finite_observation_ends_the_run(tmp_path: Path) -> None:
         train(foreign(tmp_path, STRICT, environment__factory_options={"spoiled": 2}))
 
 
-def test_baseline_episode_ends_even_if_the_environment_still_lists_terminated_agents() -> None:
+def test_baseline_episode_ends_when_all_agents_have_terminated() -> None:
     result = run_baseline("random", RandomActions(0), ForeignFactory(STRICT, max_episode_length=20), 2, 0)
     assert result.steps.tolist() == [3, 3]
     assert result.reward.tolist() == [-6.0, -6.0]
@@ -99,7 +99,7 @@ def test_invalid_action_error_names_the_baseline(space: spaces.Space, actions: A
 
 
 @pytest.mark.parametrize("limits", [np.iinfo(np.int64), np.finfo(np.float64)])
-def test_random_baseline_supports_a_box_space_bounded_by_the_limits_of_its_dtype(limits: Any) -> None:
+def test_random_baseline_supports_a_box_space_with_extreme_bounds(limits: Any) -> None:
     space = spaces.Box(limits.min, limits.max, (2,), limits.dtype.type)
     factory = ForeignFactory(STRICT, {"own": [space]}, 20)
     assert run_baseline("random", RandomActions(0), factory, 1, 0).steps.tolist() == [3]

@@ -327,7 +327,7 @@ def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_checkpoint_gives_the_same_actions_if_its_manifest_lacks_the_rows_key(
+def test_checkpoint_with_an_older_manifest_format_gives_the_same_actions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checkpoints of commit 74f5e3e have no ``rows`` in their manifests."""
@@ -450,7 +450,7 @@ def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_unrestorable_episodes_restart_with_a_warning(
+def test_resuming_restarts_episodes_that_cannot_be_restored(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = foreign(
@@ -501,7 +501,7 @@ def test_a_policy_is_loaded_without_importing_the_environment(
         ("gymnasium.spaces.Discrete", {"n": 2}, "must be a ParallelEnv"),
     ],
 )
-def test_factories_that_return_no_parallel_environment_are_rejected(
+def test_environment_factory_must_return_a_parallel_environment(
     tmp_path: Path, path: str, options: dict[str, Any], message: str
 ) -> None:
     config = foreign(tmp_path, path, environment__factory_options=options)
@@ -524,7 +524,7 @@ def test_factory_import_error_names_the_setting(
         check_training_setup(foreign(tmp_path, "broken_factories.make"))
 
 
-def test_allocation_and_third_party_configurations_are_not_interchangeable(tmp_path: Path) -> None:
+def test_config_for_the_wrong_kind_of_environment_is_rejected(tmp_path: Path) -> None:
     config = foreign(tmp_path)
     with pytest.raises(ConfigurationError, match=r"must be null, got .* only the built-in resource"):
         VectorEnvironment(config.environment)

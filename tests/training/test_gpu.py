@@ -84,7 +84,7 @@ def test_gpu_test_configurations_cover_every_model_type(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
-def test_run_trains_resumes_and_exposes_no_gpu_tensors(
+def test_gpu_run_keeps_its_policy_and_snapshot_on_the_cpu(
     name: str, cuda: SimulatedCuda, tmp_path: Path
 ) -> None:
     config = config_of(name, tmp_path)
@@ -182,7 +182,7 @@ def test_dqn_agent_on_the_gpu_loads_the_scaler_from_a_checkpoint(cuda: Simulated
     assert np.array_equal(agent.get_q_values(np.ones(FEATURES)), trained.get_q_values(np.ones(FEATURES)))
 
 
-def test_attention_weights_move_with_their_network_and_are_not_saved(cuda: SimulatedCuda) -> None:
+def test_cached_attention_weights_move_to_the_same_device_as_their_network(cuda: SimulatedCuda) -> None:
     network = AttentionNetwork(4, 2).to("cuda")
     names = set(network.state_dict())
     network(torch.zeros(1, 3, 4, device="cuda"))
