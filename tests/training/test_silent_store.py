@@ -66,7 +66,7 @@ def not_found(connection):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("killed", [False, True], ids=["exit", "killed"])
-def test_program_can_exit_while_store_calls_are_blocked_and_leaves_no_workers(silent, root, killed):
+def test_program_and_its_workers_exit_even_while_storage_calls_are_blocked(silent, root, killed):
     server, url = silent
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", PROGRAM, url], cwd=root, text=True, **pipes) as program:

@@ -53,7 +53,7 @@ def bids_at(tariff: float, *costs: float, **others: Any) -> np.ndarray:
     return network_of(3, *costs)(observation).detach().numpy()[0]
 
 
-def test_shifted_clock_features_equal_the_features_at_the_shifted_time() -> None:
+def test_shifting_clock_features_gives_the_features_of_the_shifted_time() -> None:
     def columns_at(angles: torch.Tensor) -> torch.Tensor:
         columns = make_columns([1.0, 2.0])
         clock = [angles.sin(), angles.cos(), (2 * angles).sin(), (2 * angles).cos()]
@@ -65,7 +65,7 @@ def test_shifted_clock_features_equal_the_features_at_the_shifted_time() -> None
     torch.testing.assert_close(shift_clock(columns_at(now), shift), columns_at(now + shift))
 
 
-def test_bid_equals_the_cost_of_waiting_given_the_time_until_the_deadline() -> None:
+def test_agent_bids_for_work_only_at_prices_below_the_cost_of_waiting() -> None:
     expected = 0.5 * (PRICES < 9.0) + 0.25 * (PRICES < 2.0)  # the last quarter waits for a tariff of 0.5
     assert bids_at(1.0, 3.0, 0.5) == pytest.approx(expected, abs=1e-3)
 
@@ -182,7 +182,7 @@ def test_slack_bidding_is_rejected_without_deadlines() -> None:
         build_config("market", {"model.bidding": "slack"})
 
 
-def test_saved_policy_keeps_its_bidding_mode_when_evaluated_with_another_config(
+def test_saved_bidding_mode_takes_precedence_over_the_evaluation_config(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert load_policy(STORED).config.model.bidding == "queue"
@@ -192,7 +192,7 @@ def test_saved_policy_keeps_its_bidding_mode_when_evaluated_with_another_config(
 
 
 @pytest.mark.slow
-def test_policy_trained_with_queue_bidding_can_be_evaluated_after_adding_deadlines(tmp_path: Path) -> None:
+def test_queue_bidding_policy_can_be_evaluated_on_work_that_has_deadlines(tmp_path: Path) -> None:
     small = {"training.num_episodes": 4, "training.output_dir": str(tmp_path), "training.name": "run"}
     with Experiment.start(build_config("test", {"model.type": "market", **small})) as experiment:
         experiment.train()

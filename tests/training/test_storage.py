@@ -48,7 +48,7 @@ def test_only_an_identical_command_resumes_a_stored_run(train, tmp_path):
 
 
 @pytest.mark.slow
-def test_named_run_stored_at_a_url_resumes_without_its_local_working_copy(train, tmp_path):
+def test_run_resumes_from_remote_storage_after_its_local_copy_is_deleted(train, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
     train(*place)
     shutil.rmtree(tmp_path / "runs")
@@ -86,7 +86,7 @@ def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
 
 
 @pytest.mark.slow
-def test_stale_working_copy_never_overwrites_a_stored_run_of_the_same_name(train, tmp_path):
+def test_stale_local_copy_is_set_aside_in_favour_of_the_run_in_remote_storage(train, tmp_path):
     bucket = tmp_path / "bucket"
     place = "--storage", bucket.as_uri(), "--training.name", "mine"
     train(*place, "--training.num_episodes", "48")
@@ -225,7 +225,7 @@ def test_a_damaged_checkpoint_is_ignored_and_repaired_from_a_good_copy(store, tm
     assert store.read(weights) == b"model_weights.pt 2"
 
 
-def test_store_deletes_pruned_checkpoints_but_keeps_the_run_if_the_local_copy_is_removed(store, tmp_path):
+def test_remote_storage_mirrors_checkpoint_pruning_but_outlives_the_local_folder(store, tmp_path):
     with mirror.mirrored(lambda: store, tmp_path / "here", "url"):
         for iteration in (1, 2):
             save(tmp_path / "here", iteration)
@@ -236,7 +236,9 @@ def test_store_deletes_pruned_checkpoints_but_keeps_the_run_if_the_local_copy_is
     assert checkpoints(tmp_path / "store") == {"iteration_000002": 3}
 
 
-def test_uploads_keep_up_when_checkpoints_are_pruned_mid_upload(store, tmp_path, monkeypatch):
+def test_recent_checkpoints_reach_storage_even_when_pruning_overlaps_with_uploads(
+    store, tmp_path, monkeypatch
+):
     here = tmp_path / "here"
     write = store.write
     latest = [1]
@@ -271,7 +273,7 @@ def test_lease_blocks_other_processes_until_it_expires(store, tmp_path):
         assert b"on lost" not in store.read(mirror.LEASE)
 
 
-def test_nothing_is_stored_once_another_process_has_taken_over(store, tmp_path, monkeypatch):
+def test_uploads_stop_once_another_process_takes_over_the_run(store, tmp_path, monkeypatch):
     monkeypatch.setattr(mirror, "RENEW_SECONDS", 60.0)
     with (
         pytest.raises(CheckpointError, match="process 1 on other has taken over this run"),

@@ -23,7 +23,7 @@ from camac_dra.utils.time_limit import time_limit
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn"])
-def test_time_limit_cuts_sampling_short_but_the_iteration_completes(small: Any, kind: str) -> None:
+def test_iteration_finishes_with_fewer_samples_when_the_time_limit_expires(small: Any, kind: str) -> None:
     with Experiment.start(small(model__type=kind)) as experiment:
         algorithm = experiment.algorithm
         num_envs, steps = algorithm.learner.sampled(experiment.config)
@@ -50,7 +50,7 @@ def test_signal_interrupts_an_evaluation(small: Any, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-def test_zero_time_limit_evaluates_only_the_trained_policy(
+def test_baselines_are_skipped_when_the_evaluation_time_limit_is_zero(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     options = ["--training.output_dir", str(tmp_path), "--training.name", "r", "--quiet"]
@@ -64,7 +64,7 @@ def test_zero_time_limit_evaluates_only_the_trained_policy(
     assert list(saved["left_out"]) == list(HEURISTICS)
 
 
-def test_optimum_is_skipped_if_it_would_exceed_the_time_limit() -> None:
+def test_optimum_is_skipped_if_computing_it_would_exceed_the_time_limit() -> None:
     large = build_config(None, {"environment.num_agents": 1000}).environment
     with time_limit(60.0):
         reference = reference_points(large, 20, 0)

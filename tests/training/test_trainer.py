@@ -209,7 +209,7 @@ def test_custom_reward_function_is_used(settings: dict[str, Any]) -> None:
     assert results["episode_rewards"] == [60.0, 60.0]
 
 
-def test_checkpoint_with_a_lambda_reward_loads_as_a_policy(settings, tmp_path):
+def test_policy_loads_from_a_checkpoint_whose_reward_function_was_a_lambda(settings, tmp_path):
     settings["environment"].update(reward_fn=lambda agent, allocation, resources: 1.0)
     model = dqn()
     trainer_of(settings, model).save_checkpoint(tmp_path / "checkpoint")
@@ -454,7 +454,7 @@ def test_edges_added_to_the_environment_topology_are_used_in_training(settings: 
     assert trainer.evaluate(1)
 
 
-def test_weights_with_normalisation_must_be_loaded_before_creating_the_trainer(
+def test_weights_with_observation_statistics_must_be_loaded_before_creating_a_trainer(
     settings: dict[str, Any], tmp_path: Path
 ) -> None:
     env = Environment(settings["environment"])

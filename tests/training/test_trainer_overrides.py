@@ -118,9 +118,7 @@ PENALIZING_ENVS: dict[str, Callable[[], Any]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("model", [policy, dqn])
 @pytest.mark.parametrize("name", PENALIZING_ENVS)
-def test_rewards_from_an_overridden_step_method_are_used_in_training_and_reported(
-    name: str, model: Any
-) -> None:
+def test_trainer_uses_the_rewards_returned_by_an_overridden_step_method(name: str, model: Any) -> None:
     trainer = Trainer(PENALIZING_ENVS[name](), model(), {"training": {"num_epochs": 1, "num_envs": 2}})
     fragments = record_fragments(trainer)
     total = PENALTY * AGENTS * STEPS
@@ -131,7 +129,7 @@ def test_rewards_from_an_overridden_step_method_are_used_in_training_and_reporte
     assert trainer.score() == total
 
 
-def test_saving_warns_that_the_checkpoint_lacks_the_overridden_step_method(tmp_path, caplog):
+def test_saving_warns_that_the_checkpoint_omits_the_code_of_an_environment_subclass(tmp_path, caplog):
     Trainer(Environment(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "plain")
     assert not caplog.text
     Trainer(Penalizing(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "own")
@@ -161,7 +159,7 @@ def test_agents_learn_the_action_rewarded_by_an_overridden_step_method() -> None
 
 
 @pytest.mark.parametrize("protocol", ["none", "centralized"])
-def test_credit_assignment_still_applies_when_an_overridden_step_method_only_logs(protocol: str) -> None:
+def test_credit_assignment_applies_to_an_environment_subclass_that_only_adds_logging(protocol: str) -> None:
     config = {"environment": PROBLEM, "coordination": {"protocol": protocol}}
     env = Logging(config)
     trainer = Trainer(env, policy(), config)
@@ -177,7 +175,7 @@ def test_credit_assignment_still_applies_when_an_overridden_step_method_only_log
 
 
 @pytest.mark.slow
-def test_subclass_that_only_logs_gives_the_same_held_out_results_as_its_parent() -> None:
+def test_logging_environment_subclass_gets_the_same_evaluation_results_as_its_parent() -> None:
     config = build_config("cloud", {"environment.max_episode_length": STEPS, "model.type": "actor_critic"})
     assert config.held_out() != config
     env = Logging(config.environment)
@@ -189,7 +187,7 @@ def test_subclass_that_only_logs_gives_the_same_held_out_results_as_its_parent()
     assert env.core.config == config.environment
 
 
-def test_sequential_training_is_reproducible_and_does_not_repeat_episodes() -> None:
+def test_training_in_one_environment_gives_a_reproducible_series_of_distinct_episodes() -> None:
     training = {"num_envs": 1, "num_workers": 1, "early_stopping": True, "evaluation_interval": 1}
     config = {"training": {**training, "evaluation_episodes": 1}}
     first, second = (Trainer(Logging(PROBLEM), policy(), config).train(3, 4) for _ in range(2))
@@ -266,7 +264,7 @@ CHANGES: dict[str, Callable[[Environment], Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CHANGES)
-def test_evaluation_matches_a_manual_loop_if_the_env_changes_after_trainer_creation(
+def test_evaluation_reflects_environment_changes_made_after_the_trainer_was_created(
     name: str, tmp_path: Path
 ) -> None:
     env = Environment({**PROBLEM, "max_episode_length": 30, "constraints": {"agent_limits": {"cpu": 1e6}}})
@@ -361,7 +359,7 @@ def test_training_and_inference_both_use_the_customized_model_outputs(negate):
         assert torch.equal(policy.actors[0](states).t(), model.outputs(states))
 
 
-def test_checkpoint_trained_without_the_custom_forward_still_loads(tmp_path, monkeypatch, caplog):
+def test_checkpoint_still_loads_after_the_model_gains_a_custom_forward_method(tmp_path, monkeypatch, caplog):
     def trainer_of(seed):
         model = Forbidding(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True, seed=seed)
         return Trainer(Environment(PROBLEM), model, {})
@@ -390,7 +388,7 @@ def test_dqn_agent_with_modified_q_values_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("method", ["update", "select_action", "forward"])
-def test_overriding_a_model_method_that_training_never_calls_causes_a_warning(
+def test_trainer_warns_that_it_ignores_an_overridden_model_method(
     method: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     subclass = type(
@@ -404,7 +402,7 @@ def test_overriding_a_model_method_that_training_never_calls_causes_a_warning(
     assert f"Own overrides {method}" in caplog.text
 
 
-def test_overriding_trainer_methods_that_train_never_calls_causes_warnings(
+def test_train_warns_that_it_ignores_overrides_of_train_episode_and_evaluate(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     class Own(Trainer):

@@ -129,7 +129,7 @@ def test_load_policy_skips_code_not_needed_for_inference(run: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("allowed", [["--trust"], ["--environment.reward_fn", f"{MODULE}.reward"]])
-def test_checkpoint_code_runs_if_trusted_or_named_on_the_command_line(
+def test_code_referenced_by_a_checkpoint_runs_once_the_user_allows_it(
     run: Path, capsys: pytest.CaptureFixture[str], allowed: list[str]
 ) -> None:
     checkpoint = with_settings(run, **ATTACKS["environment.reward_fn"])

@@ -25,7 +25,7 @@ def parse_overrides(tokens: list[str]) -> dict[str, Any]:
     return parse_arguments(PARSER, tokens)[1]
 
 
-def test_overrides_of_any_type_are_parsed_with_a_space_or_an_equals_sign() -> None:
+def test_overrides_are_parsed_from_both_key_value_and_key_equals_value_forms() -> None:
     tokens = (
         "--environment.num_agents 20 --training.batch_size=16 --model.learning_rate 1e-3 "
         "--training.time_limit null --training.early_stopping true --environment.seed=0 "
@@ -126,7 +126,7 @@ def test_malformed_override_arguments_are_rejected(tokens: list[str], message: s
         parse_overrides(tokens)
 
 
-def test_overriding_one_entry_keeps_the_others_but_overriding_a_whole_mapping_replaces_it() -> None:
+def test_override_of_a_mapping_replaces_only_the_part_that_its_path_names() -> None:
     one = build_config(None, {"environment.resource_limits.cpu": 5})
     assert one.environment.resource_limits == {"cpu": 5.0, "memory": 500.0, "bandwidth": 10000.0}
     other = build_config(
@@ -158,7 +158,9 @@ def test_override_of_a_key_nested_under_a_scalar_is_rejected() -> None:
 @pytest.mark.parametrize(
     "base", [None, ConfigLoader.get_default_config(), {"environment": {"mechanism": "equal"}}]
 )
-def test_overriding_the_mechanism_also_overrides_its_alias(base: dict[str, Any] | None) -> None:
+def test_latest_override_wins_between_mechanism_and_its_alias_conflict_resolver(
+    base: dict[str, Any] | None,
+) -> None:
     config = build_config(base, {"coordination.conflict_resolver": "drf"})
     assert config.environment.mechanism == "drf"
     config = build_config(config, {"environment.mechanism": "max_min"})
@@ -166,7 +168,7 @@ def test_overriding_the_mechanism_also_overrides_its_alias(base: dict[str, Any] 
     assert config.coordination.conflict_resolver is None
 
 
-def test_errors_say_whether_a_value_came_from_the_command_line_or_a_line_of_the_file(tmp_path: Any) -> None:
+def test_error_says_where_each_invalid_value_was_set(tmp_path: Any) -> None:
     path = tmp_path / "config.yaml"
     path.write_text("training:\n  seed: -1\n")
     with pytest.raises(ConfigurationError, match=r"\(2 problems\)") as caught:
@@ -206,7 +208,7 @@ def test_overrides_are_separated_from_command_arguments() -> None:
     assert overrides == {"training.time_limit": -1.5, "training.seed": 2, "training.num_workers": 3}
 
 
-def test_retired_settings_without_effect_are_dropped_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_obsolete_options_are_ignored_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     warn_once.cache_clear()
     tokens = ["--training.learner_threads", "2", "--training.value_clip=null", "--training.slow", "1"]
     assert parse_overrides(tokens) == {"training.slow": 1}

@@ -93,7 +93,7 @@ def test_merge_combines_mappings_and_replaces_other_values() -> None:
 
 
 @given(TWO_LEVELS, TWO_LEVELS, TWO_LEVELS)
-def test_merging_is_associative_and_idempotent_and_the_empty_dict_is_its_identity(
+def test_merging_configurations_obeys_the_associative_idempotent_and_identity_laws(
     one: dict[str, Any], two: dict[str, Any], three: dict[str, Any]
 ) -> None:
     merge = ConfigLoader.merge_configs
@@ -123,7 +123,7 @@ def test_configuration_is_unchanged_by_saving_and_loading() -> None:
     assert build_config(as_dict(config)) == config
 
 
-def test_agreement_setting_survives_saving_and_overrides_when_no_protocol_is_set() -> None:
+def test_agreement_set_only_in_the_environment_section_survives_rebuilding_the_config() -> None:
     """This occurs when a file holds only the environment section of a loaded configuration."""
     config = build_config({"environment": {"agreement": "weighted"}})
     for kept in (parse_yaml(as_yaml(config), "saved"), as_dict(config)):
@@ -177,9 +177,7 @@ def test_size_preset_applies_its_overrides(tmp_path: Path) -> None:
         build_config(file, size="wrong")
 
 
-def test_built_in_configurations_load_by_name_and_the_about_section_is_validated(
-    root: Path, tmp_path: Path
-) -> None:
+def test_built_in_configurations_load_by_name(root: Path, tmp_path: Path) -> None:
     assert build_config("edge") == build_config(root / "rllib_configs" / "edge.yaml")
     with pytest.raises(
         ConfigurationError, match=r"must end in \.yaml.* got 'egde'\. .* Did you mean 'edge'\?"
@@ -272,7 +270,7 @@ def test_nested_class_is_importable_by_path() -> None:
     assert import_callable(import_path(Outer.Inner), "model.type") is Outer.Inner
 
 
-def test_dotted_path_to_an_object_missing_from_the_main_script_is_rejected_with_advice() -> None:
+def test_error_advises_moving_an_unimportable_script_definition_into_a_module() -> None:
     with pytest.raises(
         ConfigurationError, match=r"environment\.factory: .* script .* Move the definition into a module"
     ):
@@ -292,7 +290,7 @@ def test_error_for_an_unserializable_option_names_its_path() -> None:
         as_yaml(config)
 
 
-def test_placeholder_function_loads_but_raises_when_called() -> None:
+def test_placeholder_for_an_unsaved_lambda_raises_only_when_called() -> None:
     saved = as_portable_dict(build_config({"environment": {"reward_fn": lambda a, b, c: 1.0}}))
     config = build_config(with_placeholders(saved))
     assert as_portable_dict(config) == saved
