@@ -32,7 +32,7 @@ def test_rsync_does_not_exclude_any_package_folder(name):
     assert [folder for folder in packages if any(folder.match(pattern) for pattern in patterns)] == []
 
 
-def test_aws_config_with_a_gpu_head_uses_a_gpu_image_and_autoscales_only_samplers():
+def test_aws_config_is_valid_with_a_gpu_head_node():
     from ray.autoscaler._private.util import prepare_config, validate_config
 
     text = (FOLDER / "aws.yaml").read_text()
@@ -66,7 +66,7 @@ def test_kubernetes_api_server_accepts_the_manifest(name, kubernetes):
         kubernetes.kubectl(*apply, stdin=text.replace("rayVersion", "rayVersoin"))
 
 
-def test_docker_image_has_the_locked_ray_version_and_the_ray_cluster_settings():
+def test_docker_image_matches_the_projects_ray_version_and_settings():
     locked = re.search(r"^ray\[.*==(\S+)$", (ROOT / "requirements.txt").read_text(), re.MULTILINE)[1]
     image = (FOLDER / "Dockerfile").read_text()
     assert f"FROM rayproject/ray:{locked}-" in image

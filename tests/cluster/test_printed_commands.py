@@ -92,7 +92,7 @@ def test_documented_launcher_command_passes_valid_arguments_to_the_cluster(comma
 
 
 @pytest.mark.slow
-def test_docs_cover_every_launcher_and_quote_urls_and_json_correctly():
+def test_documented_launcher_commands_deliver_urls_and_json_intact():
     commands = printed_commands()
     assert len({re.match(LAUNCHER, command)[0] for command in commands}) == 4
     (quoted,) = (command for command in commands if command.startswith("ray submit") and URL in command)

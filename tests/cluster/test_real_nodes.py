@@ -53,7 +53,7 @@ def write_custom_problem(cluster):
     return "mine.json"
 
 
-def test_training_uses_all_nodes_and_survives_a_partition_and_node_loss(cluster):
+def test_training_survives_a_network_partition_and_the_loss_of_a_node(cluster):
     assert "No module named 'camac_dra'" in cluster.run(2, "python -c 'import camac_dra'")[1]
     with Training(
         cluster, f"--config {write_custom_problem(cluster)} --num_workers 4 {ON_CLUSTER}"

@@ -189,7 +189,7 @@ def test_recreating_agents_in_a_new_environment_closes_the_old_agents(env, bus) 
     assert not before[1].messages
 
 
-def test_closing_an_old_agent_again_does_not_affect_its_replacement(env, bus, caplog) -> None:
+def test_replacement_agent_keeps_working_when_the_old_agent_is_closed_twice(env, bus, caplog) -> None:
     before = team(env, bus)
     for agent in before:
         agent.close()
@@ -205,7 +205,7 @@ def test_closing_an_old_agent_again_does_not_affect_its_replacement(env, bus, ca
     assert not caplog.messages  # no agent had to be closed automatically
 
 
-def test_sharing_agent_state_does_not_overwrite_a_user_topic_named_state(env, bus) -> None:
+def test_user_topic_named_state_is_separate_from_the_shared_agent_state(env, bus) -> None:
     agents = team(env, bus)[:2]
     elsewhere = Environment(env.config)
     agents[0].close()

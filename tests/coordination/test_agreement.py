@@ -69,7 +69,7 @@ class TestObjectives:
         if members.sum(axis=0).max() <= 1:  # with overlaps, a cut in one group leaves room in another
             np.testing.assert_allclose(load, np.minimum(asked, capacity), rtol=1e-6, atol=1e-6)
 
-    def test_unlimited_resource_is_not_reduced(self) -> None:
+    def test_requests_for_an_unlimited_resource_are_granted_in_full(self) -> None:
         requests = np.full((1, 3, 2), 7.0)
         kept = agreed("weighted", requests, capacity=[[3.0, np.inf]])
         assert kept[..., 0].sum() == pytest.approx(3.0)

@@ -50,7 +50,7 @@ def test_non_string_names_are_rejected(bus: MessageBus, call: Callable[..., Any]
 
 
 @pytest.mark.parametrize("number", WRONG_NAMES)
-def test_local_bus_has_no_shard_to_kill(bus: MessageBus, number: Any) -> None:
+def test_kill_shard_raises_an_error_on_a_local_bus(bus: MessageBus, number: Any) -> None:
     with pytest.raises(BusError, match=r"number: cannot kill shard .*, because a local bus has no shard"):
         bus.kill_shard(number)
     assert bus.receive("b", timeout=0.0) is None

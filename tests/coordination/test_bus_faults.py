@@ -67,9 +67,7 @@ def remote(cluster: Any, cls: type, *arguments: Any, **options: Any) -> Any:
 
 
 @pytest.mark.slow
-def test_delivery_is_exactly_once_and_ordered_when_shards_and_recipients_are_killed(
-    ray_cluster: Any, tmp_path: Path
-) -> None:
+def test_messages_arrive_once_and_in_order_despite_process_crashes(ray_cluster: Any, tmp_path: Path) -> None:
     kills = {MESSAGES // 6: "ShardActor", MESSAGES // 3: "Recipient", MESSAGES // 2: "ShardActor"}
     kills |= {2 * MESSAGES // 3: "Recipient", 5 * MESSAGES // 6: "ShardActor"}
     history = History()
@@ -188,7 +186,7 @@ def in_another_process(cluster: Any, script: str) -> subprocess.CompletedProcess
     )
 
 
-def test_calls_after_ray_shutdown_raise_and_start_no_new_cluster(ray_cluster: Any) -> None:
+def test_bus_calls_raise_an_error_after_ray_shuts_down(ray_cluster: Any) -> None:
     # The bus's threads notice the shutdown only after one second.
     script = """
 import threading, time, ray

@@ -58,7 +58,7 @@ def recovered(folder: Path) -> dict[str, list[int]]:
     return by_recipient
 
 
-def test_synced_messages_are_recoverable_until_acknowledged(tmp_path: Path) -> None:
+def test_journal_recovers_only_unacknowledged_messages(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     assert journal.recover() == []
     add(journal, "b", 1, 2, 3)
@@ -82,7 +82,7 @@ def test_journal_file_is_removed_once_all_messages_are_acknowledged(tmp_path: Pa
     assert list(tmp_path.iterdir()) == []
 
 
-def test_journals_of_live_processes_are_not_taken_over(tmp_path: Path) -> None:
+def test_journal_can_be_taken_over_only_after_its_owner_closes_it(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "b", 1)
@@ -113,7 +113,7 @@ def test_recovery_tolerates_processes_that_are_starting_or_exiting(
     assert starting.exists()
 
 
-def test_acknowledging_one_stream_does_not_drop_the_messages_of_other_streams(tmp_path: Path) -> None:
+def test_journal_tracks_acknowledgements_separately_for_each_recipient(tmp_path: Path) -> None:
     """Each stream keeps its unsettled messages, however much is written and settled in between."""
     journal = Journal(tmp_path)
     journal.recover()

@@ -103,7 +103,7 @@ TestBusMachine = BusMachine.TestCase
 TestBusMachine.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
 
 
-def test_rejected_message_is_not_a_dead_letter_until_acknowledged() -> None:
+def test_rejected_message_is_redelivered_if_the_recipient_crashes_before_acknowledging() -> None:
     """If the recipient crashes before acknowledging, the message is redelivered, so it cannot be dead yet."""
     machine = BusMachine()
     machine.send(sender="a", recipient="a", count=2)
@@ -127,7 +127,7 @@ def test_rejected_message_becomes_a_dead_letter_once_acknowledged() -> None:
     machine.teardown()
 
 
-def test_acknowledgement_during_a_lost_connection_does_not_block_delivery() -> None:
+def test_delivery_continues_after_a_disconnected_agent_acknowledges_messages() -> None:
     machine = BusMachine()
     machine.send(sender="c", recipient="c", count=1)
     machine.world.heal_connections()
@@ -167,7 +167,7 @@ def test_unacknowledged_messages_survive_repeated_sender_crashes() -> None:
     world.check()
 
 
-def test_value_from_a_restarted_sender_replaces_an_older_value_with_a_higher_version() -> None:
+def test_restarted_sender_can_overwrite_its_published_value_with_a_lower_version() -> None:
     """A restarted agent's value is visible at once, even with a lower version (from a slow clock, say)."""
     world = World("ab", 1, 100)
     for sender_session, version in enumerate([1000, 1]):
@@ -205,7 +205,7 @@ def test_state_is_resent_to_a_restarted_shard_in_bounded_batches() -> None:
     assert len(world.shards[0].topics) == 40
 
 
-def test_unregistered_agents_leak_no_state() -> None:
+def test_bus_frees_its_records_of_agents_that_unregister() -> None:
     world = World("ab", 1, 1000)
     core = world.processes["b"].core
     sizes = []

@@ -104,7 +104,7 @@ def test_nested_views_are_sent_without_the_rest_of_their_storage(
     np.testing.assert_array_equal(column, batch.numpy()[:9, 4])
 
 
-def test_one_row_can_be_sent_on_a_journaled_bus_even_if_the_whole_tensor_is_too_large(tmp_path: Path) -> None:
+def test_journaled_bus_accepts_one_row_of_an_oversized_tensor(tmp_path: Path) -> None:
     batch = torch.zeros(100_000, 64)
     batch[5] = 1.0
     with MessageBus(backend="local", journal=tmp_path) as bus:
@@ -160,7 +160,7 @@ def test_message_is_readable_after_its_local_class_is_garbage_collected(bus: Mes
     assert message["offer"].units == 5
 
 
-def test_receiving_an_instance_does_not_modify_its_class_in_the_sender(bus: MessageBus) -> None:
+def test_class_attributes_keep_their_current_values_when_an_instance_is_received(bus: MessageBus) -> None:
     class Counted:
         count = 0
 

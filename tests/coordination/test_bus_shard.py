@@ -63,7 +63,7 @@ def test_messages_to_an_unregistered_agent_are_resent_once_it_registers(shard: S
     assert collect(shard, "one").acks == [Ack("r", "one", 3)]
 
 
-def test_unknown_sender_is_asked_to_resend(shard: Shard) -> None:
+def test_shard_requests_a_resend_when_a_message_stream_starts_midway(shard: Shard) -> None:
     push(shard, "one", segments=[run(4, starts_resend=False), run(5, starts_resend=False)])
     assert arrived(shard, "three") == []
     assert collect(shard, "one").resend == ["r"]
@@ -75,7 +75,7 @@ def test_acknowledgements_go_to_the_client_that_recovered_the_journal(shard: Sha
     assert collect(shard, "two").acks == [Ack("r", "dead", 1)]
 
 
-def test_agent_moves_to_a_new_host_only_if_its_current_host_does_not_respond(shard: Shard) -> None:
+def test_another_host_can_take_over_an_agent_only_from_an_unresponsive_host(shard: Shard) -> None:
     assert shard.register(5.0, "two", 1, "r") == "wait"
     assert collect(shard, "three").ping
     assert shard.alive(5.1, "three", 1)
@@ -113,7 +113,7 @@ def test_undelivered_messages_are_rejected_when_the_recipient_unregisters(shard:
     assert shard.recipients() == []
 
 
-def test_messages_to_a_reregistered_agent_are_not_rejected_when_its_host_crashes(shard: Shard) -> None:
+def test_messages_to_a_reregistered_agent_are_resent_after_its_host_crashes(shard: Shard) -> None:
     shard.unregister("three", "r", NO_OFFSETS)
     assert shard.register(1.0, "three", 1, "r") == "ok"
     shard.forget("three")
@@ -132,7 +132,7 @@ def test_published_values_are_dropped_when_an_agent_moves_to_another_host(shard:
     assert shard.topics.read([("r", "state")]) == [None]
 
 
-def test_restarted_shard_rejects_no_messages_during_its_grace_period() -> None:
+def test_restarted_shard_waits_for_hosts_to_reconnect_before_rejecting_messages() -> None:
     shard = Shard(now=0.0, grace=1.0)
     shard.hello(0.0, Hello("one", 1, [], [], {"r": NO_OFFSETS}))
     connect(shard, "two")
@@ -145,7 +145,7 @@ def test_restarted_shard_rejects_no_messages_during_its_grace_period() -> None:
     assert shard.register(1.5, "two", 1, "r") == "wait", "the current host is pinged first"
 
 
-def test_other_hosts_cannot_publish_values_for_a_registered_agent(shard: Shard) -> None:
+def test_only_an_agents_own_host_can_publish_its_values(shard: Shard) -> None:
     push(shard, "three", values=[TopicValue("r", "state", 1, b"new", "three")])
     old = TopicValue("r", "state", 9, b"old", "two")
     free = TopicValue("s", "state", 2, b"free", "two")
@@ -160,7 +160,7 @@ def test_uploads_from_before_a_client_restart_are_ignored(shard: Shard) -> None:
     assert arrived(shard, "three") == []
 
 
-def test_agent_that_moved_to_another_host_is_not_treated_as_unregistered() -> None:
+def test_agent_stays_registered_after_moving_to_another_host() -> None:
     """The agent stays registered even if the shard and the new host both crash afterwards."""
     here, there, sender = (BusClient(name, 1, 10, lambda shard: None) for name in ("one", "two", "three"))
 

@@ -95,7 +95,7 @@ class Parties:
 
 @both_protocols
 @pytest.mark.parametrize(("kind", "count"), [("ring", 6), ("fully_connected", 5), ("star", 7), ("ring", 1)])
-def test_all_parties_learn_the_total_demand_within_the_predicted_number_of_rounds_and_messages(
+def test_parties_learn_the_total_demand_within_the_predicted_communication_cost(
     protocol, kind, count
 ) -> None:
     environment = {"num_agents": count, "topology": kind}

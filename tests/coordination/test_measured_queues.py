@@ -37,7 +37,7 @@ def hour_shown(plant: Service, ahead: int = 0) -> float:
     return round(math.atan2(sine, cosine) / math.tau * 24.0 % 24.0, 6)
 
 
-def test_overdue_work_keeps_the_highest_urgency_and_is_counted_as_late_only_once(tmp_path: Path) -> None:
+def test_overdue_work_is_counted_as_late_only_once(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=4.0)
     seen = [(timeliness(plant.step()), due(plant)) for _ in range(9)]  # beyond two episodes
     assert seen[:3] == [((0, 0), [0, 4, 4]), ((0, 0), [4, 4, 4]), ((0, 4), [4, 4, 4])]
@@ -59,7 +59,7 @@ def test_drop_in_measured_demand_removes_the_newest_queued_work_first(tmp_path: 
     assert due(plant) == [0, 0, 2]
 
 
-def test_backlog_limit_does_not_extend_deadlines(tmp_path: Path) -> None:
+def test_work_becomes_late_at_its_deadline_regardless_of_the_backlog_limit(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path, backlog_limit=1.0), pending=9.0)
     assert [timeliness(plant.step()) for _ in range(4)] == [(0, 0), (0, 0), (0, 9), (0, 0)]
 
@@ -82,7 +82,7 @@ def test_completed_work_is_derived_from_measured_usage(tmp_path, includes_usage,
     assert timeliness(plant.step(grant, then)) == expected
 
 
-def test_real_plant_runs_without_episodes_or_an_episode_log(tmp_path: Path) -> None:
+def test_real_plant_runs_continuously_instead_of_in_episodes(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=1.0)
     for _ in range(10):
         assert plant.step().episodes == []
@@ -107,9 +107,7 @@ def test_plant_clock_uses_the_time_zone_of_the_training_trace(tmp_path: Path) ->
     assert (hour_shown(plant), plant.env.dynamics.steps_per_day) == (6.0, 24.0)
 
 
-def test_plant_clock_uses_local_time_if_the_trace_has_naive_timestamps_and_utc_otherwise(
-    tmp_path, monkeypatch
-) -> None:
+def test_plant_clock_uses_local_time_only_if_trace_timestamps_lack_a_time_zone(tmp_path, monkeypatch) -> None:
     try:
         with monkeypatch.context() as patch:
             patch.setenv("TZ", "JST-9")
@@ -136,7 +134,7 @@ def test_gpu_carbon_configuration_runs_on_a_real_plant() -> None:
 
 
 @pytest.mark.parametrize(("slack", "steps"), [(True, 3), (False, 6)])
-def test_deadlines_are_rescaled_to_the_plant_interval_only_with_slack_bidding(
+def test_only_slack_bidding_rescales_deadlines_to_the_decision_interval(
     tmp_path, slack: bool, steps: int
 ) -> None:
     assert Service(traced(tmp_path, slack=slack), HOUR / 2).env.dynamics.patience.tolist() == [steps, steps]

@@ -222,7 +222,7 @@ def test_send_blocks_until_the_queue_has_room(make_bus: MakeBus) -> None:
     assert sent == [True]
 
 
-def test_a_batch_that_exceeds_the_queue_waits_for_room_and_stays_in_order() -> None:
+def test_batch_larger_than_the_queue_is_delivered_in_order() -> None:
     with MessageBus(backend="local", max_queue_size=7) as bus:
         bus.register("a")
         bus.register("b")
@@ -281,7 +281,7 @@ def test_unregistering_turns_undelivered_messages_into_dead_letters(make_bus: Ma
 
 
 @pytest.mark.slow
-def test_messages_stay_outstanding_until_acknowledged_in_manual_acknowledgement_mode(
+def test_manual_mode_keeps_messages_outstanding_until_they_are_acknowledged(
     make_bus: MakeBus,
 ) -> None:
     bus = make_bus("a", timeout=6.0)
@@ -424,7 +424,7 @@ def test_forked_process_cannot_use_its_parents_bus(make_bus: MakeBus, tmp_path: 
 
 
 @pytest.mark.slow
-def test_reaching_the_byte_limit_for_one_recipient_does_not_block_other_recipients(make_bus: MakeBus) -> None:
+def test_byte_limit_applies_to_each_recipient_separately(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=20.0)
     large = {"x": b"z" * (2**24 - 100)}
     admitted = [bus.send("a", "b", large, timeout=0) for _ in range(8)]
@@ -556,7 +556,7 @@ def test_out_of_range_settings_are_rejected(options: dict[str, Any], message: st
 
 
 @pytest.mark.slow
-def test_close_wakes_blocked_receivers_and_later_calls_raise(make_bus: MakeBus) -> None:
+def test_closed_bus_raises_an_error_in_both_waiting_and_new_calls(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     raised: list[str] = []
 
