@@ -86,7 +86,7 @@ def test_error_for_a_missing_dataset_suggests_the_closest_name(tmp_path: Path) -
             DataLoader(tmp_path).load_hdf5("a.hdf5", name)
 
 
-def test_data_or_suffix_that_does_not_match_the_format_is_rejected(tmp_path: Path) -> None:
+def test_unsuitable_data_and_wrong_file_extensions_are_rejected(tmp_path: Path) -> None:
     for data, name in (({"a": {1}}, "a.json"), ({"a": 1}, "a.csv"), ([1], "a.hdf5")):
         with pytest.raises(OutputError, match=f"{name}: the data cannot be saved as"):
             FileHandler.save(data, tmp_path / name)
@@ -116,7 +116,9 @@ def svg_texts(path: Path) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("agents", [3, 100, 1000])
-def test_trajectory_plot_labels_only_the_top_agents_if_there_are_many(tmp_path: Path, agents: int) -> None:
+def test_crowded_trajectory_plot_labels_only_the_agents_with_the_highest_values(
+    tmp_path: Path, agents: int
+) -> None:
     states = np.zeros((agents, 20, 3))  # dimension 1 is constant
     states[:, :, [0, 2]] = np.random.default_rng(0).random((agents, 20, 2))
     states[1, :, 0] += 1.0
@@ -197,7 +199,7 @@ def test_summary_covers_all_numeric_metrics() -> None:
     assert "status" not in summary
 
 
-def test_reports_have_a_row_for_each_metric_with_its_curve(tmp_path: Path) -> None:
+def test_html_report_summarises_each_metric_in_its_own_row(tmp_path: Path) -> None:
     metrics = {
         "training": {"episode_rewards": [100.0, 300.0, 200.0]},
         "curves": {"iteration": [2, 4], "env_steps": [10, 20], "loss": [0.5, None]},

@@ -82,7 +82,7 @@ def test_doctor_warns_about_low_memory(monkeypatch: pytest.MonkeyPatch, tmp_path
     assert "--shm-size=2g" in check.remedy
 
 
-def test_doctor_reports_a_missing_gpu_as_a_failure_only_if_a_gpu_is_requested(
+def test_doctor_requires_a_gpu_only_if_the_configuration_requests_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(doctor, "gpu_names", lambda: ["Card"])
@@ -96,7 +96,7 @@ def test_doctor_reports_a_missing_gpu_as_a_failure_only_if_a_gpu_is_requested(
     )
 
 
-def test_output_check_creates_nothing_and_warns_about_low_disk_space(
+def test_output_folder_check_warns_about_low_disk_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = tmp_path / "a" / "b"

@@ -41,7 +41,7 @@ def test_atomic_write_creates_a_file_and_replaces_its_contents(tmp_path: Path) -
     assert contents(tmp_path) == {"deep/er/file.txt": "second"}
 
 
-def test_existing_file_keeps_its_permissions_and_new_file_follows_umask(tmp_path: Path) -> None:
+def test_atomic_write_gives_the_same_file_permissions_as_an_ordinary_write(tmp_path: Path) -> None:
     path = tmp_path / "file"
     atomic_write_text(path, "one")
     mask = os.umask(0)
@@ -53,7 +53,7 @@ def test_existing_file_keeps_its_permissions_and_new_file_follows_umask(tmp_path
 
 
 @pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="needs named pipes")
-def test_a_pipe_or_device_is_written_to_and_not_replaced(tmp_path: Path) -> None:
+def test_atomic_write_writes_directly_into_a_named_pipe(tmp_path: Path) -> None:
     """Otherwise ``--json /dev/null``, run as root, would replace the null device."""
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)

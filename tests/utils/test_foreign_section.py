@@ -19,7 +19,7 @@ def foreign(section: dict[str, Any] | None = None, **sections: Any) -> Config:
     return build_config({"environment": {**FACTORY, **(section or {})}, **sections})
 
 
-def test_factory_section_round_trips_without_allocation_settings(tmp_path: Path) -> None:
+def test_config_with_an_environment_factory_survives_saving_and_loading(tmp_path: Path) -> None:
     config = foreign({"factory_options": {"n": 3, "nested": {"list": [1, 2.5, None]}}})
     assert set(as_dict(config)["environment"]) == {
         "factory",
@@ -65,7 +65,7 @@ def test_invalid_factory_settings_are_rejected(section: dict[str, Any], message:
         {"model": {"state_size": 18, "action_size": 5}},
     ],
 )
-def test_allocation_settings_are_ignored_with_a_factory(
+def test_allocation_settings_are_ignored_when_an_environment_factory_is_set(
     sections: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     warn_once.cache_clear()
@@ -74,7 +74,7 @@ def test_allocation_settings_are_ignored_with_a_factory(
     assert all("has no effect with environment.factory 'package.module.make'" in m for m in caplog.messages)
 
 
-def test_graph_model_is_rejected_with_a_factory() -> None:
+def test_graph_model_is_rejected_when_an_environment_factory_is_set() -> None:
     with pytest.raises(ConfigurationError, match=r"model\.type: .* a model that accepts flat observations"):
         foreign(model={"type": "gnn"})
 

@@ -51,7 +51,7 @@ def test_derived_settings_still_update_after_a_section_is_replaced(config: dict[
     assert config["environment"]["agreement"] is None
 
 
-def test_the_most_recently_set_alias_wins(config: dict[str, Any]) -> None:
+def test_latest_assignment_wins_when_a_setting_has_two_names(config: dict[str, Any]) -> None:
     config["coordination"]["conflict_resolver"] = "priority"
     assert config["environment"]["mechanism"] == "priority"
     config["environment"]["mechanism"] = "max_min"
@@ -83,7 +83,7 @@ def test_state_size_matches_the_observation(config: dict[str, Any], changes: dic
     assert Environment(environment).reset()["agent_0"].size == seen
 
 
-def test_contradictory_settings_keep_old_derived_values_and_fail_when_the_environment_is_built(
+def test_contradictory_edits_are_reported_only_when_the_environment_is_built(
     config: dict[str, Any],
 ) -> None:
     config["environment"]["num_resources"] = 2
@@ -95,7 +95,7 @@ def test_contradictory_settings_keep_old_derived_values_and_fail_when_the_enviro
     assert config["model"]["state_size"] == Environment(config["environment"]).reset()["agent_0"].size == 27
 
 
-def test_inactive_settings_keep_their_values(
+def test_model_specific_settings_survive_switching_the_model_type_and_back(
     config: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     config["model"]["type"] = "actor_critic"
@@ -112,7 +112,7 @@ def test_inactive_settings_keep_their_values(
     assert (config["training"]["epsilon_start"], config["environment"]["observation_type"]) == (0.5, "full")
 
 
-def test_removed_settings_revert_to_defaults_but_removed_sections_stay_removed(
+def test_defaults_are_restored_only_for_settings_whose_section_still_exists(
     config: dict[str, Any],
 ) -> None:
     assert config["training"].pop("batch_size") == 32
@@ -190,7 +190,7 @@ def resized(builds: list[int]) -> dict[str, Any]:
     return config
 
 
-def test_environment_is_built_only_when_the_observation_size_is_read(
+def test_config_defers_building_an_environment_until_the_observation_size_is_read(
     resized: dict[str, Any], builds: list[int]
 ) -> None:
     environment = resized["environment"]
@@ -271,7 +271,7 @@ def test_equality_uses_the_current_observation_size(resized: dict[str, Any]) -> 
     assert model != {**expected, "state_size": 64}
 
 
-def test_existing_dict_view_shows_the_updated_observation_size(resized: dict[str, Any]) -> None:
+def test_items_view_taken_before_an_edit_shows_the_new_observation_size(resized: dict[str, Any]) -> None:
     items = resized["model"].items()
     resized["num_agents"] = 3
     assert json.loads(json.dumps(dict(items)))["state_size"] == 45 * (1 + 3)
@@ -282,7 +282,7 @@ def test_state_size_is_unchanged_by_an_invalid_edit(resized: dict[str, Any]) -> 
     assert resized["model"]["state_size"] == FULL_SIZE
 
 
-def test_observation_size_keeps_updating_after_being_assigned_its_current_value(
+def test_state_size_still_follows_edits_after_it_is_assigned_its_current_value(
     resized: dict[str, Any],
 ) -> None:
     resized["model"]["state_size"] = FULL_SIZE

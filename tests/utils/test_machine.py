@@ -68,7 +68,7 @@ def test_installed_package_reports_the_commit_it_was_built_from(root: Path, tmp_
     assert ran.stdout == f"camac-dra {__version__} (0123456)\n", ran.stderr
 
 
-def test_commit_of_detects_the_commit_and_uncommitted_changes(
+def test_commit_of_returns_the_git_hash_with_a_dirty_suffix_for_uncommitted_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     code = tmp_path / "package" / "code.py"

@@ -53,7 +53,7 @@ def test_many_agents_fit_in_32_gib(monkeypatch: pytest.MonkeyPatch, agents: int)
     check_requirements(build_config(None, {"environment.num_agents": agents}), estimate_training)
 
 
-def test_settings_that_exceed_memory_only_in_combination_are_rejected(
+def test_memory_check_considers_the_combined_effect_of_settings(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     many = {"training__num_envs": 5000}
@@ -86,7 +86,7 @@ def test_replay_memory_grows_with_training_length(monkeypatch: pytest.MonkeyPatc
     )
 
 
-def test_only_the_time_estimate_is_checked_if_available_memory_is_unknown(
+def test_memory_check_is_skipped_if_the_machines_memory_size_is_unknown(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert rejection_message(monkeypatch, None, training__num_envs=20_000) == ""
@@ -99,7 +99,7 @@ def test_oversized_standalone_environment_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(("agents", "copies", "steps"), [(10, 32, 50), (1000, 4, 50), (20_000, 1, 10)])
-def test_default_num_envs_and_fragment_length_shrink_as_the_agent_count_grows(
+def test_default_rollout_size_shrinks_as_the_number_of_agents_grows(
     agents: int, copies: int, steps: int
 ) -> None:
     assert sampled(build_config(None, {"environment.num_agents": agents})) == (copies, steps)
@@ -148,7 +148,7 @@ def test_oversized_image_observations_are_rejected_with_advice(
     check_requirements(pictures({"training.num_envs": 4}, agents=20), estimate_training)
 
 
-def test_image_observations_that_fit_in_memory_keep_the_default_sampling_sizes(
+def test_default_rollout_size_is_kept_when_image_observations_fit_in_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
@@ -165,7 +165,9 @@ def test_image_observations_that_fit_in_memory_keep_the_default_sampling_sizes(
         ({"model.type": "dqn"}, 200_000 * 2 * PICTURE),
     ],
 )
-def test_estimate_includes_fragments_weights_and_replay(settings: dict[str, Any], least: int) -> None:
+def test_memory_estimate_includes_rollouts_model_weights_and_the_replay_buffer(
+    settings: dict[str, Any], least: int
+) -> None:
     assert (
         estimate_training(pictures(ONE_ROW)).memory
         < least
@@ -178,7 +180,7 @@ def test_estimate_includes_the_action_space() -> None:
     assert estimate_training(pictures(ONE_ROW, side=1, actions=10**7)).memory > 4 * 4 * 128 * 10**7
 
 
-def test_estimate_includes_sampling_processes_unless_they_run_on_a_cluster() -> None:
+def test_memory_estimate_includes_only_local_sampling_processes() -> None:
     config = pictures({"training.num_workers": 4})
     fragment = 50 * 32 * 4 * PICTURE
     assert (
@@ -187,7 +189,7 @@ def test_estimate_includes_sampling_processes_unless_they_run_on_a_cluster() -> 
     )
 
 
-def test_memory_estimate_for_a_short_run_counts_only_the_filled_part_of_the_replay_buffer(
+def test_memory_estimate_counts_only_the_part_of_the_replay_buffer_that_a_run_fills(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     config = pictures({**ONE_ROW, "model.type": "dqn", "training.num_episodes": 1})
@@ -197,7 +199,7 @@ def test_memory_estimate_for_a_short_run_counts_only_the_filled_part_of_the_repl
     assert estimate_training(config).memory > 16 * GIB
 
 
-def test_evaluation_estimate_counts_concurrent_environments() -> None:
+def test_evaluation_memory_estimate_scales_with_the_number_of_concurrent_environments() -> None:
     one, many = (
         estimate_evaluation(pictures({"training.evaluation_episodes": count})).memory for count in (1, 3200)
     )

@@ -86,12 +86,12 @@ def test_settings_page_lists_every_setting_under_its_section() -> None:
         ("gamma", "It applies only if `model.type` is not market or evolution. | can change |"),
     ],
 )
-def test_page_says_when_a_setting_applies_and_whether_it_can_change(name: str, ending: str) -> None:
+def test_settings_page_states_the_restrictions_on_each_setting(name: str, ending: str) -> None:
     (row,) = (line for line in settings_page().splitlines() if line.startswith(f"| `{name}` |"))
     assert row.endswith(ending)
 
 
-def test_setting_conditions_are_distinct_and_refer_to_existing_paths() -> None:
+def test_conditions_for_a_setting_to_apply_refer_to_known_configuration_paths() -> None:
     assert len({str(condition) for condition in If}) == len(If.__members__)
     assert {condition.path for condition in If} - settings().keys() == {"learns", "model.network"}
 

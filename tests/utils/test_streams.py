@@ -41,7 +41,7 @@ def broken(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, Callable[[]
 @pytest.mark.parametrize("writer", WRITERS)
 @pytest.mark.parametrize("name", ["stdout", "stderr"])
 @pytest.mark.parametrize("broken", ["pipe", "terminal", "full disk"], indirect=True)
-def test_broken_output_stream_makes_a_command_fail_only_if_results_are_lost(
+def test_broken_output_stream_fails_a_command_only_if_stdout_is_on_a_full_disk(
     broken: tuple[TextIO, Callable[[], None]], name: str, writer: str, request: pytest.FixtureRequest
 ) -> None:
     stream, close_reader = broken
@@ -84,7 +84,7 @@ def test_help_exits_with_2_if_stdout_is_on_a_full_disk(broken: tuple[TextIO, Cal
 
 
 @pytest.mark.parametrize("broken", ["pipe"], indirect=True)
-def test_display_drops_lines_on_a_broken_pipe(broken: tuple[TextIO, Callable[[], None]]) -> None:
+def test_progress_display_tolerates_a_broken_pipe(broken: tuple[TextIO, Callable[[], None]]) -> None:
     stream, close_reader = broken
     close_reader()
     Display(stream).say("progress")

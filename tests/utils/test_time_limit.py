@@ -19,7 +19,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return now
 
 
-def test_inner_limit_never_exceeds_the_outer_limit(clock: list[float]) -> None:
+def test_nested_time_limit_is_capped_by_the_enclosing_time_limit(clock: list[float]) -> None:
     assert seconds_left() == math.inf
     with time_limit(10.0) as outer:
         with time_limit(20.0):

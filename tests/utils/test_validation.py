@@ -160,7 +160,9 @@ def test_setting_without_effect_is_ignored_with_one_warning(
     assert config == validated(apply_overrides({}, beside)), "it is as if it had not been given"
 
 
-def test_dqn_settings_apply_to_any_network_trained_by_rllib_dqn(caplog: pytest.LogCaptureFixture) -> None:
+def test_dqn_settings_apply_to_a_graph_network_when_rllib_trains_it_with_dqn(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     wanted = {"training.n_step": 3, "training.epsilon_end": 0.1, "model.dueling": False}
     by_rllib = {"training.trainer": "rllib", "training.algorithm": "DQN", "model.type": "gnn"}
     config = validated(apply_overrides({}, wanted | by_rllib))
@@ -182,7 +184,7 @@ def test_explicit_defaults_are_valid_for_every_model_type(
     assert not caplog.messages
 
 
-def test_aliases_for_action_size_and_observation_size_stay_in_sync() -> None:
+def test_action_and_observation_sizes_agree_between_model_and_environment_sections() -> None:
     for name, other in (("model.action_size", "environment.action_size"), ("model.state_size",) * 2):
         config = validated(nested(name, 80))
         assert config.value_at(name) == config.value_at(other) == 80
@@ -190,7 +192,7 @@ def test_aliases_for_action_size_and_observation_size_stay_in_sync() -> None:
     assert validated({"model": {"state_size": 80}}).environment.observation_size == 80
 
 
-def test_only_attention_layers_require_hidden_sizes_divisible_by_num_heads() -> None:
+def test_hidden_sizes_are_independent_of_num_heads_outside_attention_layers() -> None:
     validated({**GRAPH, "model": {"type": "gnn", "hidden_sizes": [10], "aggregation": "mean"}})
     validated({**GRAPH, "model": {"type": "attention", "hidden_sizes": [10]}})
     validated({"model": {"hidden_sizes": [10]}})
@@ -291,9 +293,7 @@ JUNK = st.recursive(
 @example("coordination", {-1: None})
 @example("model.state_size", 10**12)
 @example("model.action_size", 10**12)
-def test_any_value_is_either_accepted_or_rejected_with_an_error_naming_the_setting(
-    path: str, value: Any
-) -> None:
+def test_arbitrary_setting_value_gives_a_valid_config_or_a_readable_error(path: str, value: Any) -> None:
     try:
         config = validated(nested(path, value))
     except ConfigurationError as error:
