@@ -30,7 +30,7 @@ def test_custom_scenario_is_trained_and_compared_with_heuristics(
     assert rows["greedy"]["served"] == pytest.approx(rows["greedy"]["demanded"])
 
 
-def test_marginal_credit_is_computed_for_a_scenario_that_has_no_closed_form_credit() -> None:
+def test_marginal_credit_works_with_a_custom_scenario() -> None:
     env = VectorEnvironment(build_config(WORKSHOP), 2, seed=1)
     env.reset()
     result = env.step(np.ones((2, 5), int))

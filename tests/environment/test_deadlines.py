@@ -80,7 +80,7 @@ def test_each_baseline_matches_the_planning_simulator(rule: str, tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> None:
+def test_least_slack_baseline_is_optimal_when_all_work_is_equally_valuable(tmp_path: Path) -> None:
     for seed in range(3):
         work = work_of(seed, steps=30)
         work.worth[:] = 1.0
@@ -94,7 +94,7 @@ def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @given(st.integers(0, 10_000), st.integers(1, 6))
-def test_backlog_is_never_older_than_the_deadline(seed: int, patience: int) -> None:
+def test_queued_work_is_lost_when_its_deadline_passes(seed: int, patience: int) -> None:
     """Each batch of arrivals is served oldest first, and is lost when its deadline passes."""
     problem = {**CALM, "num_agents": 3, "num_resources": 3, "patience": patience, "max_episode_length": 20}
     env = VectorEnvironment(problem)
@@ -113,7 +113,7 @@ def test_backlog_is_never_older_than_the_deadline(seed: int, patience: int) -> N
         np.testing.assert_allclose(info["backlog"], lots.sum(axis=0), atol=1e-9 * env.constraints.unit.max())
 
 
-def test_least_slack_is_work_conserving_with_overlapping_pools() -> None:
+def test_least_slack_baseline_serves_each_agent_until_one_of_its_groups_is_full() -> None:
     """An agent is left unsatisfied only if one of its groups is full."""
     groups = [
         {"name": "a", "agents": [0, 1], "limits": {"cpu": 100.0}},

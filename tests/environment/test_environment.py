@@ -100,7 +100,9 @@ def test_actions_may_be_numbers_lists_or_arrays(action_type: str) -> None:
 
 
 @pytest.mark.parametrize(("credit", "adds_up"), [(None, True), ("individual", True), ("marginal", False)])
-def test_rewards_sum_to_the_team_total_except_with_marginal_credit(credit: str | None, adds_up: bool) -> None:
+def test_credit_setting_determines_whether_rewards_add_up_to_the_team_total(
+    credit: str | None, adds_up: bool
+) -> None:
     env = Environment({**SMALL, "credit": credit})
     env.reset(seed=0)
     rewards = env.step(dict.fromkeys(env.agent_ids, 9))[1]
@@ -283,7 +285,7 @@ def test_unsupported_render_mode_is_rejected() -> None:
         Environment(SMALL).render("ansi")
 
 
-def test_step_requests_method_gives_the_same_results_as_the_vector_environment() -> None:
+def test_step_requests_matches_the_vector_environment() -> None:
     env = Environment(SMALL)
     core = VectorEnvironment(SMALL, num_envs=1, autoreset=False)
     env.reset(5)

@@ -78,7 +78,7 @@ def test_environments_in_a_batch_get_different_arrivals() -> None:
 
 
 @pytest.mark.parametrize("mechanism", ["proportional", "weighted_random"])
-def test_events_do_not_depend_on_actions(mechanism: str) -> None:
+def test_random_events_are_independent_of_the_actions(mechanism: str) -> None:
     config = problem(EVENTFUL, mechanism=mechanism, topology="ring", message_loss=0.5)
 
     def events(level: int, agreement: PerfectAgreement | None) -> list[np.ndarray]:
@@ -129,7 +129,7 @@ def test_autoreset_starts_the_next_episode_in_the_same_step() -> None:
     assert not env.state.backlog.any()
 
 
-def test_metrics_cover_only_one_episode() -> None:
+def test_episode_metrics_restart_from_zero_in_each_episode() -> None:
     env = VectorEnvironment(problem(max_episode_length=4), 2)
     env.reset()
     sums = []

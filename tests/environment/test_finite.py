@@ -51,7 +51,7 @@ def test_non_finite_value_error_names_the_agent_and_the_step(
         rollout()
 
 
-def test_tiny_scenario_feature_is_not_zeroed():
+def test_tiny_scenario_feature_keeps_its_value_in_the_observation():
     options = {"array": "features", "step": 0, "number": "1e-20"}
     dynamics = {"kind": "tests.environment.spoiled.Spoiled", "options": options}
     assert np.float32(1e-20) in VectorEnvironment({"num_agents": 3, "dynamics": dynamics}, 2).reset()

@@ -188,7 +188,7 @@ def test_individually_truncated_agent_keeps_its_last_observation() -> None:
     assert results[-1].rewards[0, 1] == 0.0
 
 
-def test_episode_ends_without_truncation_when_all_agents_terminate() -> None:
+def test_episode_counts_as_terminated_when_all_agents_terminate() -> None:
     class Doomed(Walk):
         def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
             obs, rewards, ends, cuts, infos = super().step(actions)
@@ -302,7 +302,7 @@ def test_saved_state_resumes_exactly(space: Callable[[], spaces.Space], steps: i
         assert same(one, two)
 
 
-def test_state_saved_before_the_first_reset_restores_the_rng() -> None:
+def test_random_generator_is_restored_from_a_state_saved_before_the_first_reset() -> None:
     env, other = (ForeignVectorEnvironment(Walk, seed=seed) for seed in (0, 9))
     other.set_state(env.get_state())
     assert np.array_equal(env.reset(), other.reset())
@@ -431,7 +431,7 @@ def test_exception_in_step_is_reported_with_the_environment_name() -> None:
         env.step(np.zeros((1, 3), int))
 
 
-def test_observations_must_include_an_action_mask_for_all_agents_or_for_none() -> None:
+def test_action_masks_for_only_some_agents_are_rejected() -> None:
     class SomeMasked(Walk):
         def observation_space(self, agent: str) -> spaces.Space:
             mask = {"observation": self._view, "action_mask": spaces.MultiBinary(3)}
@@ -472,7 +472,7 @@ def test_return_per_agent_counts_only_participating_agents() -> None:
     assert last.episodes[0]["return_per_agent"] == pytest.approx(last.episodes[0]["reward"] / 2)
 
 
-def test_without_autoreset_finished_environments_are_idle_until_reset() -> None:
+def test_finished_environments_wait_for_a_reset_if_autoreset_is_off() -> None:
     env = ForeignVectorEnvironment(Walk, num_envs=2, autoreset=False)
     first = env.reset()
     last = run_random_steps(env, LENGTH, np.random.default_rng(0))[-1]

@@ -103,7 +103,7 @@ def test_action_is_converted_to_the_nearest_valid_value(space: Any, given: Any, 
     assert action.tolist() == expected
 
 
-def test_nearly_equal_box_action_spaces_keep_their_own_bounds() -> None:
+def test_each_agent_keeps_its_own_action_bounds_even_if_they_differ_only_slightly() -> None:
     own = [spaces.Box(0.0, high, (1,), np.float64) for high in (1e-9, 4e-9)]
     common = CommonSpaces(["a", "b"], [spaces.Discrete(2)] * 2, own)
     middle = (common.action.low + common.action.high) / 2

@@ -142,7 +142,7 @@ def test_observations_are_flattened_in_the_same_layout_as_in_gymnasium() -> None
         assert np.array_equal(row, np.float32(spaces.flatten(space, seen)))
 
 
-def test_write_rejects_a_non_finite_observation() -> None:
+def test_observation_that_overflows_float32_is_rejected() -> None:
     common = CommonSpaces(["a"], [LINE], [spaces.Discrete(2)])
     with pytest.raises(ConfigurationError, match=r"of 'a' must be finite in float32, got inf at index \[1\]"):
         common.write(np.zeros(2, np.float32), 0, [0.0, 1e39])
@@ -262,7 +262,7 @@ def test_harmless_deviations_from_the_api_produce_no_warning(
         ({"terminations": {"__all__": True}, "truncations": {"b": True}}, [True, False]),
     ],
 )
-def test_episode_ends_when_the_rllib_style_all_agents_flag_is_true(
+def test_rllib_style_done_flag_for_all_agents_ends_the_episode(
     changes: dict[str, Any], terminated: list[bool]
 ) -> None:
     (result,) = run_episode({1: changes})

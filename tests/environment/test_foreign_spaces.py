@@ -24,7 +24,7 @@ def rows(common: CommonSpaces, *seen: Any) -> np.ndarray:
     return array
 
 
-def test_observations_keep_their_shape_and_values_if_all_agents_have_the_same_box_space() -> None:
+def test_observations_are_unchanged_if_all_agents_share_one_box_space() -> None:
     image = spaces.Box(0, 255, (2, 3), np.uint8)
     common = CommonSpaces(NAMES, [image, image], [spaces.Discrete(2)] * 2)
     assert common.observation == spaces.Box(0.0, 255.0, (2, 3), np.float32)
@@ -139,7 +139,7 @@ MANY = spaces.MultiDiscrete([2, 3])
         (spaces.MultiDiscrete([[2], [3]]), [(([0, 1],), ([1, 0, 1],))], [0, 1, 0, 1, 0, 1]),
     ],
 )
-def test_masks_in_observations_and_infos_use_the_gymnasium_format(
+def test_gymnasium_action_masks_are_read_from_observations_and_infos(
     space: Any, masks: list[Any], expected: list[int]
 ) -> None:
     common = CommonSpaces(NAMES, [LINE] * 2, [space] * 2)

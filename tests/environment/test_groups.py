@@ -35,7 +35,7 @@ def membership(request: pytest.FixtureRequest) -> np.ndarray:
     return MEMBERSHIPS[request.param]
 
 
-def test_sums_and_minima_match_the_membership_matrix(membership: np.ndarray) -> None:
+def test_sums_and_minima_over_groups_match_a_dense_matrix_calculation(membership: np.ndarray) -> None:
     groups = Groups.from_membership(membership)
     num_groups, num_agents = membership.shape
     rng = np.random.default_rng(0)
@@ -52,7 +52,7 @@ def test_sums_and_minima_match_the_membership_matrix(membership: np.ndarray) -> 
     np.testing.assert_array_equal(groups.members, membership)
 
 
-def test_group_flags_report_whether_there_is_one_group_no_overlap_and_full_coverage() -> None:
+def test_single_disjoint_and_covered_flags_describe_the_group_structure() -> None:
     flags = {name: (g.single, g.disjoint, g.covered) for name, g in built().items()}
     assert flags["one"] == (True, True, True)
     assert flags["one, not all in it"] == (False, True, False)
@@ -66,14 +66,14 @@ def built() -> dict[str, Groups]:
     return {name: Groups.from_membership(matrix) for name, matrix in MEMBERSHIPS.items()}
 
 
-def test_fair_share_is_the_smallest_per_member_capacity_among_an_agents_groups() -> None:
+def test_fair_share_of_an_agent_is_set_by_its_most_constrained_group() -> None:
     groups = Groups.from_membership(TREE)
     capacity = np.array([[[4.0], [10.0], [15.0], [1.0]]])  # (B, K, R)
     share = groups.equal_share(capacity)  # (B, N, R)
     np.testing.assert_allclose(share[0, :, 0], [2, 2, 3, 3, 3, np.inf])
 
 
-def test_fair_share_counts_only_present_agents_with_access() -> None:
+def test_capacity_is_shared_equally_among_present_agents_that_may_use_it() -> None:
     access = np.array([[1, 1], [1, 0], [0, 1]])  # (N, R)
     groups = Groups.from_membership(np.ones((1, 3)), access)
     np.testing.assert_array_equal(groups.sizes, [[2, 2]])
@@ -84,7 +84,7 @@ def test_fair_share_counts_only_present_agents_with_access() -> None:
     np.testing.assert_allclose(groups.equal_share(capacity, np.zeros((1, 3))), [[[6, 6]]])
 
 
-def test_restricting_groups_to_some_agents_matches_building_groups_from_those_agents(
+def test_groups_restricted_to_some_agents_match_groups_built_from_scratch(
     membership: np.ndarray,
 ) -> None:
     kept = np.arange(0, membership.shape[1], 2)

@@ -23,7 +23,9 @@ def falling_demand(rng: np.random.Generator, agents: int, resources: int = 2) ->
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 10_000), st.sampled_from([RACKS, NESTED]), st.floats(0.0, 8.0))
-def test_cleared_quantities_exactly_fill_scarce_capacity(seed: int, members: np.ndarray, room: float) -> None:
+def test_market_allocates_all_capacity_when_demand_exceeds_it(
+    seed: int, members: np.ndarray, room: float
+) -> None:
     rng = np.random.default_rng(seed)
     groups = Groups.from_membership(members)
     demand = falling_demand(rng, members.shape[1])
@@ -131,7 +133,7 @@ def test_agents_observe_the_clearing_price_of_their_bids() -> None:
     np.testing.assert_allclose(env.observations[:, :, indices], paid, rtol=1e-6)
 
 
-def test_bid_quantities_are_clipped_so_that_they_never_rise_with_the_price() -> None:
+def test_bids_that_ask_for_more_at_a_higher_price_are_clipped() -> None:
     shares = np.linspace(0.1, 1.0, len(PRICES))[None, None, :, None]  # rising
     demand = demand_curves(shares, np.array([[[4.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand, 0.4)
@@ -149,7 +151,7 @@ def test_bids_above_pending_demand_are_rejected() -> None:
         env.step(np.full((1, 10, *env.single_action_space.shape), 1.5))
 
 
-def test_service_yield_of_one_half_doubles_the_price_per_served_unit() -> None:
+def test_effective_price_doubles_if_only_half_of_a_grant_becomes_service() -> None:
     shares = np.exp(-PRICES)  # share of pending demand, by the price per served unit
     demand = demand_curves(shares[None, None, :, None], np.array([[[8.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand[0, 0, :, 0], 8.0 * np.interp(2.0 * PRICES, PRICES, shares))

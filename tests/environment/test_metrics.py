@@ -116,7 +116,7 @@ def test_load_equal_to_capacity_is_not_a_conflict() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_success_rate_tolerates_rounding_of_partial_service(
+def test_demand_served_in_many_parts_counts_as_a_success_despite_rounding(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "SERVED", 1.0)
@@ -139,7 +139,7 @@ def test_agents_without_demand_do_not_count_as_successes(tmp_path: Path) -> None
     assert result.episodes[0]["success_rate"] == 0.0
 
 
-def test_episode_without_demand_reports_full_success_and_fairness_and_zero_usage() -> None:
+def test_metrics_have_neutral_values_in_an_episode_without_demand() -> None:
     env = VectorEnvironment(problem(CONSTANT | {"load": 0.0}), 2)
     env.reset()
     for _ in range(12):
@@ -218,7 +218,7 @@ def test_calling_get_state_occasionally_does_not_change_metrics() -> None:
     ],
     ids=", ".join,
 )
-def test_metric_named_earned_does_not_depend_on_credit_assignment(rewarded: dict[str, Any]) -> None:
+def test_total_earnings_are_the_same_for_every_credit_assignment_method(rewarded: dict[str, Any]) -> None:
     episodes = {}
     for credit in ("individual", "team", "marginal"):
         env = VectorEnvironment(problem(EVENTFUL, credit=credit, **rewarded), 2)

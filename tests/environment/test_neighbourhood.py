@@ -46,9 +46,7 @@ PATHS = [
 
 
 @pytest.mark.parametrize(("kind", "size"), PATHS)
-def test_neighbour_demand_is_summed_separately_for_neighbours_of_higher_equal_and_lower_weight(
-    kind: str, size: int
-) -> None:
+def test_neighbour_demand_is_split_by_higher_equal_and_lower_agent_weight(kind: str, size: int) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=0.0, loss=0.0)
     rng = np.random.default_rng(size)
@@ -63,7 +61,7 @@ def test_neighbour_demand_is_summed_separately_for_neighbours_of_higher_equal_an
             assert (sums >= 0.0).all()
 
 
-def test_large_complete_graph_is_summed_without_listing_edges() -> None:
+def test_neighbour_demand_scales_to_a_large_complete_graph() -> None:
     size = 5_000  # twelve million edges, which the topology refuses to list
     demand = NeighbourDemand(topology("fully_connected", size), 1, 1, delay=0.0, loss=0.0)
     demand.begin(np.ones((1, size)))
@@ -74,9 +72,7 @@ def test_large_complete_graph_is_summed_without_listing_edges() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fully_connected", "grid"])
 @pytest.mark.parametrize("size", [7, 70])
-def test_neighbour_demand_arrives_after_the_message_delay_rounded_up_to_whole_steps(
-    kind: str, size: int
-) -> None:
+def test_message_delay_is_rounded_up_to_whole_steps(kind: str, size: int) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=1.5, loss=0.0)  # 2 steps
     rng = np.random.default_rng(size)

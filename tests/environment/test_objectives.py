@@ -158,7 +158,7 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **kwargs
 @pytest.mark.slow
 @pytest.mark.parametrize("backlog_limit", [None, 0.4])
 @pytest.mark.parametrize("num_groups", [1, 3])
-def test_closed_form_marginal_credit_matches_its_definition_for_each_objective(
+def test_closed_form_marginal_credit_is_correct_for_each_objective(
     num_groups: int, backlog_limit: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("camac_dra.environment.rewards.credit.repeated", None)
@@ -184,7 +184,7 @@ def test_closed_form_marginal_credit_matches_its_definition_for_each_objective(
     ],
     ids=["max_min", "lottery", "leontief", "agreement"],
 )
-def test_counterfactual_marginal_credit_matches_its_definition_for_each_objective(
+def test_counterfactual_marginal_credit_is_correct_for_each_objective(
     kwargs: dict[str, Any],
 ) -> None:
     agreed = {"agreement": kwargs["agreement"]} if "agreement" in kwargs else {}
@@ -333,7 +333,7 @@ def test_invalid_preferences_are_rejected(weights: Any, message: str) -> None:
         env.set_preference(weights)
 
 
-def test_set_preference_raises_unless_objective_weights_are_sampled() -> None:
+def test_set_preference_requires_sampled_objective_weights() -> None:
     env = VectorEnvironment(problem(**WEIGHTED), 1)
     with pytest.raises(ConfigurationError, match=r"requires environment.objective_weights='sampled'"):
         env.set_preference({"service": 1.0})
