@@ -78,7 +78,7 @@ def learner_and_episode(config: Config) -> tuple[Market, Fragment]:
 @pytest.mark.parametrize(
     "events", [{}, {"yield_low": 0.6, "leave_probability": 0.1, "outage_probability": 0.2}]
 )
-def test_hindsight_targets_match_the_gain_from_resimulating_with_a_longer_queue(
+def test_hindsight_targets_equal_the_simulated_marginal_value_of_queued_work(
     events: dict[str, float],
 ) -> None:
     """Both methods are exact if the gain from service is the same at every queue length."""
@@ -152,7 +152,7 @@ def test_scenario_without_queues_is_rejected() -> None:
         Market(config, PolicyMapping.of(VectorEnvironment(config.environment, 1)))
 
 
-def test_irrelevant_settings_are_reset_to_their_defaults() -> None:
+def test_settings_that_the_market_model_ignores_are_reset_to_their_defaults() -> None:
     requested = {
         "environment": {"observation_type": "graph", "mechanism": "equal", "reward_function": "fairness"},
         "model": {"type": "market", "gamma": 0.5},
@@ -178,7 +178,7 @@ def test_network_body_settings_are_applied_and_validated(capsys: pytest.CaptureF
         build_config({"model": {"type": "market", "body": "atention"}})
 
 
-def test_derived_settings_cause_no_warning(
+def test_settings_implied_by_the_market_model_are_accepted_silently(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     config = build_config("rllib_configs/market.yaml")
@@ -199,7 +199,7 @@ def test_leontief_coupling_is_rejected() -> None:
 
 
 @pytest.mark.slow
-def test_trained_agents_beat_greedy_agents_that_coordinate_their_requests() -> None:
+def test_trained_agents_beat_coordinated_greedy_agents() -> None:
     config = build_config(
         None,
         {
@@ -225,7 +225,7 @@ def test_trained_agents_beat_greedy_agents_that_coordinate_their_requests() -> N
     assert trained > 1.05 * greedy
 
 
-def test_new_episodes_start_after_the_time_limit_cuts_a_fragment_short() -> None:
+def test_sampling_starts_new_episodes_after_being_interrupted_by_the_time_limit() -> None:
     config = problem().with_value("training.num_envs", 2)
     algorithm, resumed = (
         build_algorithm(config, partial(VectorEnvironment, config.environment)) for _ in range(2)

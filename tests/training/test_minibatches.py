@@ -14,7 +14,7 @@ from tests.training.small_algorithms import learner_of
 @pytest.mark.parametrize(
     ("sizes", "size"), [({"a": 40}, 10), ({"a": 37, "b": 12, "c": 1}, 10), ({"a": 5}, 10)]
 )
-def test_every_epoch_uses_every_row_once(sizes: dict[str, int], size: int) -> None:
+def test_minibatches_cover_each_sample_once_per_epoch(sizes: dict[str, int], size: int) -> None:
     batches = {name: {"actions": torch.arange(n), "y": torch.arange(n) * 2} for name, n in sizes.items()}
     taken = list(minibatches(batches, 3, size, torch.Generator().manual_seed(0)))
     per_epoch = len(taken) // 3

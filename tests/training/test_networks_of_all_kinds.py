@@ -102,7 +102,7 @@ def config_of(kind: str, folder: Path, **training: Any) -> Config:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", list(KINDS))
-def test_network_trains_resumes_and_acts_the_same_after_loading(kind: str, tmp_path: Path) -> None:
+def test_saving_and_loading_preserves_the_behaviour_of_every_network_type(kind: str, tmp_path: Path) -> None:
     with Experiment.start(config_of(kind, tmp_path / "runs", name="whole")) as experiment:
         algorithm = experiment.algorithm
         untrained = algorithm.joint_policy()
@@ -132,7 +132,7 @@ def assert_same_actions(one: JointPolicy, other: JointPolicy, config: Config) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["factored_gru", "by_group"])
-def test_absent_agents_stay_out_of_batches(kind: str, tmp_path: Path) -> None:
+def test_training_batches_contain_only_active_agents(kind: str, tmp_path: Path) -> None:
     plain = config_of(kind, tmp_path, num_episodes=8).model_dump()
     config = Config.model_validate({**plain, "environment": {**plain["environment"], "dynamics": LEAVING}})
     with Experiment.start(config) as experiment:
@@ -209,7 +209,7 @@ def test_agents_in_a_group_share_one_policy(tmp_path: Path) -> None:
         assert team.assignment == (0, 1, 1, 1)
 
 
-def test_grouped_policies_are_rejected_if_the_environment_has_no_groups(tmp_path: Path) -> None:
+def test_one_policy_per_group_requires_at_least_two_agent_groups(tmp_path: Path) -> None:
     config = config_of("centralized", tmp_path, policies="by_group", critic="local")
     message = r"'by_group' needs at least two groups, but the 4 agents .*environment\.constraints\.num_groups"
     with pytest.raises(ConfigurationError, match=message):

@@ -84,7 +84,7 @@ def test_restored_learner_matches_an_uninterrupted_learner(
 
 
 @pytest.mark.slow
-def test_history_spans_at_least_a_day_and_stays_bounded(
+def test_observation_history_keeps_the_most_recent_four_weeks(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
     learner = learner_of(policy)
@@ -141,7 +141,7 @@ def test_updates_are_rejected_when_load_is_near_capacity(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("known", [slice(4), slice(30), slice(0, None, 2), np.arange(168) % 6 > 0])
-def test_updates_are_rejected_with_few_or_intermittent_prices(
+def test_weight_updates_are_rejected_when_too_many_prices_are_missing(
     policy: JointPolicy, observations: np.ndarray, known: slice | np.ndarray
 ) -> None:
     patchy = observations.copy()
@@ -151,20 +151,26 @@ def test_updates_are_rejected_with_few_or_intermittent_prices(
 
 
 @pytest.mark.slow
-def test_updates_that_do_not_reduce_cost_are_rejected(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_weight_updates_are_accepted_only_if_they_reduce_cost(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
     cannot_wait = observations.copy()
     cannot_wait[:, 0, SlackFeature.PATIENCE] = 1.0
     assert (train_on(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
 
 
 @pytest.mark.slow
-def test_updates_are_accepted_with_one_minute_steps(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_online_learning_works_when_each_step_lasts_one_minute(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
     learner = OnlineLearner(agent_networks(policy, [0]), [0], OnlineSettings(1440, 0.03, 0))
     assert train_on(learner, np.tile(observations[:, :1], (35, 1, 1)))["accepted"][0] > 0
 
 
 @pytest.mark.slow
-def test_updates_are_rejected_without_known_prices(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_weight_updates_are_rejected_when_all_prices_are_missing(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
     unknown = observations.copy()
     unknown[:, :, SlackFeature.PRICE_KNOWN] = 0.0
     learner = learner_of(policy)

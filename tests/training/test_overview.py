@@ -22,7 +22,7 @@ SCORE = "0_overview/1_score"
     ("settings", "previews"),
     [({}, 11), ({"training.evaluation_interval": 2}, 0), ({"training.num_episodes": 100}, 0)],
 )
-def test_extra_evaluations_for_the_score_curve_run_only_if_needed_and_cheap(
+def test_number_of_extra_evaluations_for_the_score_curve_depends_on_the_settings(
     settings: dict[str, Any], previews: int
 ) -> None:
     config = build_config({}, {"training.evaluation_interval": None, **settings})

@@ -70,7 +70,7 @@ def test_a_sweep_trains_a_policy_for_each_weight(root: Path, tmp_path: Path, tra
 
 
 @pytest.mark.slow
-def test_conditioned_policy_is_trained_once_and_evaluated_per_weight(
+def test_one_conditioned_policy_is_evaluated_for_every_set_of_objective_weights(
     root: Path, tmp_path: Path, trained: list[str]
 ) -> None:
     settings = config(root)
@@ -118,9 +118,7 @@ def test_interrupted_training_is_resumed(root: Path, tmp_path: Path, trained: li
     assert (last[0].iteration, last[0].score) == (last[1].iteration, last[1].score)
 
 
-def test_heuristic_results_are_reproducible_and_within_the_hypervolume_bounds(
-    root: Path, tmp_path: Path
-) -> None:
+def test_normalised_objectives_of_the_heuristics_lie_between_zero_and_one(root: Path, tmp_path: Path) -> None:
     study = ParetoStudy(config(root), tmp_path)
     points = study.heuristics(["greedy", "fair_share"])
     assert [point.method for point in points] == ["greedy", "fair_share"]
@@ -147,7 +145,7 @@ def test_study_requires_sampled_objective_weights(root: Path, tmp_path: Path) ->
         ParetoStudy(plain, tmp_path)
 
 
-def test_evaluation_rejects_a_preference_that_agents_cannot_observe(root: Path) -> None:
+def test_evaluation_rejects_objective_weights_that_agents_cannot_observe(root: Path) -> None:
     from camac_dra.models.heuristics import HEURISTICS
 
     with pytest.raises(ConfigurationError, match=r"preference: requires environment"):

@@ -65,7 +65,7 @@ def live_shape(setup: Config) -> tuple[int, ...]:
     return (setup.environment.num_agents, *env.single_observation_space.shape)
 
 
-def test_policy_requests_equal_the_requests_decoded_from_its_actions(config: Any) -> None:
+def test_policy_derives_its_resource_requests_from_its_actions(config: Any) -> None:
     setup = config()
     with Experiment.start(setup) as experiment:
         policy = experiment.algorithm.joint_policy()

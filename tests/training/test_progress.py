@@ -83,7 +83,7 @@ def test_progress_bar_is_hidden_without_a_terminal(capsys: pytest.CaptureFixture
 # Signals
 
 
-def test_first_signal_requests_a_stop_and_second_signal_raises_keyboard_interrupt() -> None:
+def test_second_stop_signal_raises_keyboard_interrupt() -> None:
     asked: list[int] = []
     before = signal.getsignal(signal.SIGINT)  # background jobs start with SIGINT ignored
     with pytest.raises(KeyboardInterrupt, match=r"^$"), StopRequest(lambda: asked.append(1)) as stop:
@@ -97,7 +97,7 @@ def test_first_signal_requests_a_stop_and_second_signal_raises_keyboard_interrup
 
 @pytest.mark.usefixtures("hangup_not_ignored")
 @pytest.mark.parametrize("names", ["HUP HUP", "INT HUP HUP", "TERM HUP", "HUP TERM HUP"])
-def test_sighup_requests_a_stop_but_never_interrupts(names: str) -> None:
+def test_sighup_always_requests_a_graceful_stop(names: str) -> None:
     numbers = [signal.Signals[f"SIG{name}"] for name in names.split()]
     with StopRequest() as stop:
         for number in numbers:
@@ -151,7 +151,7 @@ def steps(folder: Path) -> dict[str, list[tuple[int, float]]]:
     }
 
 
-def test_event_writer_discards_old_events_from_the_purge_step_onward(tmp_path: Path) -> None:
+def test_reopened_event_writer_discards_events_from_a_given_step_onward(tmp_path: Path) -> None:
     first = EventWriter(tmp_path)
     for step in (10, 20, 30):
         first.add_scalars({"loss": float(step), "early": 0.0}, step)

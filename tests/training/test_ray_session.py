@@ -74,7 +74,7 @@ def test_sigterm_interrupts_a_ray_session(started: list[dict[str, Any]], ctrl_c:
 
 @pytest.mark.usefixtures("hangup_not_ignored")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_command_interrupted_in_a_ray_session_exits_with_128_plus_the_signal_number(
+def test_signal_during_a_ray_session_gives_exit_code_128_plus_the_signal_number(
     started: list[Any], number: int
 ) -> None:
     def command() -> int:

@@ -69,7 +69,7 @@ class Masked(ToyVectorEnvironment):
         return masks
 
 
-def test_masked_actions_are_not_taken_and_next_masks_are_stored(make: Make) -> None:
+def test_dqn_respects_action_masks_and_stores_them_with_its_transitions(make: Make) -> None:
     algorithm = make({"length": 9}, "dqn", factory=Masked, num_envs=3, fragment_length=20, epsilon_end=1.0)
     fragment = algorithm.env_runner.sample()
     assert ((fragment.actions == 2) <= fragment.masks[:-1, ..., 2]).all()
@@ -80,7 +80,7 @@ def test_masked_actions_are_not_taken_and_next_masks_are_stored(make: Make) -> N
     assert np.array_equal(t.next_masks[:, 2], (step % 2 == 0) | (step == lengths))
 
 
-def test_every_policy_learns_from_its_own_rows_only(make: Make) -> None:
+def test_replay_buffer_of_a_policy_contains_only_transitions_of_its_own_agent(make: Make) -> None:
     algorithm = make({"absent": True, "length": 100}, "dqn", policies="per_agent")
     algorithm.train()
     for index, (policy, buffer) in enumerate(algorithm.learner.buffers.items()):  # type: ignore[attr-defined]

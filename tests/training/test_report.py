@@ -158,7 +158,9 @@ def test_recorded_capacity_is_the_total_over_all_groups(groups: int) -> None:
 
 
 @pytest.mark.slow
-def test_shadow_report_compares_allocations_when_capacity_is_saturated(tmp_path: Path, root: Path) -> None:
+def test_shadow_report_compares_per_agent_allocations_when_all_capacity_is_used(
+    tmp_path: Path, root: Path
+) -> None:
     """The totals are then equal, but the per-agent grants differ."""
     config = ["--config", str(root / "rllib_configs" / "test.yaml"), "--log", str(tmp_path / "log")]
     scarce = ["--environment.dynamics.synthetic.load", "6", "--environment.weights", "[1, 2, 9]"]

@@ -81,7 +81,9 @@ def test_total_and_daily_savings_match_expected_values(config: Config) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("highest", "warned"), [(20.0, False), (21.0, True)])
-def test_price_above_the_late_penalty_causes_a_warning(tmp_path: Path, highest: float, warned: bool) -> None:
+def test_table_warns_when_the_price_exceeds_the_penalty_for_late_work(
+    tmp_path: Path, highest: float, warned: bool
+) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 24 + [highest, 1.0] * 24, np.full((96, 1), 4.0), 48)
     text = table_text(compared(config, 0.0, 4.0))
     assert "More work is late" in text
@@ -109,7 +111,7 @@ def test_table_reports_when_a_baseline_beats_the_agents(config: Config) -> None:
 
 
 @pytest.mark.slow
-def test_headline_mentions_only_the_rules_tried_if_some_baselines_were_not_run(config: Config) -> None:
+def test_headline_limits_its_claim_to_the_baselines_that_were_run(config: Config) -> None:
     page = build_comparison_page(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
     assert page.findings[0].title == ["Trained agents: 37.5 % less cost.", "No rule tried here does as well."]
 
@@ -143,7 +145,7 @@ def test_online_learning_evaluation_respects_the_time_limit(config: Config) -> N
     assert "learning is left out" in table_text(comparison)
 
 
-def test_online_learning_agents_are_not_counted_as_the_best_rule() -> None:
+def test_online_learning_agents_are_excluded_when_choosing_the_best_baseline() -> None:
     config = build_config({"environment": {"num_agents": 2, "max_episode_length": 5}})
     config = config.with_value("training.evaluation_episodes", 1)
     comparison = compared(config, 0.0, names="greedy", learning=Scripted("learning", 0.5))
@@ -152,7 +154,7 @@ def test_online_learning_agents_are_not_counted_as_the_best_rule() -> None:
     assert "savings" not in comparison.to_dict()
 
 
-def test_heuristics_outside_the_default_selection_can_be_selected_by_name(config: Config) -> None:
+def test_non_default_heuristics_can_be_selected_by_name(config: Config) -> None:
     assert select_heuristics(config) == ["least_slack", "cheap_hours", "price_rank", "receding_horizon"]
     assert select_heuristics(config, "myopic") == ["myopic"]
     assert "greedy" in select_heuristics(config, "all")
@@ -204,7 +206,7 @@ def test_gpu_carbon_assumptions_reflect_the_configured_values() -> None:
 
 
 @pytest.mark.slow
-def test_online_learners_get_a_separate_row(config: Config, tmp_path: Path) -> None:
+def test_comparison_lists_online_learning_agents_in_a_separate_row(config: Config, tmp_path: Path) -> None:
     training = {"num_episodes": 2, "evaluation_episodes": 1, "output_dir": str(tmp_path), "report": False}
     environment = config.environment.model_dump(exclude_defaults=True)
     market = build_config({"environment": environment, "model": {"type": "market"}, "training": training})

@@ -50,9 +50,7 @@ def scalers(algorithm: ArrayAlgorithm) -> list[Any]:
 
 
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn", "sac"])
-def test_each_policy_normalises_observations_with_statistics_from_its_active_agents(
-    make: Make, kind: str
-) -> None:
+def test_each_policy_keeps_its_own_observation_normalisation_statistics(make: Make, kind: str) -> None:
     algorithm = make({"units": (1e-9, 1.0, 1e20), "absent": True}, kind, InOtherUnits, **PER_AGENT)
     fragment = algorithm.env_runner.sample()
     algorithm.learner.learn([fragment], fragment.env_steps)
@@ -63,7 +61,7 @@ def test_each_policy_normalises_observations_with_statistics_from_its_active_age
         torch.testing.assert_close(scaled.std(0, correction=0), torch.ones(2))
 
 
-def test_a_centralized_critic_sees_each_agent_scaled_by_its_own_policy(make: Make) -> None:
+def test_centralized_critic_receives_observations_normalised_per_policy(make: Make) -> None:
     joint_rows = []
     for units in ((1, 1, 1), (1, 2**20, 2**-30)):
         algorithm = make({"units": units}, factory=InOtherUnits, critic="centralized", **PER_AGENT)

@@ -54,7 +54,7 @@ def test_search_ranks_trials_and_writes_the_best_configuration(
     assert Search(config, space, folder, samples=1).run(resume=True) == result
 
 
-def test_search_raises_keyboard_interrupt_if_the_tuner_returns_with_unfinished_trials(
+def test_search_counts_as_interrupted_when_trials_are_left_unfinished(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After Ctrl-C, ``Tuner.fit`` returns as if all trials had run."""

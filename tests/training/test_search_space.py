@@ -80,7 +80,7 @@ def test_invalid_space_is_rejected_with_the_setting_name(tmp_path: Path, text: s
 
 
 @pytest.mark.slow
-def test_only_a_sample_of_combinations_is_validated_for_a_large_search_space(
+def test_large_search_space_is_validated_by_sampling_its_combinations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tried: list[Config] = []
