@@ -51,11 +51,11 @@ def test_every_injected_fault_is_reported(count: int, data: st.DataObject) -> No
         assert not report.ok
 
 
-def test_check_reports_a_message_that_arrives_although_its_send_was_refused() -> None:
+def test_check_reports_the_delivery_of_a_refused_message() -> None:
     assert values(history(("refused", 1), ("received", 1)).check().never_sent) == [1]
 
 
-def test_check_accepts_both_delivery_and_loss_if_the_outcome_of_a_send_is_unknown() -> None:
+def test_message_with_an_unknown_send_result_may_be_delivered_or_lost() -> None:
     assert history(("maybe", 1), ("sent", 2), ("received", 2)).check().ok
     assert history(("maybe", 1), ("sent", 2), ("received", 1), ("received", 2)).check().ok
 

@@ -59,7 +59,7 @@ def test_allocate_respects_capacity_and_has_no_side_effects() -> None:
         plant.allocate(np.full_like(state.askable, np.nan))
 
 
-def test_caller_supplied_grants_are_applied_without_loss_to_contention() -> None:
+def test_plant_applies_the_callers_grants_in_full() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
     plant.allocate(state.askable * 100.0)
@@ -69,7 +69,7 @@ def test_caller_supplied_grants_are_applied_without_loss_to_contention() -> None
     assert not outcome.conflict
 
 
-def test_plant_ignores_the_configured_protocol_and_reports_conflicts() -> None:
+def test_plant_reports_excess_requests_as_a_conflict_despite_a_configured_protocol() -> None:
     """Agents agree before the plant sees their requests, so a failed agreement must show up as a conflict."""
     plant = SimulatedPlant(build_config(None, {**SMALL, "coordination.protocol": "centralized"}), 2)
     grants = plant.allocate(plant.observe().askable)
@@ -138,7 +138,7 @@ def test_each_plant_step_lasts_the_configured_interval() -> None:
     assert plant.slept[2:] == [0.0, 1.5]
 
 
-def test_grants_respect_the_measured_capacity_and_absent_agents_get_nothing() -> None:
+def test_plant_divides_the_measured_capacity_among_present_agents_only() -> None:
     plant = Bench([[3.0, 5.0]], capacity=[[1.0]], price=[2.0], present=[True, False])
     state = plant.observe()
     assert state.present.tolist() == [True, False]
@@ -167,7 +167,7 @@ def test_shadow_mode_requires_a_watch_method() -> None:
         WriteOnly(small()).watch()
 
 
-def test_failed_measurement_leaves_the_model_unchanged() -> None:
+def test_plant_step_can_be_retried_after_a_failed_measurement() -> None:
     plant = Bench([[3.0, 5.0], [np.nan, 0.0], [0.0, 0.0]])
     before = plant.observe()
     with pytest.raises(PlantError, match="measured demand"):

@@ -136,7 +136,7 @@ def test_protocol_gives_the_same_result_as_agents_negotiating_over_the_bus(
         ("distributed_consensus", "tree", 15, 15 * 2 * 299),
     ],
 )
-def test_in_process_agreement_reports_message_cost_without_sending_messages(
+def test_agreement_within_one_process_only_simulates_its_message_cost(
     bus, monkeypatch, strategy: str, topology: str, rounds: int, messages: int
 ) -> None:
     calls = Counter[str]()
@@ -170,7 +170,7 @@ class Clock:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_agents_that_get_no_turn_before_the_timeout_are_reported_as_faults(
+def test_agents_skipped_because_of_the_timeout_are_reported_as_faults(
     bus, monkeypatch, caplog, strategy: str
 ) -> None:
     clock = Clock(monkeypatch)
@@ -199,7 +199,7 @@ def test_agents_that_get_no_turn_before_the_timeout_are_reported_as_faults(
     assert "3 agents failed to act and fall back to their fair share" in caplog.text
 
 
-def test_messages_still_unread_at_the_time_limit_are_read_in_a_later_step(bus, monkeypatch) -> None:
+def test_message_reading_resumes_in_the_next_step_when_time_runs_out(bus, monkeypatch) -> None:
     clock = Clock(monkeypatch)
     env = make_env()
     agents = team(env, bus)
@@ -246,7 +246,7 @@ def test_allocation_never_exceeds_a_capacity(bus, strategy: str) -> None:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_omitted_agents_request_nothing_and_do_not_split_the_topology(bus, strategy: str) -> None:
+def test_subset_of_agents_reaches_agreement_even_if_they_are_not_neighbours(bus, strategy: str) -> None:
     env = make_env()  # a ring, in which the two omitted agents separate agent_3 from the others
     agents = team(env, bus, ["agent_0", "agent_1", "agent_3"])
     outcome = Protocol(strategy).coordinate(agents)

@@ -26,7 +26,7 @@ def test_round_robin_cycles_through_the_agents():
     assert [names(scheduler.schedule(ABC)) for _ in range(3)] == [["a", "b"], ["c", "a"], ["b", "c"]]
 
 
-def test_round_robin_rotates_the_starting_agent_when_every_agent_is_scheduled():
+def test_round_robin_starts_each_full_cycle_with_the_next_agent():
     scheduler = Scheduler("round_robin")
     assert [names(scheduler.schedule(ABC)) for _ in range(4)] == [
         ["a", "b", "c"],
@@ -36,7 +36,7 @@ def test_round_robin_rotates_the_starting_agent_when_every_agent_is_scheduled():
     ]
 
 
-def test_unready_agent_keeps_its_round_robin_position():
+def test_agent_keeps_its_round_robin_position_while_it_is_unavailable():
     scheduler = Scheduler("round_robin", slots=1)
     assert names(scheduler.schedule(["b", "c", "a"])) == ["b"]
     assert names(scheduler.schedule(["b", "a"])) == ["a"]

@@ -101,7 +101,7 @@ class Bidder:
         return np.repeat(bids, 5, axis=2)[None]
 
 
-def test_gossip_price_matches_central_market_clearing() -> None:
+def test_gossiping_agents_reach_the_same_price_as_a_central_market() -> None:
     config = make_config("gossip")
     config = config.with_value("environment.action_type", "bids")
     config = config.with_value("environment.dynamics.synthetic.load", 20.0)

@@ -86,7 +86,7 @@ def test_limits_are_written_in_the_kernel_format(groups: Path) -> None:
 
 
 @pytest.mark.slow
-def test_preexisting_cgroup_limit_caps_grants_and_is_restored_on_close(groups: Path, caplog) -> None:
+def test_plant_respects_and_restores_a_preexisting_cgroup_limit(groups: Path, caplog) -> None:
     write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
     assert "ads/cpu.max already limits cpu to 0.5" in caplog.text
@@ -120,7 +120,7 @@ def test_deleted_group_does_not_affect_the_others(groups: Path) -> None:
     assert (groups / "ads" / "cpu.max").read_text() == "max 100000"
 
 
-def test_memory_demand_excludes_cache_and_grows_only_under_memory_pressure(groups: Path) -> None:
+def test_memory_demand_grows_only_when_the_group_is_stalled_by_its_own_limit(groups: Path) -> None:
     plant = CgroupPlant(str(groups), problem(memory=8.0), 0.01)
     write_files(
         groups / "search",
@@ -137,7 +137,7 @@ def test_memory_demand_excludes_cache_and_grows_only_under_memory_pressure(group
 
 
 @pytest.mark.slow
-def test_memory_still_in_use_is_not_given_to_another_group(groups: Path) -> None:
+def test_memory_is_reassigned_only_after_its_current_group_frees_it(groups: Path) -> None:
     write_files(groups / "search", memory_current=3 * GIB)
     plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
     plant.actuate(np.array([[3.0], [1.0]]))
@@ -287,7 +287,7 @@ def test_real_processes_are_limited_to_their_grants() -> None:
 
 
 @real
-def test_real_memory_counts_as_demand_but_page_cache_does_not(tmp_path: Path) -> None:
+def test_memory_demand_of_real_processes_excludes_the_page_cache(tmp_path: Path) -> None:
     with Groups(["search", "ads"]) as real_groups:
         plant = CgroupPlant(str(real_groups.folder), problem(memory=2.0), 1.0)
         plant.apply(plant.allocate(plant.observe().askable))

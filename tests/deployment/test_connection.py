@@ -37,7 +37,7 @@ def test_unusable_price_file_is_rejected(tmp_path: Path, price: str) -> None:
             open_plant(path, section, 0, 0.0, shadow=False, price_file=file)
 
 
-def test_slack_bidding_without_a_price_raises_and_closes_the_plant(tmp_path, monkeypatch) -> None:
+def test_slack_bidding_requires_a_resource_price(tmp_path, monkeypatch) -> None:
     closed = []
     monkeypatch.setattr(Service, "close", lambda plant: closed.append(plant.now))
     with pytest.raises(ConfigurationError, match=r"--plant: reports no price.*--price FILE"):
@@ -46,7 +46,7 @@ def test_slack_bidding_without_a_price_raises_and_closes_the_plant(tmp_path, mon
 
 
 @pytest.mark.parametrize(("slack", "baseline", "interval"), [(False, False, 0.0), (True, True, HOUR)])
-def test_missing_price_only_warns_if_the_policy_does_not_need_it(
+def test_missing_price_is_only_a_warning_when_the_price_is_optional(
     tmp_path, caplog, slack, baseline, interval
 ) -> None:
     section = traced(tmp_path, slack=slack, patience=3)
@@ -69,7 +69,7 @@ def test_interval_defaults_to_the_training_step_length_for_slack_bidding(tmp_pat
     )
 
 
-def test_interval_other_than_the_training_step_length_logs_a_warning_about_rescaled_deadlines(
+def test_changing_the_decision_interval_logs_a_warning_about_rescaled_deadlines(
     tmp_path, price, caplog
 ) -> None:
     plant = open_plant(OWN, traced(tmp_path, slack=True), 0, 900.0, shadow=False, price_file=price)

@@ -115,7 +115,7 @@ def test_requests_are_scaled_to_capacity_after_a_fallback() -> None:
     np.testing.assert_allclose(decision.requests[:, 0], np.array([5, 5, 2, 5]) * 8 / 17)
 
 
-def test_requests_are_scaled_to_capacity_after_incomplete_agreement() -> None:
+def test_requests_are_scaled_to_capacity_when_agents_fail_to_agree_fully() -> None:
     decision = merge(
         {0: answer([4.0, 4.0], cost=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])}
     )
@@ -130,7 +130,7 @@ def test_all_agents_get_their_fair_share_without_a_quorum() -> None:
     assert decision.fallbacks == {"dead": 2, "no_quorum": 4}
 
 
-def test_absent_agents_request_nothing_and_do_not_count_as_fallbacks() -> None:
+def test_absent_agents_get_a_zero_request_instead_of_a_fallback() -> None:
     decision = merge({0: answer([1.0, np.nan]), 2: answer([1.0])}, present=[True, False, False, True])
     assert decision.requests[:, 0].tolist() == [1.0, 0.0, 0.0, 1.0]
     assert not decision.fallbacks

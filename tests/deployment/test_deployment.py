@@ -198,7 +198,7 @@ def test_pause_lasts_the_full_interval_unless_a_stop_is_requested() -> None:
 
 
 @pytest.mark.slow
-def test_shadow_mode_records_proposed_and_actual_grants_without_writing_to_the_plant() -> None:
+def test_shadow_mode_records_both_proposed_and_actual_grants() -> None:
     config = make_config()
     reported = []
     plant = ReadOnlyPlant(config.environment, 0.0)
@@ -262,7 +262,7 @@ def test_full_disk_does_not_stop_the_deployment() -> None:
 
 
 @pytest.mark.slow
-def test_get_status_returns_none_for_baselines_and_rejects_unknown_agents() -> None:
+def test_get_status_returns_none_for_an_agent_with_a_baseline_policy() -> None:
     config = make_config()
     with deploy(config, FairShare()) as deployment:
         assert deployment.get_status("agent_0") is None
@@ -299,7 +299,7 @@ def test_invalid_options_are_rejected(option: dict, message: str) -> None:
 
 
 @pytest.mark.slow
-def test_startup_timeout_error_says_how_many_processes_started_and_no_actors_leak() -> None:
+def test_startup_timeout_error_says_how_many_processes_started() -> None:
     with pytest.raises(
         FleetError,
         match=r"only 0 of 2 agent processes started before the startup timeout \(0.001 s without progress\)",

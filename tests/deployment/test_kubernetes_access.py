@@ -286,7 +286,7 @@ def test_plant_retries_transient_errors_and_cleans_up_after_an_outage(
 
 
 @pytest.mark.slow
-def test_missing_permission_to_patch_controller_status_causes_only_a_warning(
+def test_plant_only_warns_when_it_is_forbidden_to_patch_controller_status(
     kubernetes, monkeypatch, caplog
 ) -> None:
     def respond(request: Request) -> None:
@@ -337,7 +337,7 @@ def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.Monkey
         ("/extra/eviction", r"/extra .*it could not be evicted: .*403 Forbidden.*pods/eviction"),
     ],
 )
-def test_losing_a_permission_needed_for_eviction_logs_only_one_warning(
+def test_plant_warns_once_when_it_loses_a_permission_needed_for_eviction(
     kubernetes, monkeypatch, caplog, refused, message
 ):
     def respond(request: Request) -> None:
@@ -395,7 +395,9 @@ def test_pod_is_rechecked_after_a_server_error(kubernetes, monkeypatch) -> None:
 
 
 @pytest.mark.slow
-def test_no_quota_is_set_without_permission_to_delete_it(kubernetes: ControlPlane, monkeypatch) -> None:
+def test_plant_sets_a_quota_only_if_it_has_permission_to_delete_it(
+    kubernetes: ControlPlane, monkeypatch
+) -> None:
     def respond(request: Request) -> None:
         if request.command == "DELETE":
             request.headers.replace_header("Authorization", "")

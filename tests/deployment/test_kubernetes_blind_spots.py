@@ -28,7 +28,7 @@ CLAIM = {"resourceClaims": [{"name": "gpus", "resourceClaimName": "eight"}]}
     ],
     ids=["claim", "gate", "priority"],
 )
-def test_pods_that_quotas_cannot_handle_trigger_one_warning_per_namespace(
+def test_plant_warns_once_per_namespace_about_pods_unsuited_to_quotas(
     teams, start: Start, caplog, extra_spec, warning
 ) -> None:
     search, ads = teams
@@ -47,7 +47,7 @@ def test_pods_that_quotas_cannot_handle_trigger_one_warning_per_namespace(
 
 
 @pytest.mark.slow
-def test_resource_claims_cause_no_warning_if_no_device_resource_is_configured(
+def test_resource_claims_are_accepted_silently_when_the_plant_manages_only_cpu(
     teams: list[Team], start: Start, caplog
 ) -> None:
     teams[0].create("pods", "first", pod_spec(1) | CLAIM)

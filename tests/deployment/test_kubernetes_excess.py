@@ -92,9 +92,7 @@ def test_pod_above_its_quota_is_not_evicted_if_there_is_spare_capacity(teams, st
 
 
 @pytest.mark.slow
-def test_pod_within_its_quota_is_not_evicted_when_another_namespace_exceeds_its_quota(
-    teams, start: Start, caplog
-) -> None:
+def test_eviction_spares_pods_that_fit_their_own_namespaces_quota(teams, start: Start, caplog) -> None:
     search, ads = teams
     search.plane.kubectl("label", "namespace", search.name, "camac-dra/evict=false")
     plant = fill_cluster(teams, start)
@@ -117,7 +115,7 @@ def test_pod_within_its_quota_is_not_evicted_when_another_namespace_exceeds_its_
 
 
 @pytest.mark.slow
-def test_terminating_evicted_pod_does_not_cause_another_eviction(teams, start: Start, caplog) -> None:
+def test_evicted_pod_counts_as_gone_while_it_is_still_terminating(teams, start: Start, caplog) -> None:
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
     on_node = {**pod_spec(1), "nodeName": "slow"}  # no kubelet will confirm its termination
@@ -240,9 +238,7 @@ def test_pods_are_evicted_only_by_the_deployment_that_owns_the_quota(teams, star
 
 
 @pytest.mark.slow
-def test_pod_above_its_quota_reduces_the_quotas_of_other_namespaces_if_eviction_is_off(
-    kubernetes, teams, caplog
-) -> None:
+def test_other_quotas_shrink_to_offset_an_excess_pod_when_eviction_is_off(kubernetes, teams, caplog) -> None:
     search, ads = teams
     config = problem([search.name, ads.name], cpu=3.0)
     for team in teams:
@@ -289,7 +285,7 @@ def resize(team: Team, name: str, cpu: int, reason: str = "") -> None:
     [(1, 3, "Infeasible", 1), (1, 3, "Deferred", 3), (3, 1, "", 3)],
     ids=["infeasible", "growing", "shrinking"],
 )
-def test_measured_usage_of_a_resized_pod_matches_the_usage_in_the_quota_status(
+def test_plant_measures_a_resized_pod_the_same_way_as_the_kubernetes_quota(
     teams, start: Start, caplog, before, after, reason, charged
 ) -> None:
     search, ads = teams
@@ -324,7 +320,9 @@ def test_pod_outside_the_quota_scope_causes_a_warning_but_no_eviction(teams, sta
 
 
 @pytest.mark.slow
-def test_missing_eviction_permission_fails_before_the_first_write(kubernetes, teams, start: Start) -> None:
+def test_plant_checks_its_eviction_permission_before_setting_any_quota(
+    kubernetes, teams, start: Start
+) -> None:
     teams.append(Team(kubernetes, "lab"))
     with pytest.raises(PlantError, match=rf"kubernetes-eviction\.yaml lists .* off in '{teams[2].name}'"):
         start(cpu=3.0, evict=True).actuate(np.ones((3, 1)))
