@@ -27,7 +27,7 @@ def run_episode(config: dict[str, Any], level: int, seed: int = 0) -> tuple[floa
     return total, infos
 
 
-def test_seeded_episodes_of_the_configured_length_are_reproducible() -> None:
+def test_same_seed_reproduces_an_episode() -> None:
     first, infos = run_episode(SMALL, 3)
     assert len(infos) == 20
     assert run_episode(SMALL, 3)[0] == first

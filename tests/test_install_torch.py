@@ -138,7 +138,7 @@ def test_cpu_index_supplies_only_torch_and_not_its_dependencies(machine, index):
 
 
 @pytest.mark.slow
-def test_unavailable_cpu_index_is_not_retried_and_triggers_a_size_warning(machine, index, capsys):
+def test_installer_warns_about_the_download_size_when_the_cpu_index_is_down(machine, index, capsys):
     index.down = True
     machine.install_torch()
     assert index.requests == ["/torch/"]

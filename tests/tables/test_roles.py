@@ -24,32 +24,32 @@ def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     return read_demand(folder / "table.csv", Columns(**columns))
 
 
-def test_column_that_identifies_each_series_is_the_agent_regardless_of_its_heading(tmp_path: Path) -> None:
+def test_column_with_one_id_per_time_series_is_read_as_the_agent(tmp_path: Path) -> None:
     table = pd.DataFrame({"x": HOURS.repeat(3), "state": np.array([*"uv"])[counts(1200) % 2]})
     table["kohde"], table["maara"] = [4, 7, 9] * 400, counts(1200)
     demand = demand_of(tmp_path, table)
     assert (demand.agents, demand.resources) == (["4", "7", "9"], ["maara"])
 
 
-def test_slowly_changing_labels_in_a_single_time_series_are_not_agents(tmp_path: Path) -> None:
+def test_label_column_that_changes_every_few_hours_does_not_define_agents(tmp_path: Path) -> None:
     table = pd.DataFrame(
         {"time": HOURS, "saa": np.array([*"abc"])[counts(80) % 3].repeat(5), "kWh": counts()}
     )
     assert demand_of(tmp_path, table).agents == ["kWh"]
 
 
-def test_column_of_counts_is_an_amount_even_if_its_heading_suggests_an_agent(tmp_path: Path) -> None:
+def test_counts_under_the_heading_user_are_read_as_amounts(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS, "user": counts(most=40), "kernel": counts(most=20, seed=1)})
     assert demand_of(tmp_path, table).agents == ["user", "kernel"]
 
 
-def test_devices_0_and_1_are_agents_despite_timestamp_jitter(tmp_path: Path) -> None:
+def test_device_numbers_are_read_as_agents_despite_timestamp_jitter(tmp_path: Path) -> None:
     times = HOURS.repeat(2) + pd.to_timedelta(counts(800), unit="ms")
     table = pd.DataFrame({"timestamp": times, "index": [0, 1] * 400, "memory.used": counts(800, seed=1)})
     assert demand_of(tmp_path, table).agents == ["0", "1"]
 
 
-def test_agent_is_kept_even_if_its_name_ends_in_a_letter_that_resembles_a_unit(tmp_path: Path) -> None:
+def test_letter_suffixes_in_headings_are_read_as_part_of_the_agent_names(tmp_path: Path) -> None:
     zones = {f"dma_{letter}": counts(seed=seed) for seed, letter in enumerate("efgh")}
     assert demand_of(tmp_path, pd.DataFrame({"time": HOURS, **zones})).agents == [*zones]
 
@@ -69,12 +69,12 @@ def test_values_of_a_unit_column_become_the_resource_names(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     "other", ["OAT (F)", "buitentemperatuur", "Projected demand", "wind_mw", "Energy capacity", "import"]
 )
-def test_columns_that_only_give_context_are_not_read_as_demand(tmp_path: Path, other: str) -> None:
+def test_context_columns_such_as_temperature_are_excluded_from_the_demand(tmp_path: Path, other: str) -> None:
     table = pd.DataFrame({"time": HOURS, other: counts(seed=1), "Demand (MW)": counts()})
     assert demand_of(tmp_path, table).amounts.ravel().tolist() == counts().tolist()
 
 
-def test_unknown_column_next_to_the_demand_is_reported_as_ambiguous(tmp_path: Path) -> None:
+def test_unknown_numeric_column_beside_a_load_column_makes_the_amount_ambiguous(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, pd.DataFrame({"time": HOURS, "load": counts(), "xq": counts(seed=1)}))
     assert demand.close == {"amount": ("load", "load,xq")}
     others = {name: counts(seed=seed) for seed, name in enumerate(["xa", "xb", "xc"], 1)}
@@ -82,7 +82,7 @@ def test_unknown_column_next_to_the_demand_is_reported_as_ambiguous(tmp_path: Pa
     assert demand.close == {"amount": ("load,xa,xb,xc", "load")}
 
 
-def test_demand_of_a_job_is_one_unit_per_task_for_its_whole_wall_time(tmp_path: Path) -> None:
+def test_job_demand_is_the_task_count_times_the_wall_time(tmp_path: Path) -> None:
     table = pd.DataFrame({"submit": event_times(), "wall_time": 7200, "n_tasks": counts(600, 9)})
     assert demand_of(tmp_path, table).amounts.sum() == pytest.approx(2 * table["n_tasks"].sum())
 
@@ -93,7 +93,7 @@ def test_sole_numeric_column_is_the_amount_regardless_of_its_heading(tmp_path: P
     assert demand_of(tmp_path, table).amounts.sum() == table[name].sum()
 
 
-def test_quantity_column_is_identified_when_another_column_equals_price_times_quantity(
+def test_quantity_is_chosen_as_the_amount_among_price_quantity_and_total_columns(
     tmp_path: Path,
 ) -> None:
     table = pd.DataFrame(
@@ -103,7 +103,7 @@ def test_quantity_column_is_identified_when_another_column_equals_price_times_qu
     assert (demand.amounts.sum(), demand.close) == (table["kpl"].sum(), {})
 
 
-def test_denominator_of_a_ratio_column_is_identified_as_the_capacity(tmp_path: Path) -> None:
+def test_numerator_of_a_percentage_column_is_read_as_the_demand(tmp_path: Path) -> None:
     table = pd.DataFrame({"aika": HOURS, "a": 900 + counts(seed=1), "b": counts()})
     demand = demand_of(tmp_path, table.assign(c=(100 * table["b"] / table["a"]).round(1)))
     assert demand.agents == ["b"]
@@ -115,7 +115,7 @@ def test_daily_total_column_next_to_hourly_usage_is_left_out(tmp_path: Path) -> 
     assert demand_of(tmp_path, table).amounts.sum() == counts().sum()
 
 
-def test_free_spaces_are_subtracted_from_the_capacity(tmp_path: Path) -> None:
+def test_car_park_demand_is_the_capacity_minus_the_free_spaces(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "name": ["P1", "P2"] * 400, "Available": counts(800, 200)})
     demand = demand_of(tmp_path, table.assign(Capacity=[300, 500] * 400))
     assert demand.amounts.ravel().tolist() == ([300, 500] * 400 - table["Available"]).tolist()
@@ -132,7 +132,7 @@ def test_unknown_numeric_column_in_an_event_log_is_reported_as_ambiguous(tmp_pat
     assert demand.close == {"amount": ("xq", "rows")}
 
 
-def test_rows_that_may_be_readings_or_events_are_reported_as_ambiguous(tmp_path: Path) -> None:
+def test_choice_between_sum_and_mean_is_reported_as_ambiguous_for_irregular_rows(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": event_times(), "value": np.convolve(counts(601), [1, 1], "valid")})
     assert {*demand_of(tmp_path, table).close["amount"]} == {"mean:value", "sum:value"}
     assert demand_of(tmp_path, table, amount="sum:value").amounts.sum() == table["value"].sum()
@@ -147,7 +147,7 @@ def test_simultaneous_pod_readings_are_summed_per_team(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_counter_dropouts_and_corrections_are_tolerated(tmp_path: Path) -> None:
+def test_total_demand_is_correct_when_a_cumulative_counter_dips_briefly(tmp_path: Path) -> None:
     readings = 5000 + (10 + counts(most=9)).cumsum()
     readings[100:104], readings[200] = 0, readings[199] - 1
     demand = demand_of(tmp_path, pd.DataFrame({"time": HOURS, "meter": readings}))
@@ -189,7 +189,9 @@ def test_prefix_of_the_time_option_selects_day_first_or_month_first_dates(
         ({"amount": "held:cpus"}, "no end time or duration column was found. '--amount held:COLUMN' needs"),
     ],
 )
-def test_inapplicable_option_is_rejected(tmp_path: Path, columns: dict[str, str], message: str) -> None:
+def test_column_option_that_does_not_fit_the_table_is_rejected(
+    tmp_path: Path, columns: dict[str, str], message: str
+) -> None:
     table = pd.DataFrame({"time": HOURS, "team": [*"ab"] * 200, "cpus": counts()})
     with pytest.raises(TraceError, match=message):
         demand_of(tmp_path, table, **columns)

@@ -43,7 +43,7 @@ def test_gauge_with_a_sawtooth_pattern_is_not_mistaken_for_a_counter(tmp_path: P
     assert demand_of(tmp_path, pd.DataFrame({"time": HOURS, "memory": leaked})).amounts.sum() == leaked.sum()
 
 
-def test_short_rising_series_is_read_as_a_counter_only_if_its_first_value_is_large(tmp_path: Path) -> None:
+def test_short_rising_series_needs_a_large_first_value_to_be_read_as_a_counter(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(5, 20, 30)
     days = pd.date_range("2024-03-01", periods=30)
     demand = demand_of(tmp_path, pd.DataFrame({"date": days, "kWh": 28480 + used.cumsum() - used}))
@@ -52,7 +52,7 @@ def test_short_rising_series_is_read_as_a_counter_only_if_its_first_value_is_lar
     assert demand_of(tmp_path, growing).amounts.sum() == growing["kWh"].sum()
 
 
-def test_column_of_size_labels_is_not_chosen_as_the_agent_or_amount(tmp_path: Path) -> None:
+def test_column_of_small_and_large_labels_is_ignored(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame(
         {"time": np.repeat(HOURS, 2), "team": ["a", "b"] * 400, "n": rng.integers(1, 9, 800)}
@@ -67,7 +67,7 @@ def jobs(ends: pd.Series | pd.DatetimeIndex, name: str = "end") -> pd.DataFrame:
     return pd.DataFrame({"start": HOURS[::3], name: ends, "pod": "web", "cpus": 2})
 
 
-def test_start_time_repeated_in_another_time_zone_is_not_mistaken_for_an_end_time(tmp_path: Path) -> None:
+def test_copy_of_the_start_time_in_utc_is_distinguished_from_an_end_time(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, jobs(HOURS[::3] + pd.Timedelta(hours=6)))
     assert demand.amounts[1:134, 0, 0].tolist() == [4.0] * 133
     clocks = demand_of(tmp_path, jobs(HOURS[::3] + pd.Timedelta(hours=6), "UTC"))
@@ -144,7 +144,7 @@ def test_column_numbers_refer_to_the_original_file(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table, agent="4").agents == ["c", "d", "e"]
 
 
-def test_requests_without_amounts_count_as_1(tmp_path: Path) -> None:
+def test_each_row_counts_as_one_unit_when_the_table_has_no_amount_column(tmp_path: Path) -> None:
     """Station numbers such as 6170.02 are not months, and coordinates are not amounts."""
     rng = np.random.default_rng(0)
     trips = pd.DataFrame({"started": HOURS[np.sort(rng.integers(0, 300, 2000))] + pd.Timedelta(seconds=7)})
@@ -156,7 +156,7 @@ def test_requests_without_amounts_count_as_1(tmp_path: Path) -> None:
     assert "No amount column was found: each row counts as 1." in demand.notes
 
 
-def test_shipping_date_does_not_give_orders_a_duration(tmp_path: Path) -> None:
+def test_orders_with_a_shipping_date_count_only_at_the_time_of_ordering(tmp_path: Path) -> None:
     days = pd.Series(HOURS[::12]).repeat(20).reset_index(drop=True)
     sent = days + pd.to_timedelta(np.arange(len(days)) % 6, unit="D")
     table = pd.DataFrame({"fecha_pedido": days, "fecha_envio": sent, "region": "Sur", "cantidad": 3})
@@ -173,7 +173,7 @@ def test_household_metrics_are_resources_and_the_price_is_ignored(tmp_path: Path
     assert (demand.agents, demand.resources) == (["all"], ["active power", "gas costs"])
 
 
-def test_national_total_is_left_out_regardless_of_its_name(tmp_path: Path) -> None:
+def test_region_that_is_the_sum_of_the_other_regions_is_left_out(tmp_path: Path) -> None:
     visits = pd.DataFrame(
         np.random.default_rng(0).integers(100, 900, (400, 3)), columns=["Dalarna", "Skane", "Uppsala"]
     )
@@ -217,7 +217,7 @@ def test_summary_row_is_left_out(tmp_path: Path) -> None:
     np.testing.assert_allclose(demand.amounts[:, :, 0], used)
 
 
-def test_consumption_is_counted_once_if_the_table_also_has_cumulative_meter_readings(tmp_path: Path) -> None:
+def test_cumulative_meter_column_is_ignored_next_to_a_consumption_column(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(0, 9, 400)
     table = pd.DataFrame({"time": HOURS, "meter reading": 700 + used.cumsum() - used, "used kWh": used})
     demand = demand_of(tmp_path, table)
@@ -260,7 +260,7 @@ def test_single_typo_does_not_create_an_extra_agent_or_resource(tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_omitted_night_hours_are_read_as_zero_demand_rather_than_gaps(tmp_path: Path) -> None:
+def test_missing_night_hours_are_read_as_zero_demand_if_the_table_omits_zeros(tmp_path: Path) -> None:
     """Night-time demand is low, and hours without calls have no row instead of a 0."""
     by_day = (HOURS.hour > 6) & (HOURS.hour < 22)
     calls = np.random.default_rng(0).poisson(np.where(by_day, 12.0, 0.9))
@@ -294,7 +294,7 @@ def test_duplicate_rows_count_once(tmp_path: Path) -> None:
     assert f"{len(again)} of {400 + len(again)} rows are duplicates of other rows: left out." in demand.notes
 
 
-def test_agent_ids_from_1_to_24_are_not_mistaken_for_the_hour_of_the_day(tmp_path: Path) -> None:
+def test_agent_id_column_with_values_1_to_24_is_read_as_agents_rather_than_hours(tmp_path: Path) -> None:
     """The column of numbers from 1 to 24 identifies the call agent, not the hour."""
     rng = np.random.default_rng(0)
     event_times = pd.Timestamp("2024-03-01") + pd.to_timedelta(rng.integers(0, 20 * 24, 3000), unit="h")
@@ -316,7 +316,7 @@ def test_separate_year_and_month_columns_form_a_date(tmp_path: Path, names: bool
     assert demand.amounts[:, 0, 0].tolist() == [1 + n % 7 for n in range(40)]
 
 
-def test_rates_are_not_durations(tmp_path: Path) -> None:
+def test_per_second_rate_columns_are_read_as_resources(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"time": HOURS.repeat(2), "card": ["eth0", "eth1"] * 400, "interval": 3600})
     table["rxkB/s"], table["kbits_per_sec_out"] = rng.gamma(2, 9, 800), rng.gamma(2, 9, 800)
@@ -337,16 +337,14 @@ def free_spaces(kept: float) -> pd.DataFrame:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kept", [1.0, 0.2], ids=["all", "changes"])
-def test_slowly_changing_values_at_irregular_times_are_averaged_as_gauge_readings(
-    tmp_path: Path, kept: float
-) -> None:
+def test_slowly_changing_values_at_irregular_times_are_averaged(tmp_path: Path, kept: float) -> None:
     demand = demand_of(tmp_path, free_spaces(kept))
     assert {"Port", "Post"} < set(demand.agents)
     assert any("the mean of each" in note for note in demand.notes)
     assert np.median(demand.amounts[1:]) == pytest.approx(500, abs=60)
 
 
-def test_column_of_rarely_repeated_names_is_not_the_agent(tmp_path: Path) -> None:
+def test_column_of_mostly_unique_street_addresses_is_ignored(tmp_path: Path) -> None:
     """There are nearly as many destinations as rides, so they cannot be teams."""
     rng = np.random.default_rng(0)
     times = pd.Timestamp("2024-03-01") + pd.to_timedelta(np.sort(rng.integers(0, 90 * 24, 276)), unit="h")
@@ -365,7 +363,7 @@ def test_percentages_next_to_their_counts_are_ignored(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == ["Trains: Total Riders", "Buses: Total Riders"]
 
 
-def test_meter_names_are_read_as_agents_even_if_each_has_its_own_range_of_values(tmp_path: Path) -> None:
+def test_appliances_with_very_different_power_levels_are_read_as_agents(tmp_path: Path) -> None:
     """Each name has its own range of values, like a size class, but the ranges are far apart."""
     rng = np.random.default_rng(0)
     names = np.tile(["pump", "oven", "car"], 300)
@@ -381,7 +379,7 @@ def test_quarters_are_read_as_steps(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).amounts[:, 0, 0].tolist() == [1 + n % 7 for n in range(40)]
 
 
-def test_year_headings_with_month_rows_are_unpivoted(tmp_path: Path) -> None:
+def test_table_with_a_column_per_year_and_a_row_per_month_becomes_a_monthly_series(tmp_path: Path) -> None:
     """The row of totals has no month, and is left out."""
     months = pd.date_range("2000-01-01", "2009-12-01", freq="MS").month_name()[:12]
     births = pd.DataFrame(np.random.default_rng(0).integers(100, 900, (12, 10)), columns=range(2000, 2010))
@@ -409,7 +407,7 @@ def test_subtotal_column_is_left_out(tmp_path: Path) -> None:
     assert "wind+sun (a total of the others)" in "\n".join(demand.notes)
 
 
-def test_day_of_month_column_with_missing_values_is_not_read_as_the_agent(tmp_path: Path) -> None:
+def test_incomplete_day_of_month_column_is_ignored_in_favour_of_monthly_steps(tmp_path: Path) -> None:
     days = pd.date_range("2020-01-01", "2022-12-31")
     table = pd.DataFrame({"year": days.year, "month": days.month, "day": days.day.astype(float)})
     table.loc[700:, "day"] = np.nan
@@ -437,7 +435,7 @@ def test_separate_start_and_end_date_and_time_columns_give_durations(tmp_path: P
 
 
 @pytest.mark.parametrize("names", [["Total"], ["Subtotal"], ["Subtotal", "Grand total"]], ids=" ".join)
-def test_total_rows_are_not_read_as_agents_even_if_they_have_a_date(tmp_path: Path, names: list[str]) -> None:
+def test_dated_total_and_subtotal_rows_are_left_out(tmp_path: Path, names: list[str]) -> None:
     """A subtotal row follows each week, and a grand total follows the last day."""
     days = pd.date_range("2024-03-04", periods=35).repeat(2)
     table = pd.DataFrame({"date": days, "team": [*"ab"] * 35})
@@ -467,7 +465,7 @@ def test_store_ids_written_as_integer_and_as_float_are_the_same_agent(tmp_path: 
     assert demand_of(tmp_path, table, kind="jobs").agents == ["1 / small", "2 / small"]
 
 
-def test_many_rows_without_an_amount_are_left_out_with_a_note_instead_of_an_error(tmp_path: Path) -> None:
+def test_rows_without_an_amount_are_left_out_with_a_note(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "team": [*"ab"] * 400, "kWh": [1, 2, 3, None] * 200})
     assert (
         "200 of 800 rows have no amount in 'kWh', such as line 5: left out."

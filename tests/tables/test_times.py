@@ -69,7 +69,7 @@ def test_year_and_week_columns_or_day_and_hour_columns_are_combined_into_times(t
     assert demand.amounts.ravel().tolist() == AMOUNTS.tolist()
 
 
-def test_month_headings_with_year_rows_are_unpivoted(tmp_path: Path) -> None:
+def test_table_with_a_column_per_month_and_a_row_per_year_becomes_a_monthly_series(tmp_path: Path) -> None:
     months = dict(zip(MONTHS.strftime("%b")[:12], AMOUNTS.reshape(8, 12).T, strict=True))
     assert demand_of(tmp_path, Year=range(2016, 2024), **months).amounts.ravel().tolist() == AMOUNTS.tolist()
 
@@ -85,9 +85,7 @@ def test_subsecond_readings_get_one_second_steps(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("every", ["YE", "ME"])
-def test_two_digit_year_is_read_from_the_last_field_of_yearly_and_monthly_dates(
-    tmp_path: Path, every: str
-) -> None:
+def test_last_number_of_a_date_such_as_31_12_01_is_read_as_the_year(tmp_path: Path, every: str) -> None:
     dates = pd.date_range("2001", "2025", freq=every).strftime("%d/%m/%y")
     demand = demand_of(tmp_path, date=dates, load=np.resize(AMOUNTS, len(dates)))
     assert (len(demand.times), demand.step_seconds) == (len(dates), None)
