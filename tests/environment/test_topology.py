@@ -76,7 +76,7 @@ def test_invalid_agent_and_topology_names_are_rejected() -> None:
         Topology.generate("rnig", names(3))
 
 
-def test_ring_star_tree_and_grid_are_the_textbook_graphs() -> None:
+def test_generated_ring_star_tree_and_grid_graphs_have_the_expected_edges() -> None:
     expected = {
         "ring": [(0, 1), (1, 2), (2, 3), (3, 4), (4, 0)],
         "star": [(0, 1), (0, 2), (0, 3), (0, 4)],
@@ -100,7 +100,7 @@ def test_generated_graphs_are_connected_and_reproducible(kind: str, count: int) 
     assert topology.get_diameter() >= min(count - 1, 1)
 
 
-def test_random_graphs_contain_the_ring_and_match_the_edge_probability() -> None:
+def test_random_graph_is_a_ring_plus_edges_drawn_with_the_configured_probability() -> None:
     count = 200
     probability = 0.1
     topology = Topology.generate("random", names(count), options(edge_probability=probability, seed=1))
@@ -147,7 +147,7 @@ def test_topology_changes_are_recorded_and_can_be_undone(kind: str) -> None:
             assert np.array_equal(got, expected)
 
 
-def test_neighbor_arrays_list_the_nearest_neighbours_with_padding() -> None:
+def test_neighbor_arrays_list_nearest_neighbours_in_rows_padded_to_equal_length() -> None:
     connections = [("agent_0", "agent_1", 5.0), ("agent_0", "agent_2", 1.0), ("agent_0", "agent_3", 2.0)]
     topology = Topology(names(4), connections)
     index, weight = topology.neighbor_arrays()
@@ -160,7 +160,9 @@ def test_neighbor_arrays_list_the_nearest_neighbours_with_padding() -> None:
 
 
 @pytest.mark.parametrize("max_neighbors", [None, 1, 3, 8, 20])
-def test_implicit_and_explicit_complete_graphs_are_equivalent(max_neighbors: int | None) -> None:
+def test_generated_complete_graph_matches_one_built_from_a_list_of_all_edges(
+    max_neighbors: int | None,
+) -> None:
     agents = names(9)
     implicit = Topology.generate("fully_connected", agents)
     explicit = Topology(agents, [(a, b) for i, a in enumerate(agents) for b in agents[:i]])
@@ -191,7 +193,7 @@ def test_large_complete_graph_stores_no_edges() -> None:
         topology.add_edge("agent_0", "agent_1", 2.0)
 
 
-def test_edge_limit_rejects_only_dense_large_graphs() -> None:
+def test_large_graphs_are_rejected_only_if_they_have_too_many_edges() -> None:
     grid = Topology.generate("grid", names(2_500))
     assert (grid.neighbor_arrays()[0] >= 0).sum() == 2 * grid.num_edges
     assert grid.get_diameter() == 98

@@ -40,7 +40,7 @@ def test_whole_episodes_match_the_reference_implementation(section: Any, reward:
 @pytest.mark.slow
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_episodes_in_which_agents_agree_on_requests_match_the_reference_implementation(
+def test_episodes_match_the_reference_implementation_when_agents_coordinate_requests(
     section: Any, seed: int
 ) -> None:
     mechanism = section["mechanism"] if is_deterministic(section["mechanism"]) else "proportional"
@@ -141,7 +141,7 @@ def test_bundle_is_limited_by_its_scarcest_resource() -> None:
 @pytest.mark.slow
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_arrivals_equal_served_plus_lost_plus_backlog(section: Any, seed: int) -> None:
+def test_all_arriving_work_is_either_served_or_lost_or_still_queued(section: Any, seed: int) -> None:
     config = EnvironmentConfig.model_validate(section | {"credit": "individual"})
     env = VectorEnvironment(config, 3, seed)
     env.reset()
@@ -184,7 +184,7 @@ def test_grants_are_feasible_for_any_requests(section: Any, seed: int) -> None:
             assert not grants[~result.active].any()
 
 
-def test_value_and_price_per_unit_are_the_same_in_every_group() -> None:
+def test_served_work_has_the_same_value_inside_and_outside_a_constraint_group() -> None:
     feeder = {"name": "feeder", "agents": [0, 1], "limits": {"cpu": 2.0, "memory": 1.0}}
     free_to_wait = {"holding_cost": 0.0, "loss_cost": 0.0}
     config = problem(CONSTANT, weights=[3.0] * 4, constraints={"groups": [feeder]}, **free_to_wait)
@@ -195,7 +195,7 @@ def test_value_and_price_per_unit_are_the_same_in_every_group() -> None:
     np.testing.assert_allclose(values, [(3.0 - 1.0) * (0.2 / 10.0 + 0.2 / 2.0) / 2] * 4)
 
 
-def test_agents_with_yield_losses_may_request_more_than_their_pending_demand() -> None:
+def test_agents_may_request_more_than_their_demand_when_part_of_each_grant_is_wasted() -> None:
     env = VectorEnvironment(problem({"load": 0.1, "yield_low": 0.3}), 3, 0)
     env.reset()
     assert (env.state.draw.service_yield < 1.0).all()
@@ -259,7 +259,7 @@ def test_returned_rewards_can_be_modified_safely() -> None:
     assert efficiency(0.0) == efficiency(1.0) != 0.0
 
 
-def test_past_steps_can_be_recomputed_in_stacked_batches() -> None:
+def test_recomputing_a_past_step_in_a_larger_batch_gives_the_same_outcome() -> None:
     env = VectorEnvironment(problem(EVENTFUL), 2, seed=4)
     rng = np.random.default_rng(0)
     env.reset()
@@ -274,7 +274,7 @@ def test_past_steps_can_be_recomputed_in_stacked_batches() -> None:
         np.testing.assert_array_equal(outcome.lost, np.tile(info["lost"], (3, 1, 1)))
 
 
-def test_settings_for_whole_units_and_agent_names_are_applied_and_validated() -> None:
+def test_environment_applies_the_whole_units_and_agent_names_settings() -> None:
     env = VectorEnvironment(
         {
             "agent_names": ["search", "ads", "maps"],

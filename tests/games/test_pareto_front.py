@@ -37,7 +37,7 @@ def test_hypervolume_equals_the_number_of_dominated_cells(points: np.ndarray, re
 
 @pytest.mark.slow
 @given(points=clouds(), scale=st.floats(0.1, 10.0), seed=st.integers(0, 100))
-def test_hypervolume_scales_with_the_points_and_is_invariant_to_order_and_translation(
+def test_hypervolume_transforms_correctly_under_scaling_shifting_and_reordering(
     points: np.ndarray, scale: float, seed: int
 ) -> None:
     objectives = points.shape[1]
@@ -79,7 +79,7 @@ def test_front_and_hypervolume_match_known_values() -> None:
     ("objectives", "least", "size", "divisions"),
     [(2, 5, 5, 4), (3, 1, 3, 1), (3, 3, 3, 1), (3, 4, 6, 2), (3, 10, 10, 3), (3, 11, 15, 4), (4, 9, 10, 2)],
 )
-def test_weight_grid_is_the_coarsest_grid_that_has_at_least_the_requested_number_of_points(
+def test_weight_grid_is_the_coarsest_one_with_enough_points(
     objectives: int, least: int, size: int, divisions: int
 ) -> None:
     weights = simplex_lattice(objectives, least)

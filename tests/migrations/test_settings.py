@@ -26,7 +26,7 @@ def nested(path: str, value: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", RETIRED)
-def test_retired_settings_are_dropped_silently_if_null_or_at_their_old_default(path: str) -> None:
+def test_retired_setting_is_dropped_silently_if_it_is_null_or_has_its_old_default(path: str) -> None:
     for value in (RETIRED[path][0], None):
         found, retired = migrate(nested(path, value))
         assert (retired.refused, retired.ignored) == ({}, {})
@@ -108,7 +108,7 @@ def test_default_resource_limit_applies_to_every_resource_without_an_explicit_li
     assert capacities == {"cpu": 8.0, "resource_1": 5.0, "resource_2": 5.0}
 
 
-def test_retired_weight_distribution_settings_are_accepted_only_if_they_have_no_effect() -> None:
+def test_retired_settings_for_random_agent_weights_are_accepted_only_when_unused() -> None:
     alike = {"weight_values": [1.0], "weight_probabilities": [1.0]}
     trace = {"kind": "replay", "replay": {"demand": __file__}}
     assert build_config({"environment": {**alike, "dynamics": trace}}).environment.weights is None
@@ -129,7 +129,7 @@ def test_migration_does_not_modify_its_input(wrong: dict[str, Any]) -> None:
     assert json.dumps(wrong) == before
 
 
-def test_null_selects_the_default_of_non_nullable_settings() -> None:
+def test_null_is_replaced_by_the_default_unless_the_setting_allows_null() -> None:
     nothing = {"num_agents": None, "topology": None, "constraints": None, "resource_limits": None}
     assert build_config({"environment": nothing, "model": {"num_heads": None}}) == Config()
     assert build_config({"environment": {"backlog_limit": None}}).environment.backlog_limit is None

@@ -85,7 +85,7 @@ def test_as_policy_accepts_plain_modules_and_existing_policies() -> None:
     assert as_policy(constant, 4) is constant
 
 
-def test_act_respects_the_action_mask_and_rejects_a_mask_that_allows_no_action() -> None:
+def test_act_chooses_only_actions_that_the_mask_allows() -> None:
     policy = as_policy(QNetwork(6, 4), 4)
     for action, mask in enumerate(np.eye(4, dtype=bool)):
         assert policy.act(np.zeros(6), action_mask=mask) == action

@@ -99,7 +99,7 @@ def policy_and_environment(observations, actions, **manifest):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
-def test_act_returns_the_same_action_as_evaluation(seed):
+def test_act_chooses_the_action_that_the_policy_takes_during_evaluation(seed):
     rng = np.random.default_rng(seed)
     kind = ACTIONS[seed % len(ACTIONS)]
     observations = [OBSERVATIONS[index] for index in rng.integers(len(OBSERVATIONS), size=3)]
@@ -165,7 +165,7 @@ RECURRENT = {
 }
 
 
-def test_act_matches_evaluation_when_a_recurrent_agent_rejoins():
+def test_act_chooses_the_same_actions_as_evaluation_after_a_recurrent_agent_rejoins():
     env = make_intermittent_env()
     team = PolicyMapping.of(env)
     actor = make_actor(build_config(RECURRENT), team)
@@ -211,7 +211,7 @@ def test_observation_mask_and_explicit_mask_are_combined(mode):
         policy.act(observation, action_mask=[0, 0, 1])
 
 
-def test_mask_refers_to_the_agents_own_action_space():
+def test_action_mask_is_interpreted_in_the_action_space_of_the_acting_agent():
     policy, _ = policy_and_environment([UNIT] * 2, [spaces.MultiDiscrete([2]), spaces.MultiDiscrete([3, 3])])
     for allowed in range(2):
         assert policy.act([0.5, 0.5], 0, action_mask=(np.eye(2)[allowed],)).tolist() == [allowed]
@@ -237,7 +237,7 @@ def test_observation_outside_the_space_is_rejected(observation, agent, message):
         policy.act(observation, agent)
 
 
-def test_act_returns_the_unconverted_action_if_the_agent_id_or_stored_spaces_are_missing(caplog):
+def test_act_uses_the_common_action_space_when_the_agents_own_space_is_unknown(caplog):
     own_actions = [spaces.Discrete(2, start=10), spaces.Discrete(5)]
     policy, _ = policy_and_environment([UNIT] * 2, own_actions)
     old, _ = policy_and_environment([UNIT] * 2, own_actions, own_spaces=None)
@@ -249,7 +249,7 @@ def test_act_returns_the_unconverted_action_if_the_agent_id_or_stored_spaces_are
     assert "without agent_id" in caplog.text
 
 
-def test_action_space_mismatch_is_detected_even_if_the_padded_spaces_are_equal():
+def test_action_spaces_of_agents_are_compared_before_padding():
     teams = [
         PolicyMapping.of(
             ForeignVectorEnvironment(

@@ -280,7 +280,7 @@ def test_save_rejects_an_invalid_get_config_result(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_model_requires_forward_and_valid_sizes() -> None:
+def test_model_without_a_forward_method_or_with_invalid_sizes_is_rejected() -> None:
     class Incomplete(BaseModel):
         pass
 

@@ -22,7 +22,7 @@ def test_action_scores_are_permutation_equivariant() -> None:
     assert network(x).std() > 0.0
 
 
-def test_masked_actions_are_never_chosen_and_do_not_affect_other_scores() -> None:
+def test_masking_an_action_lowers_only_the_score_of_that_action() -> None:
     network = ChoiceNetwork(4, 6, seed=1)
     x = rows(6, 4)
     scores = network(x)
@@ -31,7 +31,7 @@ def test_masked_actions_are_never_chosen_and_do_not_affect_other_scores() -> Non
     torch.testing.assert_close(scores[:, :4], network(x[:, :4]))
 
 
-def test_network_with_one_output_gives_one_value_for_the_whole_action_set() -> None:
+def test_single_output_network_returns_one_value_regardless_of_the_order_of_actions() -> None:
     network = ChoiceNetwork(4, 1, seed=1)
     x = rows(6, 4)
     assert network(x).shape == (3, 1)

@@ -72,7 +72,7 @@ def test_every_string_setting_is_classified_as_code_or_data() -> None:
         ),
     ],
 )
-def test_import_paths_and_their_string_options_are_classified_as_code_settings(
+def test_settings_that_can_load_code_are_found_in_the_configuration(
     section: str, settings: dict[str, Any], code: dict[str, Any]
 ) -> None:
     assert find_code_settings(build_config({section: settings})) == code

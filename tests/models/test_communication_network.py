@@ -105,7 +105,7 @@ def test_attention_matches_a_loop_implementation() -> None:
         torch.testing.assert_close(net(rows, messages, torch.ones(3, M, dtype=torch.bool))[b], expected)
 
 
-def test_explicit_message_passing_matches_the_joint_policy() -> None:
+def test_acting_on_encoded_messages_gives_the_same_actions_as_the_joint_policy() -> None:
     torch.manual_seed(0)
     config = Config().with_value("model.type", "communication").with_value("model.message_size", C)
     space = spaces.Box(-1, 1, (2,), np.float32)

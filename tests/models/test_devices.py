@@ -32,7 +32,7 @@ def test_constant_tensors_move_to_the_same_device_as_their_network(cuda: Simulat
     assert not cuda.holds(move_to(network, "cpu")(torch.ones(3)))
 
 
-def test_cpu_copy_has_no_gpu_tensors_and_the_original_stays_on_the_gpu(cuda: SimulatedCuda) -> None:
+def test_copy_to_cpu_returns_a_cpu_network_and_leaves_the_original_on_the_gpu(cuda: SimulatedCuda) -> None:
     network = move_to(ModelWithPlainTensors(3, 2), "cuda")
     scores = network(torch.ones(3, device="cuda"))
     copied = copy_to_cpu(network)

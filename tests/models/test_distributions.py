@@ -102,7 +102,7 @@ def test_extreme_standard_deviations_are_bounded() -> None:
     assert entropy.tolist() == pytest.approx([0.5 * math.log(2 * math.pi * math.e) + s for s in (-5.0, 2.0)])
 
 
-def test_masked_action_level_is_replaced_by_the_nearest_valid_level() -> None:
+def test_masked_discrete_action_is_replaced_by_the_nearest_allowed_action() -> None:
     head = deterministic_head(spaces.MultiDiscrete([5, 3]))
     inputs = torch.tensor([[0.0, -9.0], [9.0, 9.0]])  # levels 2 and 2, then 0 and 2
     assert head.distribution(inputs).mode().tolist() == [[2, 2], [0, 2]]

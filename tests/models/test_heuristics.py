@@ -155,7 +155,7 @@ def test_random_requests_are_uniform() -> None:
     np.testing.assert_allclose(np.histogram(shares, 4, (0.0, 1.0))[0] / shares.size, 0.25, atol=0.015)
 
 
-def test_agreement_eliminates_conflicts_between_greedy_agents() -> None:
+def test_greedy_agents_avoid_all_conflicts_when_they_coordinate_their_requests() -> None:
     crowded = problem(CONSTANT | {"load": 2.0})
     assert (run_episodes(Greedy(), crowded)["conflict_rate"] > 0.9).all()
     assert (run_episodes(GreedyAgreed(), crowded)["conflict_rate"] == 0.0).all()
@@ -189,7 +189,7 @@ def test_aimd_windows_grow_additively_and_shrink_multiplicatively(kind: type[AIM
 # Price --------------------------------------------------------------------------------------------
 
 
-def test_requests_of_the_congestion_price_heuristic_depend_on_load_and_agent_weight() -> None:
+def test_congestion_price_heuristic_bases_its_requests_on_load_and_agent_weight() -> None:
     config = problem(
         CONSTANT | {"load": 4.0}, weights=[1.5, 2.0, 2.5, 4.0], holding_cost=0.0, backlog_limit=None
     )
@@ -330,7 +330,7 @@ def test_only_the_myopic_planner_sees_which_agents_are_about_to_leave(name: str)
     assert np.array_equal(requested[0], requested[1]) == (HEURISTICS[name]().told is None)
 
 
-def test_batched_plans_match_per_environment_plans() -> None:
+def test_planning_environments_together_gives_the_same_plans_as_planning_each_alone() -> None:
     config = problem(constraints={"num_groups": 2})
     env = reset_env(Greedy(), config, num_envs=3)
     agents = np.arange(4)
@@ -394,7 +394,7 @@ def test_daily_demand_is_forecast_from_previous_days() -> None:
     np.testing.assert_allclose(predicted, actual, rtol=0.12)
 
 
-def test_trace_forecast_uses_each_environments_time_of_day(tmp_path: Path) -> None:
+def test_forecast_of_replayed_demand_follows_the_time_of_day_in_each_environment(tmp_path: Path) -> None:
     rows = [f"{t},agent_0,cpu,{3 + 2 * np.sin(2 * np.pi * t / 12)}" for t in range(200)]
     rows.append("0,agent_0,memory,0")
     (tmp_path / "d.csv").write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))

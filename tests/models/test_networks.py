@@ -102,7 +102,7 @@ def test_network_with_vector_input_receives_flattened_images() -> None:
     torch.testing.assert_close(actor(x), actor.torso.model(x.flatten(1)).t())
 
 
-def test_entity_networks_respect_the_row_mask_in_any_environment() -> None:
+def test_attention_network_ignores_masked_observation_rows_in_any_environment() -> None:
     config = Config().with_value("model.type", "camac_dra.models.AttentionNetwork")
     team = PolicyMapping(("a",), ("shared",), (0,), (3, 9), spaces.Discrete(4), rows=False)
     actor = make_actor(config, team)
