@@ -41,7 +41,7 @@ def test_table_summary_is_printed_before_the_simulation_starts(products, monkeyp
     assert "Traceback" not in screen.err
 
 
-def test_table_summary_is_printed_once_and_even_if_the_quota_file_is_invalid(products, capsys):
+def test_table_summary_is_printed_once_whether_the_plan_succeeds_or_fails(products, capsys):
     assert main(["plan", products]) == 0
     assert capsys.readouterr().out.count("Leftover 85 %") == 1
     pd.DataFrame({"team": ["X1", "X2"], "units": 9}).to_csv("quotas.csv", index=False)
@@ -90,7 +90,7 @@ def test_a_long_stage_shows_a_progress_bar(monkeypatch, terminal):
 
 
 @pytest.mark.parametrize("patience", [None, "2d"])
-def test_stage_count_matches_the_stages_that_run(products, monkeypatch, patience):
+def test_predicted_number_of_progress_stages_equals_the_number_that_run(products, monkeypatch, patience):
     titles = []
     monkeypatch.setattr(StageProgress, "begin", lambda _, title: titles.append(title))
     plan = report.make_plan(products, patience=patience)

@@ -101,7 +101,7 @@ def test_sessions_may_have_a_duration_instead_of_an_end(tmp_path):
     assert make_plan(write(tmp_path, table), in_time=100.0).text().startswith("200 kW are enough")
 
 
-def test_charging_demand_is_planned_in_kwh_if_the_amount_option_has_the_sum_prefix(tmp_path):
+def test_sum_prefix_in_the_amount_option_makes_a_charging_plan_use_kwh(tmp_path):
     path = write(tmp_path, sessions())
     assert read_demand(path).amounts.max() == 50.0
     assert "kWh" in make_plan(path, columns={"amount": "sum:kWh"}).headline()
@@ -134,7 +134,7 @@ def test_plan_recommends_a_budget_if_the_demand_is_money(tmp_path):
         make_plan(path, cost=2.0)
 
 
-def test_steps_of_unknown_length_are_not_assumed_to_be_hours(tmp_path):
+def test_plan_reports_demand_per_step_when_the_step_length_is_unknown(tmp_path):
     table = pd.DataFrame(
         {"timestamp": 3_000 * np.arange(400), "tokens": 10 + 990 * (np.arange(400) % 50 == 0)}
     )
@@ -147,7 +147,7 @@ def test_steps_of_unknown_length_are_not_assumed_to_be_hours(tmp_path):
     assert "tokens per 3 seconds are enough" in make_plan(path, step="3s", patience="1min").text()
 
 
-def test_deadlines_longer_than_the_table_are_not_simulated(tmp_path):
+def test_plan_skips_deadlines_longer_than_the_period_that_the_table_covers(tmp_path):
     assert list(make_plan(alternating_demand(tmp_path, "gpus", "s")).answers[0].enough_by_deadline) == [
         "if it cannot wait"
     ]
@@ -164,7 +164,7 @@ def test_resampling_averages_gpus_but_sums_kwh(tmp_path, heading, each):
     assert any("last 2 of the table's own steps" in note for note in demand.notes)
 
 
-def test_events_are_binned_by_day_unless_a_deadline_or_the_step_option_sets_a_shorter_step(tmp_path):
+def test_deadline_or_step_option_shortens_the_default_daily_step_of_an_event_log(tmp_path):
     seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
     path = write(tmp_path, pd.DataFrame({"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "tokens": 5}))
     for options, step in (({}, 86_400), ({"patience": "4h"}, 3_600), ({"step": "6h"}, 21_600)):
@@ -276,7 +276,7 @@ def test_merging_steps_is_rejected_if_the_demand_unit_is_unknown(tmp_path):
         make_plan(alternating_demand(tmp_path, "demand", "D"), step="2d")
 
 
-def test_step_or_deadline_shorter_than_the_meter_reading_interval_is_rejected(tmp_path):
+def test_steps_and_deadlines_must_be_at_least_as_long_as_the_meter_reading_interval(tmp_path):
     rng = np.random.default_rng(0)
     times = pd.to_datetime(1.7e9 // 900 * 900 + 900 * np.arange(400) + rng.integers(1, 20, 400), unit="s")
     path = write(
@@ -323,7 +323,7 @@ def test_quota_period_is_read_from_the_column_heading(tmp_path, heading, each):
     ].today == pytest.approx(600.0)
 
 
-def test_quota_period_is_unchanged_when_a_deadline_shortens_the_step(tmp_path):
+def test_daily_quotas_stay_daily_when_a_deadline_shortens_the_step(tmp_path):
     seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
     table = pd.DataFrame(
         {"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "team": ["a", "b"] * 500, "tokens": 5}
@@ -334,7 +334,7 @@ def test_quota_period_is_unchanged_when_a_deadline_shortens_the_step(tmp_path):
     assert "Quotas of tokens are assumed to be per day" in plan.text()
 
 
-def test_demand_given_per_day_is_priced_per_day_even_if_the_rows_are_weekly(tmp_path):
+def test_daily_rates_in_a_weekly_table_are_priced_per_day(tmp_path):
     plan = make_plan(alternating_demand(tmp_path, "gpu_hours_per_day", "7D"), cost=1.0, in_time=100.0)
     assert report_text(plan).startswith("240 gpu_hours_per_day (10 gpus on average) are enough")
     assert plan.answers[0].saved == 240 * 365
@@ -360,7 +360,7 @@ def test_merging_steps_preserves_the_total_when_many_rows_are_missing(tmp_path):
         ("team,kWh,period\na,9,week\nb,9,week", "periods in a separate column"),
     ],
 )
-def test_quota_file_with_an_unknown_period_or_a_period_column_is_rejected(tmp_path, text, message):
+def test_quota_file_with_an_unsupported_way_of_stating_its_period_is_rejected(tmp_path, text, message):
     (tmp_path / "quotas.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
         make_plan(alternating_demand(tmp_path, "kWh", "h"), quotas=str(tmp_path / "quotas.csv"))

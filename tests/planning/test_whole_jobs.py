@@ -99,7 +99,7 @@ def test_fixed_shares_are_infeasible_if_a_team_has_no_quota(quotas):
 @pytest.mark.slow
 @pytest.mark.parametrize("fixed", [False, True])
 @pytest.mark.parametrize("seed", range(10))
-def test_capacities_up_to_five_percent_above_the_required_capacity_also_meet_the_target(seed, fixed):
+def test_target_is_also_met_up_to_five_percent_above_the_required_capacity(seed, fixed):
     jobs = random_jobs(seed)
     standard = ServiceLevel(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
     need = required_job_capacity(jobs, standard, fixed=fixed)
@@ -125,7 +125,7 @@ def test_rounding_up_skips_a_capacity_that_misses_the_target():
     assert round_up_until_sufficient(jobs, ANY_WAIT, 25.0, math.ceil) == 25
 
 
-def test_search_rejects_a_capacity_if_slightly_larger_ones_miss_the_target():
+def test_capacity_search_skips_a_capacity_when_a_slightly_larger_one_misses_the_target():
     jobs = jobs_of((0, 10, 100, 0), (0, 100, 4, 0), (1, 5, 2, 0), (999, 1, 1, 0))
     jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
     standard = replace(ANY_WAIT, in_time=1.0)

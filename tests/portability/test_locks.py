@@ -24,7 +24,7 @@ sys.stdin.read()
 
 
 @pytest.mark.slow
-def test_folder_locked_by_an_older_package_version_cannot_be_locked_until_that_process_is_killed(
+def test_folder_stays_locked_while_an_older_package_version_holds_the_lock(
     tmp_path: Path,
 ) -> None:
     command = [sys.executable, "-c", RELEASED, tmp_path / LOCK]
@@ -36,7 +36,7 @@ def test_folder_locked_by_an_older_package_version_cannot_be_locked_until_that_p
     lock_directory(tmp_path).close()
 
 
-def test_lock_blocks_older_package_versions_and_can_be_closed_from_another_thread(tmp_path: Path) -> None:
+def test_folder_lock_blocks_older_package_versions_until_it_is_closed(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as pool:
         lock = pool.submit(lock_directory, tmp_path).result()
     with (tmp_path / LOCK).open("w") as file:

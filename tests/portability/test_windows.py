@@ -94,7 +94,7 @@ def test_atomic_writes_retry_a_rename_that_fails_temporarily(
 
 
 @pytest.mark.usefixtures("windows")
-def test_overwrite_fails_and_leaves_the_file_intact_if_another_program_has_it_open(
+def test_failed_overwrite_keeps_the_contents_of_a_file_open_in_another_program(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     atomic_write_text(tmp_path / "file", "old")
@@ -117,7 +117,7 @@ def test_message_bus_closes_even_if_another_process_has_its_journal_open(
 
 
 @pytest.mark.usefixtures("windows")
-def test_closed_pipe_is_not_reported_as_lost_output() -> None:
+def test_write_to_a_closed_pipe_is_silently_ignored() -> None:
     class ClosedPipe(io.StringIO):
         def write(self, text: str) -> int:
             raise OSError(errno.EINVAL, "Invalid argument")
@@ -156,9 +156,7 @@ def test_cgroups_are_rejected_on_platforms_other_than_linux(
 
 
 @pytest.mark.slow
-def test_guard_process_starts_without_a_shell_and_has_its_own_process_name(
-    root: Path, tmp_path: Path
-) -> None:
+def test_guard_process_runs_under_its_own_process_name(root: Path, tmp_path: Path) -> None:
     limits = writable_directory(tmp_path / "limits")
     done = subprocess.run([sys.executable, "-c", GUARDED, limits], cwd=root, capture_output=True, text=True)
     assert done.stdout.strip() == "limits-guard", done.stderr

@@ -221,7 +221,7 @@ def test_episode_dependent_policy_mapping_is_rejected() -> None:
         ArrayEnvRunner(config=config)
 
 
-def test_tune_trainable_given_by_name_is_rejected() -> None:
+def test_array_runner_rejects_a_tune_trainable_specified_by_algorithm_name() -> None:
     config = KINDS["PPO"]().update_from_dict(small("PPOArrays").to_dict())
     with pytest.raises(ConfigurationError, match=r"trainable: .* Pass config\.algo_class as the trainable"):
         ArrayEnvRunner(config=config)
@@ -266,7 +266,7 @@ def test_array_runner_rejects_recurrent_networks() -> None:
 
 
 @pytest.mark.slow
-def test_observation_scaling_rejects_networks_not_built_with_network_spec() -> None:
+def test_observation_scaling_requires_networks_built_with_network_spec() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays").rl_module(rl_module_spec=RLModuleSpec()))
     with pytest.raises(
         CapabilityError, match="ObservationScaling requires networks built with network_spec, got a Def"

@@ -181,7 +181,7 @@ def test_saved_policy_takes_the_same_actions_as_the_algorithm(
 
 
 @pytest.mark.slow
-def test_saved_policy_rescales_the_standard_deviation_of_unnormalised_actions(
+def test_saving_a_policy_rescales_its_standard_deviation_if_actions_are_unnormalised(
     build: Build, tmp_path: Path
 ) -> None:
     algorithm = build(raw_actions(continuous()))
@@ -239,7 +239,7 @@ def test_double_observation_scaling_is_rejected(build: Build, tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_network_defined_in_a_script_is_saved_from_a_remote_runner(
+def test_policy_with_a_network_class_defined_in_a_script_can_be_saved(
     build: Build, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kind = type("InScript", (Wide,), {"__module__": "__main__"})

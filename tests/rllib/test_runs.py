@@ -83,7 +83,7 @@ def test_resumed_run_samples_different_episodes(root: Path) -> None:
     assert first == again != resumed
 
 
-def test_more_learners_than_environments_are_rejected() -> None:
+def test_number_of_learners_must_be_at_most_the_number_of_environments() -> None:
     settings = {"trainer": "rllib", "num_learners": 2, "num_envs": 1}
     config = build_config({"training": settings, "model": {"recurrent_size": 4}})
     with pytest.raises(ConfigurationError, match=r"training\.num_learners: must be at most .* \(1\), got 2"):

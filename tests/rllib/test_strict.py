@@ -115,7 +115,7 @@ def test_an_error_in_the_learner_thread_is_raised() -> None:
 
 
 @pytest.mark.slow
-def test_padding_only_minibatch_does_not_count_as_divergence() -> None:
+def test_training_tolerates_a_minibatch_that_contains_only_padding() -> None:
     # With these settings an episode's last observation forms a separate sequence with no valid rows.
     settings = {
         "model.recurrent_size": 4,
@@ -159,7 +159,7 @@ def test_training_waits_for_lost_env_runners_until_a_timeout(
 
 
 @pytest.mark.slow
-def test_aborted_iteration_leaves_the_last_validated_weights_in_the_training_state(
+def test_training_state_keeps_the_last_validated_weights_when_an_iteration_is_aborted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with training("PPO", {}) as trainer:

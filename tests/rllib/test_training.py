@@ -151,7 +151,9 @@ def test_deployment_on_ten_processes_matches_evaluation(ray_cluster: Any, tmp_pa
 
 
 @pytest.mark.slow
-def test_learner_weights_are_saved_if_the_local_runner_is_stale(ray_cluster: Any, tmp_path: Path) -> None:
+def test_saved_policy_has_the_trained_weights_when_sampling_runs_remotely(
+    ray_cluster: Any, tmp_path: Path
+) -> None:
     algorithm = small("IMPALAArrays").env_runners(num_env_runners=1).build_algo()
     try:
         first = algorithm.learner_group.get_weights()["shared"]["actor.output.weight"].copy()

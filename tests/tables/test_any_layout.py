@@ -110,7 +110,9 @@ def random_table(rng: np.random.Generator) -> pd.DataFrame:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(100), 251, 307])
-def test_random_tables_and_their_suggested_options_never_crash_the_reader(tmp_path: Path, seed: int) -> None:
+def test_reader_returns_valid_demand_or_raises_trace_error_for_random_tables(
+    tmp_path: Path, seed: int
+) -> None:
     random_table(np.random.default_rng(seed)).to_csv(path := tmp_path / "table.csv", index=False)
     try:
         demand = read_demand(path)

@@ -50,22 +50,24 @@ def test_two_end_time_columns_are_merged_if_each_row_fills_only_one(tmp_path: Pa
     np.testing.assert_allclose(demand.amounts, demand_of(tmp_path, table).amounts)
 
 
-def test_average_job_memory_is_not_the_default_amount(tmp_path: Path) -> None:
+def test_default_demand_is_the_number_of_running_jobs_rather_than_their_average_memory(
+    tmp_path: Path,
+) -> None:
     demand = demand_of(tmp_path, jobs().assign(avg_mem=counts(seed=4)))
     assert (demand.resources, demand.close) == (["units"], {"amount": ("held:rows", "avg_mem")})
 
 
-def test_required_date_column_is_not_read_as_an_end_time(tmp_path: Path) -> None:
+def test_order_counts_once_even_if_it_has_a_later_due_date(tmp_path: Path) -> None:
     assert demand_of(tmp_path, orders(required_date=9)).amounts.sum() == 400
 
 
-def test_orders_have_no_duration_unless_the_time_option_names_an_end_column(tmp_path: Path) -> None:
+def test_orders_get_a_duration_only_when_the_time_option_names_an_end_column(tmp_path: Path) -> None:
     table = orders(paid_on=9).rename(columns={"placed": "order_date"})
     assert demand_of(tmp_path, table).amounts.sum() == 400
     assert demand_of(tmp_path, table, time="order_date,paid_on").amounts.sum() > 800
 
 
-def test_row_count_is_offered_as_an_amount_if_the_end_time_heading_is_unrecognized(tmp_path: Path) -> None:
+def test_reader_offers_to_count_rows_when_it_is_unsure_of_the_end_time_column(tmp_path: Path) -> None:
     assert demand_of(tmp_path, orders(seen=9)).close == {"amount": ("held:rows", "rows")}
     assert not demand_of(tmp_path, orders(closed=9)).close
 
@@ -82,7 +84,7 @@ def test_only_one_column_is_used_if_several_summarize_the_same_metric(tmp_path: 
     assert demand_of(tmp_path, table).resources == ["beds_used_avg"]
 
 
-def test_column_with_the_shortest_heading_is_the_default_amount_among_many_metrics(tmp_path: Path) -> None:
+def test_metric_with_the_shortest_heading_is_read_as_the_demand_by_default(tmp_path: Path) -> None:
     kinds = ("beds", "icu_beds", "rooms", "icu_rooms", "seats", "machines")
     names = [*(f"adult_and_paediatric_{kind}_occupied" for kind in kinds), "beds_used"]
     table = sites(*names)
@@ -108,7 +110,7 @@ def test_per_capita_amount_is_not_a_resource(tmp_path: Path) -> None:
     assert demand.resources == ["water"]
 
 
-def test_agent_that_belongs_to_no_subtotal_is_kept(tmp_path: Path) -> None:
+def test_agent_is_kept_when_subtotal_columns_cover_only_the_other_agents(tmp_path: Path) -> None:
     names = ["ash", "elm", "pike", "eel", "bee"]
     table = sites(*names).drop(columns="site").assign(date=HOURS)
     table["trees"] = table["ash"] + table["elm"]
@@ -116,13 +118,13 @@ def test_agent_that_belongs_to_no_subtotal_is_kept(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == names
 
 
-def test_hospital_column_is_preferred_to_condition_group_column_as_the_agent(tmp_path: Path) -> None:
+def test_rows_are_grouped_into_agents_by_hospital_rather_than_by_medical_condition(tmp_path: Path) -> None:
     table = jobs().drop(columns="user").assign(condition_group=np.array([*"abcdefg"])[counts(seed=6) % 7])
     table["hospital_id"] = [f"H{number}" for number in counts(most=90, seed=7)]
     assert demand_of(tmp_path, table).agents[0] == "H1"
 
 
-def test_non_english_heading_for_consumption_is_preferred_to_unknown_headings(tmp_path: Path) -> None:
+def test_consumption_column_is_recognized_by_its_estonian_heading(tmp_path: Path) -> None:
     table = pd.DataFrame({"aeg": HOURS, "Tarbimine": counts(), "Tootmine": counts(seed=1)})
     assert demand_of(tmp_path, table).agents == ["Tarbimine"]
 
@@ -142,7 +144,7 @@ def test_export_timestamps_are_not_used_as_the_time(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).notes[0].split()[1] == "placed"
 
 
-def test_arrival_time_close_to_the_scheduled_time_is_not_read_as_an_end_time(tmp_path: Path) -> None:
+def test_appointment_counts_once_even_if_it_has_both_a_scheduled_and_an_arrival_time(tmp_path: Path) -> None:
     table = orders()
     planned = DAYS[0] + pd.to_timedelta(8 + counts(most=9, seed=2), unit="h")
     arrived = planned + pd.to_timedelta(counts(most=30, seed=3) - 20, unit="min")
@@ -157,7 +159,7 @@ def test_departments_and_clinicians_are_agents(tmp_path: Path, name: str, other:
     assert demand_of(tmp_path, table).agents == [*"abcdef"]
 
 
-def test_order_date_column_is_preferred_to_month_start_column_as_the_time(tmp_path: Path) -> None:
+def test_orders_are_dated_by_the_order_date_rather_than_the_start_of_the_month(tmp_path: Path) -> None:
     table = pd.DataFrame({"order_date": event_times(400, 700).normalize(), "quantity": counts()})
     table["order_month_start"] = table["order_date"].dt.to_period("M").dt.start_time
     assert len(demand_of(tmp_path, table).times) > 24 * 2
