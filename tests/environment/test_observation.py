@@ -311,12 +311,12 @@ def test_new_episode_starts_without_old_messages(observation_type: str) -> None:
     assert (result.final_observations[..., others] if observation_type == "partial" else first + 1).any()
 
 
-def test_fixed_agent_weights_are_observed_relative_to_their_mean() -> None:
+def test_observed_agent_weights_are_divided_by_their_mean() -> None:
     env = VectorEnvironment(problem(weights=[1.0, 1.0, 2.0, 4.0]), NUM_ENVS)
     np.testing.assert_allclose(env.reset()[0, :, 11 * 2 + 3], [0.5, 0.5, 1.0, 2.0])
 
 
-def test_load_of_a_zero_capacity_group_is_capped() -> None:
+def test_observations_stay_bounded_when_a_group_has_zero_capacity() -> None:
     outages = {"outage_probability": 1.0, "outage_fraction": 1.0, "load": 2.0}
     config = problem(outages, max_multiple=None)
     for env, observations in rollout(config):

@@ -62,7 +62,7 @@ Solved = tuple[EnvironmentConfig, Episodes, OracleSolution, float]
 
 
 @pytest.mark.slow
-def test_replaying_the_oracle_grants_gives_the_value_that_the_oracle_reports(solved: Solved) -> None:
+def test_replaying_the_oracle_solution_achieves_its_reported_value(solved: Solved) -> None:
     config, _, solution, _ = solved
     np.testing.assert_allclose(
         efficiency_of_grants(config, solution.grants), solution.attained, rtol=1e-6, atol=1e-6
@@ -234,7 +234,7 @@ def test_oracle_matches_brute_force_enumeration_on_small_problems(data: st.DataO
     assert solution.efficiency[0] <= best + slack + 1e-6
 
 
-def test_oracle_bound_lies_between_the_attained_value_and_the_textbook_lp_optimum() -> None:
+def test_oracle_upper_bound_is_close_to_the_optimum_of_a_textbook_linear_program() -> None:
     """The textbook LP has variables for grants, queues and losses, and may drop demand at any time."""
     config = problem({"load": 1.1}, num_resources=1, resource_limits={"cpu": 40.0}, max_episode_length=30)
     episodes = record_episodes(config, 1, SEED)
@@ -283,7 +283,7 @@ def test_recorded_episodes_match_the_environment() -> None:
 # Errors -------------------------------------------------------------------------------------------
 
 
-def test_oracle_rejects_resource_bundles_combined_with_a_backlog_limit() -> None:
+def test_oracle_rejects_a_backlog_limit_under_leontief_coupling() -> None:
     config = problem(coupling="leontief")
     with pytest.raises(
         OracleError, match=r"environment\.backlog_limit: .*\(currently 8\).* Set backlog_limit to null"
@@ -291,7 +291,7 @@ def test_oracle_rejects_resource_bundles_combined_with_a_backlog_limit() -> None
         solve_oracle(record_episodes(config, 1, SEED))
 
 
-def test_oracle_rejects_resource_bundles_with_varying_proportions() -> None:
+def test_oracle_requires_fixed_demand_proportions_under_leontief_coupling() -> None:
     config = problem(coupling="leontief", backlog_limit=None)
     episodes = record_episodes(config, 1, SEED)
     episodes.draws[4].arrivals[0, 2, 1] *= 2.0

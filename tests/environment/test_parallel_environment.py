@@ -143,7 +143,7 @@ def test_action_masks_work_with_space_sample() -> None:
     assert "action_mask" not in parallel_env({**SMALL, "action_type": "continuous"}).reset()[1]["agent_0"]
 
 
-def test_invalid_actions_of_a_scenario_are_masked() -> None:
+def test_action_mask_marks_the_actions_that_the_scenario_forbids() -> None:
     env = parallel_env(DOCKS)
     impossible = 0
     observations, infos = env.reset(seed=0)

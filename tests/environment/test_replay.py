@@ -125,7 +125,7 @@ def test_prices_and_capacities_are_replayed(tmp_path: Path, demand: str) -> None
     assert [draw.capacity[0, 0].tolist() for draw in draws] == [[t, 8.0] for t in (2, 3, 4, 5, 6, 6)]
 
 
-def test_recorded_capacity_applies_to_racks_but_not_to_other_groups(tmp_path: Path, demand: str) -> None:
+def test_capacity_trace_overrides_only_the_capacity_of_the_shared_pools(tmp_path: Path, demand: str) -> None:
     capacities = [f"{10 * t},cpu,{2 + t}" for t in range(5)]
     replay = {"capacity": write(tmp_path / "capacity.csv", capacities, "timestamp,resource_type,amount")}
     racks = make_reset_env(problem(demand, 5, replay, constraints={"num_groups": 2}))
@@ -144,7 +144,7 @@ def test_nominal_capacities_apply_if_there_is_no_capacity_trace(demand: str) -> 
 # Window selection
 
 
-def test_sequential_windows_are_assigned_round_robin_and_wrap_around(demand: str) -> None:
+def test_sequential_order_cycles_through_the_start_positions_in_the_trace(demand: str) -> None:
     env = make_reset_env(problem(demand, 1), num_envs=2)
     starts = [env.dynamics.starts.tolist()]
     for _ in range(3):
@@ -211,7 +211,7 @@ def test_agents_observe_the_local_time_of_day_if_the_trace_has_dates(tmp_path: P
     assert time_of_day(env) == [[1.0, 0.0]]  # six in the morning
 
 
-def test_numeric_timestamps_give_a_time_of_day_only_if_day_length_is_set(demand: str) -> None:
+def test_day_length_setting_converts_numeric_timestamps_to_a_time_of_day(demand: str) -> None:
     assert time_of_day(make_reset_env(problem(demand))) == [[0, 0]]
     env = make_reset_env(problem(demand, 1, {"day_length": 4}), num_envs=4)
     assert time_of_day(env) == [[0, 1], [1, 0], [0, -1], [-1, 0]]
@@ -329,7 +329,7 @@ def test_price_trace_may_extend_beyond_the_demand_trace(tmp_path: Path, demand: 
 # State
 
 
-def test_restoring_a_state_restores_the_trace_windows_being_replayed(demand: str) -> None:
+def test_restored_environment_continues_from_the_same_position_in_the_trace(demand: str) -> None:
     config = problem(demand, 3, {"order": "random"})
     env = make_reset_env(config, 4, seed=1)
     other = make_reset_env(config, 4, seed=2)
@@ -357,6 +357,6 @@ def test_replay_defaults_to_zero_prices_and_equal_weights(demand: str) -> None:
     assert 0.0 < greedy.share_of_oracle <= 1.0
 
 
-def test_duplicated_batches_replay_the_same_trace_windows_as_a_single_batch(demand: str) -> None:
+def test_duplicated_environments_replay_the_same_part_of_the_trace(demand: str) -> None:
     config = problem(demand, replay={"order": "random", "day_length": 4})
     assert_batches_match(EnvironmentConfig.model_validate(config))

@@ -53,7 +53,7 @@ def test_requests_are_clipped_to_the_agent_limit() -> None:
     np.testing.assert_allclose(env.state.offer.most, np.broadcast_to([12.0, 20.0], CELLS))
 
 
-def test_actions_are_fractions_of_the_maximum_request_if_max_multiple_is_unset() -> None:
+def test_actions_scale_the_maximum_request_if_max_multiple_is_none() -> None:
     limits = {"agent_limits": {"cpu": 12.0}}
     env = started(CONSTANT | {"load": 10.0}, constraints=limits, action_size=5, max_multiple=None)
     requests = env.requests_from_actions(np.full((2, 4), 1))
@@ -145,7 +145,7 @@ def test_actions_of_absent_agents_are_ignored(action_type: str, wrong: float) ->
 
 @pytest.mark.parametrize("action_type", ["discrete", "multi_discrete", "continuous"])
 @pytest.mark.parametrize("limits", [{}, {"max_multiple": None}, {"max_multiple": None, "limited": True}])
-def test_requests_computed_for_a_subset_of_agents_match_those_computed_for_all_agents(
+def test_agent_gets_the_same_request_from_a_partial_batch_as_from_a_full_batch(
     action_type: str, limits: dict[str, Any]
 ) -> None:
     limits = dict(limits)
@@ -172,7 +172,7 @@ def test_requests_computed_for_a_subset_of_agents_match_those_computed_for_all_a
         reader.from_agent_actions(actions[0][:3], agents, env.state.offer.most[0][agents], share[0][agents])
 
 
-def test_choosing_a_resource_by_index_requests_the_maximum_amount() -> None:
+def test_action_that_selects_a_resource_requests_as_much_of_it_as_allowed() -> None:
     env = started(action_size=3)
     reader = RequestReader(env.config, env.constraints, 1)
     agents = np.arange(4)

@@ -34,7 +34,7 @@ def stepped(level: int = 5, **settings: Any) -> Any:
 
 
 @pytest.mark.parametrize("reward_fn", [array_reward, f"{__name__}.array_reward"])
-def test_custom_reward_receives_grants_as_multiples_of_an_equal_share(reward_fn: Any) -> None:
+def test_custom_reward_function_receives_grants_divided_by_the_fair_share(reward_fn: Any) -> None:
     result = stepped(reward_fn=reward_fn)
     expected = (result.info["grants"] / np.array([10.0, 2.0])).mean(axis=2) + np.arange(4)
     np.testing.assert_allclose(result.rewards, expected)
@@ -106,7 +106,7 @@ def test_reward_function_path_must_refer_to_a_callable() -> None:
         load_reward_fn(f"{__name__}.NOT_CALLABLE")
 
 
-def test_team_mean_counts_only_present_agents() -> None:
+def test_team_reward_is_averaged_over_the_present_agents() -> None:
     rewards = np.array([[1.0, 2.0, 6.0], [1.0, 2.0, 3.0]])  # (B, N)
     np.testing.assert_allclose(share_among_team(rewards, None), [[3.0] * 3, [2.0] * 3])
     present = np.array([[True, True, False], [False, False, False]])

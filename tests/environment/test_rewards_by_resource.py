@@ -79,7 +79,7 @@ def test_per_resource_rewards_add_up_to_the_rewards(given: dict[str, Any], rewar
 
 @settings(max_examples=30, deadline=None)
 @given(given=problems)
-def test_each_resource_reward_depends_only_on_requests_for_that_resource(given: dict[str, Any]) -> None:
+def test_reward_for_one_resource_is_independent_of_requests_for_the_others(given: dict[str, Any]) -> None:
     one = make(given, True)
     other = make(given, True)
     actions = random_actions(one.config, NUM_ENVS, np.random.default_rng(given["seed"]))

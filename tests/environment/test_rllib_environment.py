@@ -116,7 +116,7 @@ def test_unseeded_environments_differ_in_rllib() -> None:
     assert len(starts) == 6
 
 
-def test_rllib_workers_get_distinct_seeds_and_standalone_environments_use_the_configured_seed() -> None:
+def test_each_rllib_worker_gets_its_own_seed() -> None:
     def start(config: Any) -> list[float]:
         env = RLlibEnvironment(config)
         check_multiagent_environments(env)

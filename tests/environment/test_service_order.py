@@ -73,12 +73,12 @@ def test_sessions_are_served_in_the_configured_order(
     assert granted(problem(tmp_path, SESSIONS, order)) == pytest.approx(expected)
 
 
-def test_session_without_a_departure_time_is_treated_as_about_to_leave(tmp_path: Path) -> None:
+def test_charging_session_with_an_unknown_departure_time_is_served_first(tmp_path: Path) -> None:
     rows = [*SESSIONS, UNKNOWN]
     assert granted(problem(tmp_path, rows, "deadline")) == pytest.approx([0.0, 1.0, 0.0, 1.0])
 
 
-def test_announced_stay_durations_are_corrected_using_the_actual_durations_of_past_sessions(
+def test_announced_departure_times_are_corrected_from_past_charging_sessions(
     tmp_path: Path,
 ) -> None:
     # On 11 days three sessions announced to stay for 4 hours, and left after 2. Then a came at 0:00 and

@@ -99,7 +99,7 @@ def choice_problem(folder: Path) -> dict[str, Any]:
     return problem(folder, sessions={"plan": plan}, action_size=2)
 
 
-def test_action_selects_the_probability_of_staying_that_the_charging_plan_assumes(tmp_path: Path) -> None:
+def test_action_selects_one_of_the_alternative_charging_plans(tmp_path: Path) -> None:
     env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)
     asked = [env.requests_from_actions(np.full((1, 2), level))[0, :, 0].tolist() for level in (0, 1)]
@@ -113,7 +113,7 @@ def test_action_selects_the_probability_of_staying_that_the_charging_plan_assume
     assert VectorEnvironment(problem(tmp_path)).single_action_space.n == 10  # type: ignore[attr-defined]
 
 
-def test_plan_choices_give_the_same_requests_for_a_subset_of_agents_as_for_the_full_batch(
+def test_chosen_plan_gives_the_same_request_in_a_partial_batch_as_in_a_full_batch(
     tmp_path: Path,
 ) -> None:
     env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
@@ -140,7 +140,7 @@ def test_number_of_plan_choices_must_equal_action_size(tmp_path: Path, changes: 
         validated({"environment": choice_problem(tmp_path) | changes})
 
 
-def test_simulated_plant_state_lists_the_request_for_each_action(tmp_path: Path) -> None:
+def test_simulated_plant_reports_the_request_that_each_action_would_make(tmp_path: Path) -> None:
     plant = SimulatedPlant(choice_problem(tmp_path), 0)
     state = plant.observe()
     menu = state.of(np.array([1])).menu

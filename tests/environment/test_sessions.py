@@ -77,7 +77,7 @@ def dynamics_of(config: dict[str, Any], num_envs: int = 1) -> SessionsDynamics:
     return env.dynamics
 
 
-def test_sessions_occupy_only_slots_that_lie_entirely_within_their_stay(sessions: str) -> None:
+def test_charging_sessions_are_trimmed_to_whole_time_slots(sessions: str) -> None:
     table = dynamics_of(problem(sessions)).table
     assert table.stations == ["a", "b"]
     assert len(table.midnights) == 2
@@ -157,7 +157,7 @@ def test_stations_are_empty_after_the_last_slot(sessions: str) -> None:
     assert not last.arrivals.any()
 
 
-def test_features_use_only_observable_information(sessions: str) -> None:
+def test_session_features_are_computed_from_the_announced_departure_time(sessions: str) -> None:
     dynamics = dynamics_of(problem(sessions))
     draw = dynamics.draw(np.random.default_rng(0), 3)
     pending = np.array([[[1.0], [6.0]]])
@@ -178,7 +178,7 @@ def test_session_features_are_the_last_columns_of_the_observation(sessions: str)
     assert observed[:, own : own + 7] == pytest.approx(features.astype(np.float32))
 
 
-def test_amounts_are_converted_from_unit_hours_to_units_times_slots(sessions: str) -> None:
+def test_session_amounts_double_when_time_slots_are_half_an_hour_long(sessions: str) -> None:
     table = dynamics_of(problem(sessions, slot_minutes=30.0, max_episode_length=16)).table
     assert table.amount[:, 0].tolist() == [6.0, 2.0, 16.0, 4.0]  # in kW times half-hour slots
     assert table.first.tolist() == [3, 12, 4, 0]
@@ -236,7 +236,7 @@ def test_random_order_covers_all_days_and_depends_on_the_seed(week: str) -> None
     assert days != episode_days(config, 4, 30, seed=1)
 
 
-def test_start_and_end_select_the_days(week: str) -> None:
+def test_start_and_end_dates_limit_the_days_that_are_replayed(week: str) -> None:
     table = dynamics_of(problem(week, max_episode_length=24, start="2019-07-03", end="2019-07-05")).table
     assert table.amount[:, 0].tolist() == [3, 3, 4, 4, 5, 5]
     assert [str(day.date()) for day in table.midnights] == ["2019-07-03", "2019-07-04", "2019-07-05"]
@@ -286,7 +286,7 @@ def test_overlapping_session_waits_until_the_station_is_free(tmp_path: Path) -> 
     assert table.last.tolist() == [4, 6, 7, 2]
 
 
-def test_session_that_covers_no_whole_slot_is_dropped(tmp_path: Path) -> None:
+def test_session_must_span_a_whole_time_slot_to_be_kept(tmp_path: Path) -> None:
     rows = [f"a,{DAY}01:10Z,{DAY}02:50Z,1", f"a,{DAY}04:00Z,{DAY}05:00Z,2", f"b,{DAY}07:30Z,{DAY}09:00Z,1"]
     table = dynamics_of(problem(write(tmp_path / "s.csv", rows, "station_id,arrival,departure,amount"))).table
     assert table.amount[:, 0].tolist() == [2.0]
@@ -325,7 +325,7 @@ def test_slots_follow_elapsed_time_when_daylight_saving_ends(tmp_path: Path) -> 
     assert table.last.tolist() == [5]
 
 
-def test_same_instants_in_different_zones_give_the_same_slots(tmp_path: Path) -> None:
+def test_time_slots_are_independent_of_the_utc_offset_used_in_the_file(tmp_path: Path) -> None:
     local = [
         "a,2019-07-01T20:00:00-07:00,2019-07-01T22:00:00-07:00,1",
         "b,2019-07-02T08:00:00-07:00,2019-07-02T10:00:00-07:00,1",
@@ -459,7 +459,7 @@ def test_evaluation_does_not_shuffle_prices(sessions: str) -> None:
         assert not config.held_out().dynamics.sessions.shuffle_prices
 
 
-def test_prices_and_features_do_not_depend_on_future_rows_of_the_price_table(
+def test_current_prices_and_features_are_independent_of_future_prices(
     tmp_path: Path, sessions: str, half_hours: list[str]
 ) -> None:
     known = 2 + 2 * 3 + 1  # rows up to 3:00
@@ -521,7 +521,7 @@ def test_malformed_sessions_are_rejected(tmp_path: Path, row: str, message: str)
         dynamics_of(problem(write(tmp_path / "s.csv", [good, row, good])))
 
 
-def test_line_numbers_in_error_messages_include_blank_lines(tmp_path: Path) -> None:
+def test_line_numbers_in_error_messages_count_blank_lines(tmp_path: Path) -> None:
     good = "a,2019-07-01T00:00Z,2019-07-01T01:00Z,1,"
     with pytest.raises(TraceError, match=r"line 5: amount"):
         dynamics_of(problem(write(tmp_path / "s.csv", [good, "", "", good.replace(",1,", ",x,")])))

@@ -30,7 +30,7 @@ def observation_after(folder: Path, steps: int, prices: Any = (2.0,), **settings
     return env.observations[0, 0]
 
 
-def test_observation_shows_queued_work_binned_by_slack(tmp_path: Path) -> None:
+def test_observation_groups_queued_work_by_how_long_it_can_wait(tmp_path: Path) -> None:
     assert observation_after(tmp_path, 2)[NUM_COLUMNS:] == pytest.approx(np.array([0, 1, 2, 3]) / 6)
     assert observation_after(tmp_path, 4)[NUM_COLUMNS:] == pytest.approx(np.array([2, 3, 4, 5]) / 14)
 
@@ -40,7 +40,7 @@ def test_work_above_the_backlog_limit_is_observed_as_due_immediately(tmp_path: P
     assert seen[NUM_COLUMNS:] == pytest.approx(np.array([2, 0, 1, 3]) / 6)
 
 
-def test_rate_limit_makes_work_due_earlier(tmp_path: Path) -> None:
+def test_work_is_observed_as_more_urgent_when_the_agent_has_a_request_limit(tmp_path: Path) -> None:
     seen = observation_after(tmp_path, 2, constraints={"agent_limits": {"cpu": 1.5}})
     assert seen[NUM_COLUMNS:] == pytest.approx(np.full(4, 1.5 / 6))
 

@@ -69,7 +69,7 @@ def test_restored_environment_continues_identically_for_each_kind_of_event(
     assert_resumes_exactly(problem(events), num_envs)
 
 
-def test_restored_environment_continues_identically_across_sampling_chunk_boundaries(
+def test_restored_environment_continues_identically_when_demand_is_drawn_in_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(synthetic, "_CHUNK_CELLS", NUM_ENVS * 4 * 3)
