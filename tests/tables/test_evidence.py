@@ -30,7 +30,7 @@ def test_nested_totals_are_left_out(tmp_path: Path, long: bool) -> None:
     assert (demand.agents, demand.amounts.sum()) == ([*"abcde"], parts.to_numpy().sum())
 
 
-def test_column_with_the_same_values_for_all_agents_is_not_read_as_demand(tmp_path: Path) -> None:
+def test_column_is_left_out_if_all_agents_have_the_same_value_at_each_time(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"ds": HOURS.repeat(3), "id": ["a", "b", "c"] * 400, "y": rng.random(1200)})
     table["x1"], table["x2"] = rng.random(400).repeat(3) * 40, rng.integers(900, 999, 400).repeat(3)
@@ -99,7 +99,7 @@ def test_column_roles_in_a_job_log_are_inferred_from_the_values_alone(tmp_path: 
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(held)
 
 
-def test_total_cost_column_is_kept_and_costs_proportional_to_usage_are_left_out(tmp_path: Path) -> None:
+def test_total_cost_is_the_only_cost_column_kept_when_the_others_just_scale_usage(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"date": HOURS.repeat(2), "team": ["a", "b"] * 400, "cores": rng.random(800)})
     table["gpus"] = rng.integers(0, 3, 800)
@@ -108,7 +108,7 @@ def test_total_cost_column_is_kept_and_costs_proportional_to_usage_are_left_out(
     assert demand_of(tmp_path, table).resources == ["cores", "gpus", "total cost"]
 
 
-def test_on_off_column_in_a_request_log_is_not_mistaken_for_a_switch_state(tmp_path: Path) -> None:
+def test_each_request_counts_once_even_if_the_log_has_a_column_of_on_off_values(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     times = HOURS[0] + pd.to_timedelta(np.sort(rng.integers(0, 10**6, 900)), unit="s")
     table = pd.DataFrame({"time": times, "team": rng.choice([*"ab"], 900)})

@@ -283,7 +283,7 @@ def test_swf_job_without_a_time_is_left_out(tmp_path: Path, odd: str) -> None:
     assert (demand.times[0], demand.amounts.sum()) == ("2024-03-01T00:00:00", 99 * 2 * 2)
 
 
-def test_key_value_cells_are_not_split_if_the_keys_differ_in_every_row(tmp_path: Path) -> None:
+def test_column_of_key_value_pairs_is_ignored_if_every_row_has_different_keys(tmp_path: Path) -> None:
     lines = ["time|cpus|tags", *(f"{hour}|2|a{n}=1,b{n}=2" for n, hour in enumerate(HOURS))]
     assert "not used  tags (different in each row)" in read_text(tmp_path, lines).notes
 

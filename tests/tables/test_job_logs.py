@@ -156,7 +156,7 @@ def test_swf_log_without_a_header_is_recognized(tmp_path) -> None:
     assert sizes_in(tmp_path, [swf_line(n) for n in range(60)]) == [2, 3, 4] * 20
 
 
-def test_job_steps_in_a_log_without_job_ids_are_left_out_or_cause_an_error(tmp_path) -> None:
+def test_job_steps_must_be_identifiable_by_another_column_if_the_log_lacks_job_ids(tmp_path) -> None:
     def log(field, of_step):
         names = [(n, name) for n in range(60) for name in (f"u{n % 3}", of_step)]
         rows = [f"{name}|t{n % 2}|{1_740_000_000 + 3_700 * n}|02:00:00|4" for n, name in names]

@@ -32,7 +32,7 @@ def notes_of(demand: Demand) -> str:
     return "\n".join(demand.notes)
 
 
-def test_utilization_column_is_ignored_only_if_rated_power_is_given(tmp_path: Path) -> None:
+def test_utilization_column_is_ignored_if_it_equals_power_divided_by_rated_power(tmp_path: Path) -> None:
     power = counts() / 30
     table = {"time": HOURS, "power": power, "utilization": (power / 35.5).round(4)}
     assert demand_of(tmp_path, table | {"rated": 35.5}).agents == ["power"]
@@ -54,14 +54,14 @@ def test_seasonally_adjusted_columns_are_left_out_by_default(tmp_path: Path) -> 
     assert "2019-03 to 2023-02, 48 steps" in demand.notes[0]
 
 
-def test_occupancy_count_column_is_preferred_to_another_count_column(tmp_path: Path) -> None:
+def test_count_of_occupied_places_is_preferred_to_a_count_of_reporting_sites(tmp_path: Path) -> None:
     table = {"datum": HOURS.repeat(2), "klinik": [*"ab"] * 400, "anzahl_melder": counts(800, 30)}
     demand = demand_of(tmp_path, table | {"plaetze_belegt": counts(800, seed=1)})
     assert demand.resources == ["plaetze_belegt"]
     assert "amount" in demand.close
 
 
-def test_readings_are_averaged_even_if_a_second_column_has_a_later_fetch_time(tmp_path: Path) -> None:
+def test_occupancy_samples_are_averaged_even_if_each_also_has_a_download_time(tmp_path: Path) -> None:
     read = event_times(3000, days=10)
     table = {"time": read, "garage": np.array([*"ab"])[counts(3000) % 2], "occupied": 100 + counts(3000)}
     demand = demand_of(tmp_path, table | {"fetched": read + pd.to_timedelta(counts(3000, seed=3), unit="s")})
@@ -69,12 +69,12 @@ def test_readings_are_averaged_even_if_a_second_column_has_a_later_fetch_time(tm
     assert demand.amounts.mean() == pytest.approx(550, rel=0.05)
 
 
-def test_both_sum_and_mean_are_offered_for_a_gauge_column_in_an_event_log(tmp_path: Path) -> None:
+def test_reader_offers_to_sum_or_average_an_occupancy_column_in_an_event_log(tmp_path: Path) -> None:
     table = {"time": event_times(), "record": [f"r{n}" for n in range(400)], "occupied": counts()}
     assert demand_of(tmp_path, table).close == {"amount": ("sum:occupied", "mean:occupied")}
 
 
-def test_sparse_agent_is_not_mistaken_for_a_total(tmp_path: Path) -> None:
+def test_agents_are_all_kept_when_their_demand_is_almost_always_zero(tmp_path: Path) -> None:
     rare = np.zeros((3, 400))
     rare[0, [10, 20]] = 20
     rare[1, [30, 40]] = 30
@@ -96,7 +96,7 @@ def test_error_for_mixed_day_first_and_month_first_dates_gives_an_example_of_eac
 
 
 @pytest.mark.slow
-def test_hour_skipped_by_daylight_saving_is_interpolated_if_rows_are_labelled_by_their_end_time(
+def test_daylight_saving_gap_is_interpolated_when_rows_give_the_end_of_each_hour(
     tmp_path: Path,
 ) -> None:
     ends = pd.date_range("2021-03-10 01:00", periods=200, freq="h").drop(pd.Timestamp("2021-03-14 03:00"))
@@ -119,7 +119,7 @@ def test_identical_array_jobs_are_all_counted(tmp_path: Path) -> None:
     assert demand_of(tmp_path, {"submit": event_times().repeat(3), "cpus": cpus}).amounts.sum() == cpus.sum()
 
 
-def test_column_of_small_numbers_is_not_chosen_as_the_time_instead_of_the_submit_time(tmp_path: Path) -> None:
+def test_submit_time_is_preferred_to_a_column_of_small_numbers(tmp_path: Path) -> None:
     table = {"user": np.array([*"abc"])[counts() % 3], "gpus": counts(most=5, seed=1)}
     table |= {"submit_time": counts(most=20_000, seed=2), "duration": counts(seed=3)}
     demand = demand_of(tmp_path, {**table, "interval": 4 + counts(most=22, seed=4)})
@@ -146,7 +146,7 @@ def test_energy_is_spread_between_the_start_and_end_columns_named_by_the_time_op
     assert "Rows without a usable end in 'plugout' (1) are counted at their start time." in demand.notes
 
 
-def test_column_named_by_the_time_option_is_reported_if_unused(tmp_path: Path) -> None:
+def test_summary_reports_an_unusable_column_in_the_time_option(tmp_path: Path) -> None:
     table = {"time": HOURS, "end": "open", "kWh": counts()}
     assert "--time: 'end' is not used: it is neither a time of day" in notes_of(
         demand_of(tmp_path, table, time="time,end")
@@ -154,7 +154,7 @@ def test_column_named_by_the_time_option_is_reported_if_unused(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(("cell", "mebibytes"), [("4G", 4096), ("4Gn", 8192), ("500Mc", 4000), ("0n", 0)])
-def test_slurm_memory_uses_binary_units_and_may_be_per_node_or_per_core(
+def test_slurm_memory_requests_are_converted_to_mebibytes_per_job(
     tmp_path: Path, cell: str, mebibytes: int
 ) -> None:
     memory = [cell, *(f"{n}M" for n in counts(399))]
@@ -194,7 +194,7 @@ def test_commands_suggested_by_init_keep_the_original_options(
     assert all(way in shown for way in ("mean:COLUMN", "sum:COLUMN", "--amount rows"))
 
 
-def test_empty_cells_are_reported_and_treated_as_missing_readings_or_zero_demand(tmp_path: Path) -> None:
+def test_summary_says_whether_empty_cells_count_as_missing_readings_or_as_zero_demand(tmp_path: Path) -> None:
     flow = 50.5 + np.arange(400) % 24
     rare = np.where(np.arange(400) % 2, counts(), np.nan)
     broken = np.where((np.arange(400) >= 100) & (np.arange(400) < 150), np.nan, flow)
@@ -216,7 +216,7 @@ def test_old_rows_without_an_end_time_are_treated_as_cancelled(tmp_path: Path) -
     assert demand_of(tmp_path, table, amount="rows").amounts.sum() == 400
 
 
-def test_total_and_a_category_that_overlaps_the_others_are_not_read_as_resources(tmp_path: Path) -> None:
+def test_categories_that_would_count_demand_twice_are_left_out_of_the_resources(tmp_path: Path) -> None:
     parts = {name: counts(800, seed=n) for n, name in enumerate(["homes", "shops", "mills"])}
     total = sum(parts.values())
     wide = {"time": HOURS.repeat(2), "site": ["a", "b"] * 400, **parts, "Total": total}
@@ -227,7 +227,7 @@ def test_total_and_a_category_that_overlaps_the_others_are_not_read_as_resources
     assert "'regulated' seems to be included in the other parts of 'Total'" in notes_of(demand)
 
 
-def test_column_next_to_a_capacity_column_can_be_read_as_unused_capacity(tmp_path: Path) -> None:
+def test_free_prefix_computes_demand_as_capacity_minus_free_units(tmp_path: Path) -> None:
     table = {"time": HOURS.repeat(2), "garage": ["a", "b"] * 400, "geometry.y": [47.61, 47.65] * 400}
     spaces = table | {"fs": counts(800)}
     limited = spaces | {"capacity": [900, 950] * 400}
@@ -238,7 +238,7 @@ def test_column_next_to_a_capacity_column_can_be_read_as_unused_capacity(tmp_pat
 
 
 @pytest.mark.slow
-def test_week_headings_are_read_as_times_unless_there_is_a_time_column(tmp_path: Path) -> None:
+def test_week_headings_are_read_as_times_only_in_a_table_without_a_time_column(tmp_path: Path) -> None:
     weeks = {f"W{n}": counts(30, seed=n) for n in range(52)}
     table = {"product": [f"P{n}" for n in range(30)], **weeks, "MIN": np.min([*weeks.values()], axis=0)}
     assert demand_of(tmp_path, table).amounts.shape == (52, 30, 1)
@@ -252,13 +252,15 @@ def test_year_first_dates_are_recognized_despite_a_gap_in_the_data(tmp_path: Pat
     assert demand_of(tmp_path, table).times[0].startswith("2024-04-10")
 
 
-def test_overall_count_is_offered_as_an_alternative_to_the_icu_count(tmp_path: Path) -> None:
+def test_overall_patient_count_is_offered_as_an_alternative_to_the_intensive_care_count(
+    tmp_path: Path,
+) -> None:
     table = {"date": HOURS.repeat(2), "province": ["a", "b"] * 400, "nr_reporting": counts(800, 9, seed=1)}
     beds = {"total_in": counts(800) + counts(800, seed=2), "total_in_icu": counts(800)}
     assert demand_of(tmp_path, table | beds).close == {"amount": ("total_in_icu", "total_in")}
 
 
-def test_column_of_comparatively_small_counts_is_not_an_agent_by_default(tmp_path: Path) -> None:
+def test_column_with_far_smaller_counts_than_the_others_is_left_out_by_default(tmp_path: Path) -> None:
     sectors = {name: counts(seed=n) for n, name in enumerate(["Retail", "Telecom", "Banking"])}
     demand = demand_of(tmp_path, {"time": HOURS, **sectors, "#lines": counts(most=5, seed=5)})
     assert demand.agents == [*sectors]
@@ -297,7 +299,7 @@ def test_pod_has_no_demand_before_it_starts_or_after_it_ends(tmp_path: Path) -> 
     assert np.flatnonzero(needs == 0).tolist() == [*range(10), *range(390, 400)]
 
 
-def test_job_nodes_and_state_are_not_agents(tmp_path: Path) -> None:
+def test_node_range_and_job_state_columns_are_ignored_when_choosing_agents(tmp_path: Path) -> None:
     first = counts(most=8)
     table = {"submit": event_times(), "end": event_times() + pd.to_timedelta(counts(seed=1), unit="min")}
     table |= {"cpus": counts(most=9, seed=2), "allocated": [f"{n}-{n + 3}" for n in first]}
@@ -319,7 +321,7 @@ def test_start_time_is_taken_from_the_date_column_that_is_usually_earlier(tmp_pa
     assert notes_of(demand_of(tmp_path, {"D.O.D": left, "D.O.A": came})).split()[1] == "D.O.A"
 
 
-def test_columns_derived_from_the_date_or_another_column_are_ignored_in_any_language(tmp_path: Path) -> None:
+def test_derived_columns_are_ignored_whatever_the_language_of_their_headings(tmp_path: Path) -> None:
     hours = pd.date_range("2024-11-25", periods=1000, freq="h")
     energy = counts(1000) / 50
     table = {"Ura": hours, "Leto": hours.year, "Mesec": hours.month, "Energija": energy}
@@ -362,7 +364,7 @@ def test_columns_derived_from_energy_are_ignored(tmp_path: Path, other: dict[str
     ],
     ids=["beds", "kinds of beds", "a mean stay"],
 )
-def test_demand_for_beds_is_read_from_the_occupied_beds_column_despite_related_columns(
+def test_occupied_beds_column_is_preferred_to_related_columns(
     tmp_path: Path, other: dict[str, np.ndarray]
 ) -> None:
     days = pd.date_range("2024-01-01", periods=400)
@@ -384,14 +386,14 @@ def test_consecutive_billing_periods_are_not_mistaken_for_jobs(tmp_path: Path) -
     assert demand.close == {"amount": ("P1,P2,P3,P4", "P1")}
 
 
-def test_column_of_small_values_is_not_mistaken_for_part_of_a_total() -> None:
+def test_total_detection_excludes_an_unrelated_column_of_small_values() -> None:
     cost = 900 * counts(seed=1)
     profit = 700 * counts(seed=2)
     assert sums_among(np.array([counts(most=9), cost, profit, cost + profit], float)) == {3: [1, 2]}
 
 
 @pytest.mark.parametrize("column", ["duration category", "category"])
-def test_category_labels_such_as_low_or_under_3_hours_are_not_read_as_resources(
+def test_column_of_labels_such_as_low_and_high_is_ignored_when_choosing_resources(
     tmp_path: Path, column: str
 ) -> None:
     names = ["Low", "High"] if column == "category" else ["under 3 hours", "longer"]
@@ -416,7 +418,7 @@ def test_time_option_sets_the_unit_of_numeric_times(tmp_path: Path, arrival: np.
     assert "assumed" not in notes_of(demand)
 
 
-def test_time_unit_prefix_is_suggested_for_numeric_times_and_rejected_for_dates(tmp_path: Path) -> None:
+def test_time_option_accepts_a_unit_prefix_only_for_numeric_times(tmp_path: Path) -> None:
     table = {"arrival time": np.sort(counts(most=40_000)) / 100, "tokens": counts(seed=1)}
     assert "--time 'hours:arrival time'" in notes_of(demand_of(tmp_path, table))
     with pytest.raises(TraceError, match="'days:' applies only to plain numbers, but 'at' contains dates"):
@@ -438,9 +440,7 @@ def test_stopped_container_has_no_demand(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["num_occupied_beds", "num_rooms_sold"])
-def test_occupied_count_next_to_an_occupancy_rate_is_not_mistaken_for_a_capacity(
-    tmp_path: Path, name: str
-) -> None:
+def test_occupancy_count_is_read_as_demand_even_next_to_an_occupancy_rate(tmp_path: Path, name: str) -> None:
     table = {"date": pd.date_range("2024-01-01", periods=400), "occupancy rate": counts(seed=1) / 900}
     assert demand_of(tmp_path, table | {name: counts()}).amounts.ravel().tolist() == counts().tolist()
 

@@ -156,7 +156,7 @@ def test_missing_prices_are_filled_in_short_gaps_and_at_the_edges_of_the_period(
 @pytest.mark.parametrize(
     ("gap", "steps", "filled"), [(24, 480, True), (25, 480, False), (10, 100, True), (11, 100, False)]
 )
-def test_price_gaps_are_filled_only_up_to_one_day_and_ten_percent_of_the_steps(
+def test_gap_in_prices_is_filled_only_if_it_is_within_the_length_limits(
     gap: int, steps: int, filled: bool
 ) -> None:
     lines = dated(range(steps))
@@ -245,7 +245,7 @@ def test_bad_tables_are_rejected(lines: list[str], message: str) -> None:
         aligned(lines)
 
 
-def test_demand_without_dates_requires_prices_by_step_number_or_a_known_step_length() -> None:
+def test_undated_demand_needs_a_step_length_to_use_time_of_day_prices() -> None:
     numbered = Demand([str(step) for step in range(48)], np.ones((48, 1, 1)), ["a"], ["gpus"], None)
     tariff = ["time,price", "07:00,3", "22:00,1"]
     assert values(aligned(["step,price", *(f"{n},{n % 5}" for n in range(60))], numbered))[:6] == [

@@ -164,14 +164,12 @@ def test_headings_are_split_into_team_and_resource(tmp_path: Path, names: list[s
         ["rack1-host1", "rack1-host2", "rack2-host1", "rack2-host2"],
     ],
 )
-def test_headings_that_are_agent_names_are_not_split_into_team_and_resource(
-    tmp_path: Path, names: list[str]
-) -> None:
+def test_headings_are_kept_whole_if_they_are_agent_names(tmp_path: Path, names: list[str]) -> None:
     rows = [f"{step},{','.join('1' * len(names))}" for step in range(30)]
     assert demand_of(tmp_path, "\n".join([f"step,{','.join(names)}", *rows])).agents == names
 
 
-def test_team_named_total_is_left_out_when_headings_are_split_into_team_and_resource(tmp_path: Path) -> None:
+def test_total_columns_are_left_out_when_each_heading_names_a_team_and_a_resource(tmp_path: Path) -> None:
     head = [
         f"{team} {resource}" for team in ("maps", "search", "Total") for resource in ("GPU", "memory", "cpu")
     ]
@@ -180,7 +178,7 @@ def test_team_named_total_is_left_out_when_headings_are_split_into_team_and_reso
     assert (demand.agents, demand.resources) == (["maps", "search"], ["GPU", "memory", "cpu"])
 
 
-def test_monthly_steps_are_numbered_but_four_week_steps_keep_their_dates(tmp_path: Path) -> None:
+def test_calendar_months_become_numbered_steps_unlike_four_week_periods(tmp_path: Path) -> None:
     months = [f"{2000 + month // 12}-{1 + month % 12:02d}-01,{month}" for month in range(80) if month != 7]
     demand = demand_of(tmp_path, "month,north\n" + "\n".join(months))
     assert demand.amounts[:, 0, 0].tolist() == [0 if month == 7 else month for month in range(80)]
@@ -327,7 +325,7 @@ def test_increase_of_a_cumulative_meter_is_read_as_the_demand(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("names", ["cpus,memory", "Energy (kWh),Revenue ($)"])
-def test_metrics_of_one_agent_are_resources(tmp_path: Path, names: str) -> None:
+def test_metric_columns_are_read_as_the_resources_of_a_single_agent(tmp_path: Path, names: str) -> None:
     demand = demand_of(
         tmp_path, "\n".join([f"step,{names}", *(f"{n},{n % 3 + 1},{n % 5}.5" for n in range(40))])
     )
@@ -420,7 +418,7 @@ def test_bad_row_is_left_out_and_the_number_of_bad_rows_is_reported(
     assert demand.amounts.sum() == 240.0 - 1.5
 
 
-def test_early_off_grid_row_does_not_misalign_the_steps(tmp_path: Path) -> None:
+def test_steps_stay_aligned_when_the_first_timestamp_falls_between_two_steps(tmp_path: Path) -> None:
     rows = ["0.3,9", *(f"{step},{step % 7}" for step in range(5, 135))]
     demand = demand_of(tmp_path, "time,a\n" + "\n".join(rows))
     assert demand.amounts[:, 0, 0].tolist() == [9, 0, 0, 0, *(step % 7 for step in range(5, 135))]
@@ -541,7 +539,9 @@ def test_file_name_cannot_inject_yaml(tmp_path: Path, monkeypatch: pytest.Monkey
     assert build_config("a.yaml").model.type == "market"
 
 
-def test_jobs_with_slowly_changing_sizes_are_not_mistaken_for_gauge_readings(tmp_path: Path) -> None:
+def test_jobs_count_for_their_whole_duration_even_if_consecutive_jobs_have_similar_sizes(
+    tmp_path: Path,
+) -> None:
     """Consecutive jobs have nearly the same size, like the readings of a gauge."""
     rng = np.random.default_rng(0)
     start = pd.Timestamp("2024-03-01") + pd.to_timedelta(
