@@ -90,7 +90,9 @@ def observe(policy: JointPolicy, seed: int = 0) -> np.ndarray:
     ],
     ids=str,
 )
-def test_single_agent_actions_match_joint_actions(save: Saver, kind: dict[str, Any]) -> None:
+def test_acting_for_one_agent_gives_the_same_action_as_acting_for_all_agents(
+    save: Saver, kind: dict[str, Any]
+) -> None:
     policy = load_policy(save(**kind))
     assert policy.team is not None
     observations = observe(policy)
@@ -148,7 +150,7 @@ def test_standalone_models_can_load_weights_from_a_checkpoint(save: Saver, kind:
     np.testing.assert_array_equal(load_model(again).outputs(torch.from_numpy(observations)).detach(), outputs)
 
 
-def test_loaded_model_outputs_unscaled_values(save: Saver) -> None:
+def test_loaded_dqn_model_outputs_q_values_in_the_original_reward_units(save: Saver) -> None:
     folder = save(model__type="dqn")
     weights = torch.load(folder / "model_weights.pt")["shared"]
     model = DQNAgent(64, 4, hidden_sizes=(16,))
@@ -296,7 +298,7 @@ def test_non_finite_observation_error_names_the_agent(save: Saver) -> None:
         policy.act(observation, "agent_1")
 
 
-def test_saved_configs_with_inapplicable_settings_still_load() -> None:
+def test_saved_config_loads_even_if_a_setting_does_not_apply_to_its_model_type() -> None:
     saved = "{model: {type: dqn}, training: {entropy_coeff: 0.2, num_envs: 3}}"
     config = saved_config(saved, "config.yaml")
     assert (config.training.entropy_coeff, config.training.num_envs) == (0.01, 3)

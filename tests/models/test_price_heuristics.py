@@ -53,7 +53,7 @@ def test_price_heuristics_defer_work_to_the_cheap_hours(tmp_path: Path, name: st
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
-def test_work_is_not_deferred_to_hours_without_enough_capacity(tmp_path: Path, name: str) -> None:
+def test_price_heuristics_defer_only_as_much_work_as_later_hours_can_serve(tmp_path: Path, name: str) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 1), 9.0), 48)
     ledger = evaluate(make_heuristic(name, config), config.held_out(), 1, 0).ledger
     assert ledger is not None
@@ -79,7 +79,7 @@ def test_tuned_threshold_scales_with_the_prices(tmp_path: Path) -> None:
     assert usage_per_step("cheap_hours", config) == [0.0, 8.0] * 3
 
 
-def test_price_rank_rule_requires_a_lower_price_to_serve_less_urgent_work() -> None:
+def test_price_rank_rule_serves_less_urgent_work_only_at_lower_prices() -> None:
     window = np.array([1.0, 2.0, 4.0, 3.0])[:, None, None]  # half of the window is cheaper
     settings = np.array([[0, 0.0, 1.0], [0, 0.0, 0.4], [3, 0.0, 0.4], [0, 0.5, 0.5]])
     assert PriceRank().max_slack(settings, window, 5).ravel().tolist() == [2, 0, 3, 4]
@@ -100,9 +100,7 @@ def test_grid_search_score_matches_the_environment_objective(tmp_path: Path, var
 
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_planner_scores_higher_than_immediate_service_and_no_higher_than_the_optimum(
-    tmp_path: Path, variant: str
-) -> None:
+def test_planner_scores_between_immediate_service_and_the_optimum(tmp_path: Path, variant: str) -> None:
     config = daily_config(tmp_path, **VARIANTS[variant])
     names = ("greedy_agreed", "receding_horizon")
     results = [evaluate(make_heuristic(name, config), config.held_out(), 2, 0) for name in names]
@@ -113,7 +111,7 @@ def test_planner_scores_higher_than_immediate_service_and_no_higher_than_the_opt
 
 @pytest.mark.slow
 @pytest.mark.parametrize("capacity", [14.0, 40.0])
-def test_pooling_agents_does_not_change_the_optimum(tmp_path: Path, capacity: float) -> None:
+def test_oracle_finds_the_same_optimum_when_it_merges_agents(tmp_path: Path, capacity: float) -> None:
     config = daily_config(
         tmp_path, resource_limits={"cpu": capacity, "gpu": 20.0}, constraints=GROUP
     ).held_out()

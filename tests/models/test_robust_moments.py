@@ -90,7 +90,7 @@ def test_outliers_are_excluded_from_sparse_skewed_and_shifting_features(kind: st
     assert_moments_of(np.delete(values, indices), added(np.array_split(values, 20)))
 
 
-def test_burst_of_outliers_is_excluded_once_enough_normal_data_follows() -> None:
+def test_early_burst_of_outliers_is_excluded_after_enough_ordinary_values_arrive() -> None:
     values = np.random.default_rng(0).normal(size=20_000)
     values[100:164] = 1e9
     assert_moments_of(values[values < 1e9], added(np.array_split(values, 40)))
@@ -113,7 +113,7 @@ def test_normalisation_does_not_amplify_rounding_errors_in_a_constant_feature(le
 
 
 @pytest.mark.parametrize("offset", [1e3, 1e6, 1e7])
-def test_binary_feature_with_a_large_offset_stays_distinguishable_after_normalisation(offset: float) -> None:
+def test_normalisation_keeps_two_large_and_nearly_equal_values_distinct(offset: float) -> None:
     normalized = scaled(offset + np.arange(900) % 2)
     assert normalized[1] - normalized[0] >= 1.0
 

@@ -67,7 +67,7 @@ def test_job_is_backfilled_only_if_it_cannot_delay_the_first_waiting_job(third, 
     assert scheduler_of((0, 10, 10, 2), (1, 5, 5, 3), third).waits(4).tolist() == [0, 9, wait]
 
 
-def test_backfilling_gives_a_spare_unit_to_only_one_job():
+def test_one_spare_unit_of_capacity_lets_only_one_job_jump_the_queue():
     scheduler = scheduler_of((0, 10, 10, 2), (0, 5, 5, 3), (0, 99, 99, 1), (0, 99, 99, 1))
     assert scheduler.waits(4).tolist() == [0, 10, 0, 15]
 
@@ -93,7 +93,7 @@ def test_tiny_runtimes_and_infinite_limits_are_scheduled():
     assert waits == pytest.approx([0, 0, 0], abs=1e-5)
 
 
-def test_large_job_array_runs_in_successive_batches_that_fill_the_capacity():
+def test_many_identical_jobs_run_in_batches_that_each_fill_the_capacity():
     ones = np.ones(200_000)
     waits = EasyScheduler(0 * ones, 60 * ones, 100 * ones, ones).waits(5_000)
     np.testing.assert_array_equal(waits, 60 * (np.arange(len(ones)) // 5_000))

@@ -57,16 +57,14 @@ def report_text(plan) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("patience", "units"), [(None, 16), ("2h", 16), ("179min", 8), ("4h", 8), ("1d", 8)])
-def test_overlapping_jobs_need_less_capacity_only_if_one_job_may_wait_for_the_other(
-    tmp_path, patience, units
-):
+def test_overlapping_jobs_need_less_capacity_when_one_can_wait_for_the_other(tmp_path, patience, units):
     result = plan_results(write(tmp_path, overlapping_jobs()), patience=patience)
     assert result["needed"]["whole_jobs"] == result["enough"] == units
     assert result["needed"]["whole_jobs_fixed_quotas"] == 16
     assert result["enough_for"] == "whole jobs"
 
 
-def test_job_log_report_also_gives_the_lower_capacity_that_would_suffice_if_jobs_could_pause(tmp_path):
+def test_job_log_report_also_gives_the_capacity_needed_if_jobs_could_pause(tmp_path):
     plan = make_plan(write(tmp_path, overlapping_jobs()), patience="1d")
     result = plan.to_dict()["resources"]["gpus"]
     assert result["needed"]["least_slack"] < 3
@@ -78,7 +76,7 @@ def test_job_log_report_also_gives_the_lower_capacity_that_would_suffice_if_jobs
     assert "whole jobs, one pool" in page
 
 
-def test_recommended_capacity_makes_no_team_wait_longer_than_under_its_current_quota(tmp_path):
+def test_recommended_capacity_keeps_waits_as_short_as_under_the_current_quotas(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpus": [8, 8]}), "quotas.csv")
     result = plan_results(write(tmp_path, overlapping_jobs()), patience="4h", quotas=quotas)
     assert (result["needed"]["whole_jobs"], result["enough"]) == (8, 16)
@@ -124,7 +122,7 @@ def test_report_counts_jobs_that_are_larger_than_the_pool_or_their_quota(tmp_pat
     )
 
 
-def test_plan_from_a_time_series_warns_that_jobs_that_cannot_pause_need_more_capacity():
+def test_time_series_plan_warns_that_uninterruptible_jobs_need_more_capacity():
     plan = make_plan("gpu_teams")
     assert "Jobs that cannot be paused need more than this; a job log" in plan.headline()
     assert "whole_jobs" not in plan.to_dict()["resources"]["gpus"]["needed"]
@@ -141,7 +139,7 @@ def test_time_limits_are_read_from_the_log(tmp_path, heading, cell):
     assert set(jobs.runtime) == {10_800}
 
 
-def test_missing_or_exceeded_time_limits_are_replaced_by_limits_that_cover_the_runtime(tmp_path):
+def test_missing_or_too_short_time_limits_are_raised_to_cover_the_runtime(tmp_path):
     limits = ["04:00:00"] * 53 + ["UNLIMITED", "02:00:00", "1-00:00:00"]
     jobs = read_demand(write(tmp_path, overlapping_jobs().assign(Timelimit=limits))).jobs
     assert jobs.limit[-3:].tolist() == [86_400, 10_800, 86_400]
@@ -206,7 +204,7 @@ def test_each_resource_in_a_job_log_is_planned_separately(tmp_path):
     assert "Each resource is replayed separately" in report_text(plan)
 
 
-def test_gpu_column_is_read_as_a_resource_even_if_it_is_proportional_to_the_cpu_column(tmp_path):
+def test_proportional_cpu_and_gpu_columns_are_read_as_two_resources(tmp_path):
     log = random_log()
     log.insert(2, "cpus", 8 * log["gpus"])
     assert read_demand(write(tmp_path, log)).resources == ["cpus", "gpus"]
@@ -220,7 +218,7 @@ def test_notes_report_the_number_of_jobs_that_never_started(tmp_path):
     )
 
 
-def test_evenly_spaced_jobs_are_not_mistaken_for_meter_readings(tmp_path):
+def test_table_of_evenly_spaced_jobs_is_recognised_as_a_job_log(tmp_path):
     times = START + pd.to_timedelta(3_600 * np.arange(200) + np.arange(200) * 7 % 50, unit="s")
     log = pd.DataFrame({"timestamp": times, "duration": 9.5 * 3_600, "gpus": 8})
     assert plan_results(write(tmp_path, log))["enough"] == 80
@@ -274,7 +272,7 @@ def test_long_jobs_at_a_constant_rate_show_no_demand_trend(tmp_path):
     )
 
 
-def test_recommended_capacity_still_fits_the_jobs_when_demand_is_projected_to_shrink(tmp_path):
+def test_recommended_capacity_fits_the_largest_job_even_if_demand_shrinks(tmp_path):
     assert (
         plan_results(write(tmp_path, overlapping_jobs()), patience="1d", growth=-50.0)["with_more_work"][
             "enough"

@@ -83,7 +83,7 @@ def test_longer_deadlines_reduce_the_required_capacity(tmp_path: Path) -> None:
     assert enough["a=2h,1h"] == enough["a=2,b=1"] == pytest.approx(6.0, rel=0.02)
 
 
-def test_learned_bids_are_reported_only_if_work_differs_in_value(tmp_path: Path) -> None:
+def test_report_shows_learned_bids_only_if_some_work_is_worth_more_than_other_work(tmp_path: Path) -> None:
     path = table(tmp_path, {"a": [8.0, 0.0], "b": [4.0, 5.0]})
     plan = make_plan(path, patience="1h", worth="a=1,b=3", quotas=quotas(tmp_path, a=8, b=5))
     result = plan.to_dict()["resources"]["gpus"]["worth_in_time_if_short"]["share"]
@@ -92,7 +92,7 @@ def test_learned_bids_are_reported_only_if_work_differs_in_value(tmp_path: Path)
     assert "learned bids" not in make_plan(path).text()
 
 
-def test_cheapest_capacity_lets_some_work_be_late_if_lateness_costs_little(tmp_path: Path) -> None:
+def test_cost_optimal_capacity_allows_late_work_when_lateness_is_cheap(tmp_path: Path) -> None:
     """One team requests 2 units most of the time, and 10 every fourth hour."""
     path = table(tmp_path, {"maps": [2.0, 2.0, 2.0, 10.0]})
     units = quotas(tmp_path, maps=10)
@@ -148,7 +148,7 @@ def test_quota_column_is_not_mistaken_for_the_demand(tmp_path: Path, name: str) 
     assert (work.amounts == 1.0).all()
 
 
-def test_quota_repeated_in_every_request_row_is_counted_only_once(tmp_path: Path) -> None:
+def test_quota_is_counted_once_even_if_every_row_of_the_demand_table_repeats_it(tmp_path: Path) -> None:
     """Each request repeats its team's quota, and several requests arrive per hour."""
     rng = np.random.default_rng(0)
     moments = pd.to_datetime(np.sort(rng.uniform(1.71e9, 1.71e9 + 14 * 86_400, 5000)), unit="s").floor("s")
@@ -309,7 +309,7 @@ def test_invalid_or_suspicious_input_produces_a_helpful_message(
     assert "Traceback" not in output.err
 
 
-def test_report_headline_does_not_mention_pooling_if_there_is_only_one_team(tmp_path: Path) -> None:
+def test_report_for_a_single_team_omits_pooling_from_its_headline(tmp_path: Path) -> None:
     report = make_plan(table(tmp_path, {"maps": [1.0, 3.0]}), quotas=quotas(tmp_path, maps=4)).text()
     assert "There is only one team" in report
     assert "pool" not in report.split("\n")[0]
@@ -388,7 +388,7 @@ def test_negative_or_missing_quotas_are_rejected(
         make_plan(alternating_demand, quotas=str(tmp_path / "quotas.csv"))
 
 
-def test_quota_file_with_several_numeric_columns_needs_a_column_named_after_the_resource(
+def test_resource_name_selects_the_quota_column_among_several_numeric_columns(
     tmp_path: Path, alternating_demand: str
 ) -> None:
     path = tmp_path / "quotas.csv"
@@ -399,7 +399,7 @@ def test_quota_file_with_several_numeric_columns_needs_a_column_named_after_the_
         make_plan(alternating_demand, quotas=str(path))
 
 
-def test_report_names_the_team_that_would_wait_if_capacity_were_lower(tmp_path: Path) -> None:
+def test_report_names_the_team_that_would_wait_at_a_lower_capacity(tmp_path: Path) -> None:
     """A few bad hours at the end barely affect the average over all weeks."""
     demand = {"steady": [8.0] * len(HOURS), "rare": [0.1] * (len(HOURS) - 3) + [6.0] * 3}
     report = " ".join(make_plan(table(tmp_path, demand, HOURS)).text().split())
@@ -408,7 +408,7 @@ def test_report_names_the_team_that_would_wait_if_capacity_were_lower(tmp_path: 
     )
 
 
-def test_report_names_the_week_in_which_work_would_be_late_if_capacity_were_lower(tmp_path: Path) -> None:
+def test_report_names_the_week_in_which_a_lower_capacity_would_miss_deadlines(tmp_path: Path) -> None:
     """Late work is done in the next hour, but the second week has all the peaks."""
     day = [4.0, 0.0] * 12
     busy = day * 7 + [8.0, *day[1:]] * 7

@@ -56,7 +56,7 @@ def test_simulating_several_steps_at_once_matches_single_stepping(rule: str) -> 
 
 
 @pytest.mark.parametrize("rule", SHARING_RULES)
-def test_merging_equivalent_agents_preserves_the_on_time_share(rule: str) -> None:
+def test_merging_equivalent_agents_preserves_the_fraction_of_work_served_on_time(rule: str) -> None:
     for seed in range(5):
         work = work_of(seed, steps=150, agents=20)
         work = replace(work, patience=np.where(work.patience > 2, 30, 2))
@@ -107,7 +107,7 @@ def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     assert [required_capacity(*case, standard) for case in cases] == bisected
 
 
-def test_search_returns_a_capacity_above_the_largest_failing_one_if_results_are_not_monotonic() -> None:
+def test_capacity_search_returns_a_capacity_above_every_one_that_fails() -> None:
     assert not SHARING_RULES["learned"].rule(work_of(0)).static
     assert (
         capacity._index_after_last_failure(
@@ -119,7 +119,7 @@ def test_search_returns_a_capacity_above_the_largest_failing_one_if_results_are_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("share", [0.99, 1.0])
-def test_service_level_that_is_met_exactly_is_accepted_despite_rounding_errors(share: float) -> None:
+def test_required_capacity_is_exact_despite_floating_point_rounding(share: float) -> None:
     for amounts in np.random.default_rng(0).integers(1, 30, (20, 3)) / 10.0:
         work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
         for rule in SIMPLE:
@@ -129,7 +129,7 @@ def test_service_level_that_is_met_exactly_is_accepted_despite_rounding_errors(s
             assert not simulate_queues(work, sharing_rule, np.array([work.today])).waits.any()
 
 
-def test_learning_bids_at_a_coarser_time_resolution_loses_at_most_one_per_cent_of_the_value(
+def test_bids_learned_on_longer_time_steps_earn_almost_as_much_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     work = replace(work_of(0, steps=3_000), patience=np.array([1, 200, 200, 30, 30]))
@@ -166,9 +166,7 @@ def test_required_capacity_for_the_gpu_teams_example_is_accurate_to_one_per_cent
 
 @pytest.mark.slow
 @given(st.integers(0, 10_000), st.sampled_from(list(SHARING_RULES)), st.booleans())
-def test_fractions_of_work_that_are_on_time_or_late_or_waiting_or_lost_sum_to_one(
-    seed: int, rule: str, idle: bool
-) -> None:
+def test_on_time_late_waiting_and_lost_fractions_of_work_sum_to_one(seed: int, rule: str, idle: bool) -> None:
     work = work_of(seed, steps=20)
     if idle:
         work.quotas[0] = 0.0

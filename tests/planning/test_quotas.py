@@ -113,7 +113,7 @@ def test_idle_team_is_not_mistaken_for_a_total(rest: str, idle: float) -> None:
     assert quotas.notes[-1] == "These teams have a quota but no demand: idle."
 
 
-def test_team_whose_quota_happens_to_equal_a_subtotal_is_kept() -> None:
+def test_quota_row_that_only_looks_like_a_subtotal_is_kept_as_a_team() -> None:
     quotas = read("team,gpus|a,4|b,4|idle,8|c,64|d,32", "abcd")
     assert quotas.notes[0].endswith("; 112 in total")
     assert "If it is a subtotal" in quotas.notes[1]
@@ -165,7 +165,7 @@ def test_quota_column_heading_may_be_a_synonym_of_the_resource_name(
     assert first_resource(quotas) == {"maps": 12, "ads": 8}
 
 
-def test_unit_suffix_in_a_quota_must_match_the_scale_of_the_demand() -> None:
+def test_quota_with_a_unit_suffix_is_accepted_only_if_its_size_fits_the_demand() -> None:
     quotas = read("team,memory|maps,12Gi|ads,8Gi|idle,512Mi", resources=["memory"])
     assert first_resource(quotas) == {"maps": 12, "ads": 8, "idle": 0.5}
     assert "'512Mi' is read as 0.5 memory." in quotas.notes
@@ -185,7 +185,7 @@ def test_notes_summarize_the_parsed_quotas() -> None:
     ]
 
 
-def test_notes_list_the_largest_teams_and_the_lines_dropped_from_the_quota_file() -> None:
+def test_notes_on_a_quota_file_list_the_largest_quotas_and_the_skipped_lines() -> None:
     lines = [f"{team},{units}" for units, team in enumerate("abcdefgh", 1)]
     first, dropped = read("|".join(["team,gpus", *lines, "idle,4,new"]), "abcdefgh").notes
     assert first.endswith(": h 8, g 7, f 6, e 5, d 4 and 3 more; 36 in total")
@@ -203,7 +203,7 @@ def read_column(heading: str, total: int) -> Quotas:
 
 
 @pytest.mark.slow
-def test_quota_column_is_validated_like_a_quotas_file() -> None:
+def test_quota_column_in_the_demand_table_gets_the_same_checks_as_a_quota_file() -> None:
     assert read_column("limit", 20).notes[0] == "quotas    column limit: maps 12, ads 8; 20 in total"
     with pytest.raises(TraceError, match="the teams add up to 20"):
         read_column("limit", 24)
