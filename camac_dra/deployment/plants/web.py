@@ -111,7 +111,10 @@ class WebPlant(MeasuredPlant):
         return np.array([self._parse_row(key, value.get(agent, {}), no_demand) for agent in self._agents])
 
     def _parse_row(self, key: str, value: Any, defaults: np.ndarray) -> list[float]:
-        """Convert ``{resource: amount}`` to a list (R,). Missing amounts come from ``defaults`` (R,)."""
+        """Convert a dict ``{resource: amount}`` to a list of amounts (R,).
+
+        A resource that the dict omits gets its amount from ``defaults`` (R,).
+        """
         self._check_names(key, "resources", value, self._resources)
         try:
             row = [float(value.get(name, u)) for name, u in zip(self._resources, defaults, strict=True)]

@@ -55,7 +55,7 @@ class BatchPolicy(Protocol):
     def actions(
         self, observations: np.ndarray, agents: Sequence[int] | np.ndarray | None = None
     ) -> np.ndarray:
-        """Return the environment's actions (1, n, *action_shape) for observations (1, n, *shape)."""
+        """Return the actions (1, n, *action_shape) of n agents, given their observations (1, n, *shape)."""
         ...
 
 
@@ -120,7 +120,10 @@ class AgentHost:
             )
 
     def decide(self, inputs: DecisionInputs) -> AgentAnswer:
-        """Return the hosted agents' requests and any learning progress."""
+        """Compute the resource requests of this process's agents for one step.
+
+        If the agents learn online, the answer also reports their learning progress.
+        """
         if inputs.episode_start != self._episode_start:
             self._begin_episode(inputs.episode_start)
         if self._learner is None:
@@ -203,7 +206,10 @@ class AgentHost:
         }
 
     def _act(self, inputs: DecisionInputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
-        """Return actions (n, *action_shape), exchanging learned messages first if the policy uses them."""
+        """Return the agents' actions (n, *action_shape) and the communication cost of choosing them.
+
+        If the policy has learned to communicate, the agents first exchange messages with their neighbours.
+        """
         state = inputs.state
         observed = inputs.state.observations
         if self._listener is None:

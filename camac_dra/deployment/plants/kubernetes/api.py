@@ -41,7 +41,10 @@ _ERRORS: dict[int, type[PlantError]] = {403: ForbiddenError, 410: ExpiredError}
 
 
 def path_of(kind: str, namespace: str = "", name: str = "") -> str:
-    """Return the API path for a kind such as ``pods``, optionally narrowed to a namespace and a name."""
+    """Return the API path for a kind of Kubernetes object, such as ``pods``.
+
+    If ``namespace`` or ``name`` is given, the path selects only that namespace or object.
+    """
     parts = [GROUPS.get(kind, "/api/v1"), namespace and f"namespaces/{namespace}", kind, name]
     return "/".join(filter(None, parts))
 
@@ -107,9 +110,9 @@ class Api:
         raise PlantError(f"{self.url}{path_of(kind)}: the list request timed out after {LIST_SECONDS:g} s")
 
     def version(self, kind: str) -> str:
-        """Return the current resource version of the list of all objects of this ``kind``.
+        """Return the current ``resourceVersion`` of a collection of objects, such as all ``pods``.
 
-        Pass the version to `watch` as ``since`` to receive all later changes.
+        To receive all later changes to the collection, pass the result to `watch` as ``since``.
         """
         return (self.request("GET", f"{path_of(kind)}?limit=1") or {})["metadata"]["resourceVersion"]
 

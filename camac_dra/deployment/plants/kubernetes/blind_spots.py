@@ -52,7 +52,7 @@ class BlindSpot(Enum):
 
 
 def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
-    """Yield the ways in which quotas handle a pod or pod template poorly (its "blind spots").
+    """Yield a `BlindSpot` for each feature of a pod or pod template that quotas handle poorly.
 
     Missing resource requests are not checked here; `missing_request_spots` checks them.
     """

@@ -200,7 +200,7 @@ def _limits_compute(namespace: Namespace, resources: Resources) -> bool:
 
 
 def _format_with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:
-    """Format a list of namespace names, each with one example of an affected pod or controller."""
+    """Format the namespaces' names, each with an example of a pod or controller affected by ``spot``."""
     return _format_namespaces(
         [f"{namespace.name} (such as {namespace.blind_spots[spot]})" for namespace in namespaces]
     )

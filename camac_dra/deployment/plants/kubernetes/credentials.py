@@ -178,7 +178,10 @@ def _load_identity(tls: ssl.SSLContext, pem: bytes) -> None:
 
 
 def _read_pem(entry: Entry, key: str) -> bytes:
-    """Return a certificate or key given inline or as a file, or empty bytes if there is none."""
+    """Return the PEM certificate or private key that a kubeconfig entry specifies.
+
+    The entry may contain the data itself or the path of a file. If it has neither, the result is empty.
+    """
     if data := entry.get(f"{key}-data"):
         return b64decode(data)
     return (entry["folder"] / entry[key]).read_bytes() if entry.get(key) else b""

@@ -20,7 +20,7 @@ MAX_EVICTIONS = 5  # per namespace and minute: more would suggest that the plant
 class Evictor:
     """Evicts pods through the Eviction API.
 
-    As a safeguard, only recently created pods may be evicted, and the evictions per minute are limited.
+    There are two safeguards. Only recently created pods may be evicted, and evictions are rate-limited.
     """
 
     def __init__(self, api: Api, enabled: bool) -> None:

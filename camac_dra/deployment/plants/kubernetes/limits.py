@@ -83,7 +83,10 @@ class QuotaWriter:
             _remove_limit_range(self._api, namespace.name, "?dryRun=All")
 
     def set_quota(self, namespace: Namespace, amounts: np.ndarray, recount: bool = False) -> None:
-        """Create or update a namespace's quota with ``amounts`` (R,), and make this run its owner."""
+        """Set a namespace's quota to ``amounts`` (R,), creating the quota if necessary.
+
+        The quota is marked as owned by the current `deploy` run.
+        """
         limits = split(self._resources.as_quota(amounts))
         for name, hard in limits.items():
             namespace.quota = namespace.quota.with_object(name, self._write(namespace, name, hard, recount))
@@ -110,7 +113,10 @@ class QuotaWriter:
         return self._api.request("PATCH", path_of("resourcequotas", namespace.name, name), body, (404,))
 
     def _quota_body(self, name: str, hard: dict[str, str], existing: Object | None) -> Object:
-        """Return the request body that creates a ResourceQuota, or that patches the ``existing`` one."""
+        """Return the body of the API request that writes a ResourceQuota with the limits ``hard``.
+
+        The body describes a new ResourceQuota if ``existing`` is None. Otherwise it is a patch.
+        """
         metadata = {"name": name, "annotations": self._annotations}
         if existing is None:
             return {"metadata": metadata, "spec": {"hard": hard, "scopeSelector": scope_of(hard)}}

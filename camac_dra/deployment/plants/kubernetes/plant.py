@@ -157,7 +157,10 @@ class KubernetesPlant(MeasuredPlant):
         return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
 
     def incidents(self) -> dict[str, int]:
-        """Return incident counts: pods admitted above a quota, exceeded capacities, and unusable prices."""
+        """Return how many times each kind of incident has occurred.
+
+        An incident is a pod admitted above its quota, usage above a capacity, or an unusable price.
+        """
         return super().incidents() | dict(self._monitor.incidents) | dict(self._warnings.incidents)
 
     def close(self) -> None:
@@ -397,11 +400,11 @@ class KubernetesPlant(MeasuredPlant):
         return self._resources.hard(namespace.quota, part)
 
     def _recorded_usage(self, namespace: Namespace) -> np.ndarray:
-        """Return the usage (R,) recorded in the managed quota."""
+        """Return a namespace's usage (R,) as Kubernetes reports it in the quota set by `deploy`."""
         return self._resources.in_quota(namespace.quota.used, missing=0.0)
 
     def _is_pending(self, namespace: Namespace) -> bool:
-        """Return whether Kubernetes has yet to apply the last quota change or recount."""
+        """Return whether Kubernetes is still applying a quota change or recounting the namespace's usage."""
         changed = bool((self._hard(namespace, "spec") != self._hard(namespace, "status")).any())
         return namespace.active and (changed or namespace.quota.is_recounting)
 

@@ -39,7 +39,10 @@ class Quota:
 
     @property
     def run(self) -> str:
-        """The id of the run that owns the quota. Empty if there is no quota or no run annotation."""
+        """The id of the `deploy` run that owns this quota.
+
+        The id is empty if the namespace has no quota, or if no annotation names the quota's owner.
+        """
         first = self.objects.get(NAME) or self.objects.get(SECOND_NAME)
         return first["metadata"].get("annotations", {}).get(RUN, "") if first else ""
 
@@ -50,7 +53,7 @@ class Quota:
 
     @property
     def used(self) -> dict[str, str]:
-        """The usage that Kubernetes has counted."""
+        """The namespace's resource usage, as Kubernetes reports it in the quota's ``status.used`` field."""
         return self._merged("status", "used")
 
     @property
@@ -69,9 +72,9 @@ class Quota:
         return self._merged(part, "hard")
 
     def with_object(self, name: str, written: Object | None) -> Quota:
-        """Return a copy of this `Quota` in which ``written`` replaces the ResourceQuota called ``name``.
+        """Return a copy of this `Quota` with one of its ResourceQuota objects replaced or removed.
 
-        If ``written`` is None, the copy omits that ResourceQuota.
+        ``name`` identifies the object. ``written`` is its new value, or None to remove it.
         """
         others = {key: quota for key, quota in self.objects.items() if key != name}
         return Quota(others if written is None else {**others, name: written})

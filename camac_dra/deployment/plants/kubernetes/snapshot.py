@@ -230,7 +230,7 @@ class Snapshot:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
     def _newly_required_requests(self, namespace: Namespace) -> list[str]:
-        """Return the resources for which the quota set by `deploy` makes container requests mandatory.
+        """Return the resources that containers must request only because of the quota set by `deploy`.
 
         A quota on cpu or memory forces every container to request that resource. A resource is left out of
         the result if another quota in the namespace already makes the request mandatory.

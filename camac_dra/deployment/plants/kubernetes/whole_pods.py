@@ -54,13 +54,16 @@ def compute_quotas(
 
 
 def rotate(rows: list[int], turn: int) -> list[int]:
-    """Return ``rows`` rotated left by ``turn`` positions, so that the rows take turns at coming first."""
+    """Rotate a list of namespace indices left by ``turn`` positions, and return the new list.
+
+    As ``turn`` increases, the namespaces take turns at being first.
+    """
     first = turn % max(len(rows), 1)
     return rows[first:] + rows[:first]
 
 
 class _Ledger:
-    """Tracks the quotas while free capacity is being distributed."""
+    """Tracks each namespace's planned quota while `compute_quotas` distributes the free capacity."""
 
     def __init__(
         self, grants: np.ndarray, namespaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray
@@ -84,7 +87,7 @@ class _Ledger:
         return float((self._taken[row] / np.maximum(self._grants[row], 1.0)).max())
 
     def is_satisfied(self, row: int) -> bool:
-        """Return whether a namespace's quota covers both its current usage and all the pods it waits for."""
+        """Return whether a namespace's quota covers both its existing pods and those it has yet to create."""
         return not any(self._remaining[row]) and bool((self.quotas[row] >= self._held[row]).all())
 
     def admit_first(self, row: int) -> None:
@@ -167,7 +170,10 @@ class _Ledger:
         ).clip(0.0)
 
     def _admit(self, row: int, pod: np.ndarray, count: int) -> int:
-        """Raise a quota to fit up to ``count`` more pods of size ``pod`` (R,); return how many pods fit."""
+        """Raise a namespace's quota to make room for more pods of size ``pod`` (R,).
+
+        Return the number of additional pods that fit in the available capacity, which is at most ``count``.
+        """
         if count := count and _count_fitting(pod, self._available_capacity(row), count):
             self._taken[row] += count * pod
             self.quotas[row] = np.where(pod > 0.0, self._taken[row], self.quotas[row])

@@ -124,7 +124,7 @@ class Resources:
         return self._combine_charges(pod["spec"], charge) * [name not in exempt for name in self.names]
 
     def template_charge(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
-        """Return the amount (R,) that a quota will charge for a new pod with this ``spec``.
+        """Return the amount (R,) that a new pod with this ``spec`` would count against a quota.
 
         ``defaults`` holds the default requests from the namespace's LimitRanges.
         """
@@ -176,12 +176,15 @@ def declares_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
 
 
 def is_out_of_scope(pod: Object) -> bool:
-    """Return whether a pod is BestEffort, in which case the managed quota ignores its cpu and memory."""
+    """Return whether a pod has the Kubernetes quality-of-service class ``BestEffort``.
+
+    The cpu and memory limits in the quota set by `deploy` do not apply to such a pod.
+    """
     return pod.get("status", {}).get("qosClass") == "BestEffort"
 
 
 def has_condition(pod: Object, kind: str, reason: str) -> bool:
-    """Return whether a pod has a condition with the given type and reason."""
+    """Return whether a pod's ``status.conditions`` has an entry of type ``kind`` with this ``reason``."""
     conditions = pod.get("status", {}).get("conditions", ())
     return any(condition["type"] == kind and condition.get("reason") == reason for condition in conditions)
 
@@ -193,8 +196,8 @@ def _is_sidecar(init_container: Object) -> bool:
 def is_charged(pod: Object) -> bool:
     """Return whether a pod counts towards a quota's usage.
 
-    A finished pod does not count. A pod whose deletion is overdue does not count either. A deletion can
-    become overdue when the pod's node is lost.
+    A finished pod does not count. Neither does a deleted pod that still exists after its grace period has
+    expired, which can happen when the pod's node is lost.
     """
     meta = pod["metadata"]
     if pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
@@ -207,7 +210,10 @@ def is_charged(pod: Object) -> bool:
 
 
 def controller_of(pod: Object) -> str | None:
-    """Return the uid of a pod's controller, or None for a bare pod (not owned by any of `CONTROLLERS`)."""
+    """Return the uid of the controller that owns a pod.
+
+    The result is None unless the pod has a controller of one of the kinds listed in `CONTROLLERS`.
+    """
     owners = pod["metadata"].get("ownerReferences", ())
     controllers = (
         owner
@@ -218,7 +224,7 @@ def controller_of(pod: Object) -> str | None:
 
 
 def wanted_pods(kind: str, controller: Object) -> int:
-    """Return the number of unfinished pods that a controller would have now if no quota restricted it."""
+    """Return how many pods a controller, such as a Job, wants to have running now, regardless of quotas."""
     spec = controller["spec"]
     status = controller.get("status", {})
     if "deletionTimestamp" in controller["metadata"]:
@@ -251,7 +257,7 @@ def _wanted_by_job(spec: Object, status: Object) -> int:
 
 
 def count_indexes(intervals: str) -> int:
-    """Return the number of indexes in a Job's interval list, such as ``1,3-5``."""
+    """Count the indexes in a Kubernetes Job's list of index ranges; for example, ``1,3-5`` gives 4."""
     bounds = (interval.split("-") for interval in intervals.split(",") if interval)
     return sum(int(ends[-1]) - int(ends[0]) + 1 for ends in bounds)
 
