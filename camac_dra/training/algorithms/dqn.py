@@ -63,7 +63,7 @@ class QNetworks(ReplayNetworks[QNetwork]):
         self.return_scaler = return_scaler
 
     def inference_weights(self) -> dict[str, torch.Tensor]:
-        """Return copies of the inference weights, together with epsilon."""
+        """Return copies of the weights needed to choose actions, plus the exploration rate epsilon."""
         return {**super().inference_weights(), "epsilon": torch.tensor(self.head.epsilon)}
 
     def load_inference_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
@@ -85,7 +85,7 @@ class QNetworks(ReplayNetworks[QNetwork]):
         return q.masked_fill(impossible, MASKED_LOGIT) if self.head.padded else q
 
     def credited(self, values: torch.Tensor) -> torch.Tensor:
-        """Reduce per-component values (rows, D, 1) to the shape of the TD targets.
+        """Convert one value per action component (rows, D, 1) to the shape that the TD targets have.
 
         With factored credit, each of the D action components keeps its own value, giving (rows, D).
         Otherwise, the values are averaged over the components, and the result is (rows,).
@@ -107,7 +107,7 @@ class DQN(ReplayLearner[QNetworks]):
     """
 
     def make_policy(self, generator: torch.Generator) -> QNetworks:
-        """Return the networks of one policy."""
+        """Create the online and target Q-networks of one policy."""
         model = self.config.model
         training = self.config.training
         head = EpsilonGreedyHead.of(self.team.action_space, bool(training.factored_credit))
@@ -228,7 +228,11 @@ class EpsilonGreedyHead(CategoricalHead):
 
 
 class EpsilonGreedyDistribution(CategoricalDistribution):
-    """Picks each action component uniformly with probability epsilon, and greedily otherwise."""
+    """An epsilon-greedy distribution over actions.
+
+    Each component of an action is chosen separately. With probability epsilon, the choice is uniformly
+    random. Otherwise, the choice with the highest Q-value is taken.
+    """
 
     def __init__(self, head: EpsilonGreedyHead, inputs: torch.Tensor) -> None:
         super().__init__(head, inputs)

@@ -115,7 +115,11 @@ class Evolution(Learner[Population]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments (a multiple of the population size) and the episode length."""
+        """Return the number of environments to sample from, and the episode length.
+
+        The number of environments is a multiple of the population size, so that every perturbed copy of the
+        policy runs the same number of episodes.
+        """
         members = config.training.population or 2
         requested = config.training.num_envs
         if requested is None:
@@ -156,6 +160,6 @@ class Evolution(Learner[Population]):
         return -(self.policies[name].weights() @ batch["direction"]), {}
 
     def _resample_noise(self) -> None:
-        """Sample the perturbations for the next iteration."""
+        """Draw new random weight perturbations for the next training iteration."""
         for policy in self.policies.values():
             policy.noise.normal_(0.0, self.config.training.spread, generator=self.generator)

@@ -58,11 +58,11 @@ class ObservationHistory:
         )
 
     def settled(self, patience: int) -> torch.Tensor:
-        """Return a mask (n, Q, T) of the steps for which the cost of newly arrived work can be computed.
+        """Return a mask (n, Q, T) of the steps whose newly arrived work has a computable cost.
 
-        That cost depends on every price from the work's arrival to its deadline, which is a period of
-        ``patience`` steps. Step t is therefore true in the mask if the prices of steps t to
-        ``t + patience - 1`` are all known.
+        Work may run in any of the ``patience`` steps between its arrival and its deadline. Its cost can be
+        computed only if the prices of all those steps are known. The mask is therefore true at step t if the
+        prices of steps t to ``t + patience - 1`` are known.
         """
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)
@@ -114,8 +114,9 @@ def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hin
 
 
 def squared_error(network: SlackNetwork, columns: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-    """Return each network's mean squared error (n, rows) for each row of observations.
+    """Return the squared error of the networks' cost estimates, for each network and observation.
 
-    ``columns`` (n, rows, C) holds the observations, and ``targets`` (n, rows, K) the target costs.
+    ``columns`` (n, rows, C) holds the observations of the n networks. ``targets`` (n, rows, K) holds K target
+    costs per observation. The error is averaged over these K costs, so the result has the shape (n, rows).
     """
     return (network.estimate(columns) - targets).square().mean(-1)

@@ -187,15 +187,18 @@ class Learner(ABC, Generic[PolicyT]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments per sampling process, and the fragment length."""
+        """Return the number of environments in each sampling process, and the steps per rollout fragment."""
         return sampled(config)
 
     def parts(self, policy: PolicyT) -> Sequence[nn.Module | nn.Parameter]:
-        """Return the parts of a policy whose gradients are clipped separately."""
+        """Split a policy into groups of parameters, so that each group's gradient is clipped separately."""
         return (policy,)
 
     def after_step(self) -> None:
-        """A hook that is called after the optimiser steps of each minibatch. Does nothing by default."""
+        """Do extra work after each minibatch, once every policy has taken its optimiser step.
+
+        Subclasses may override this hook. By default, it does nothing.
+        """
 
     # Shared machinery
 
@@ -205,7 +208,7 @@ class Learner(ABC, Generic[PolicyT]):
         return self.config.training.num_epochs or self.default_num_epochs
 
     def set_schedules(self, env_steps: int) -> None:
-        """Set the scheduled hyperparameters to their values at ``env_steps``."""
+        """Set each scheduled hyperparameter to the value it should have after ``env_steps`` steps."""
         self.env_steps = env_steps
         kind = self.config.training.learning_rate_schedule
         start = self.config.model.learning_rate
@@ -280,10 +283,11 @@ class Learner(ABC, Generic[PolicyT]):
             self._observation_moments[name] = moments
 
     def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
-        """Return the scale of a policy's rewards, which is 1 unless the rewards are tiny.
+        """Return the reward magnitude to use when scaling a policy's value estimates and advantages.
 
-        The rewards count as tiny if the largest absolute reward in ``fragments`` is above 0 and below
-        ``TINY_REWARD``. The scale is then that largest absolute reward.
+        The result is normally 1. The exception is when all rewards in ``fragments`` are tiny, meaning that
+        the largest absolute reward is above 0 and below ``TINY_REWARD``. That largest absolute reward is then
+        returned instead.
         """
         agents = self.team.members(name)
         largest = max(
@@ -356,7 +360,7 @@ class Learner(ABC, Generic[PolicyT]):
         """Restore replay data from `get_memory`. Raises ``CheckpointError`` if it is incompatible."""
 
     def lost_on_resume(self) -> str | None:
-        """Return a warning about state that was not restored, or None if nothing is missing."""
+        """Return a warning if some learner state could not be restored on resume, and None otherwise."""
         return None
 
 

@@ -63,7 +63,7 @@ class Bidder(Actor):
 
     @torch.no_grad()
     def follow(self, rate: float) -> None:
-        """Move the acting weights towards the trained weights by the fraction ``rate``."""
+        """Move the weights of the acting network a fraction ``rate`` of the way to the trained network's."""
         acting = list(self.torso.parameters())
         torch._foreach_lerp_(acting, list(self.learned.parameters()), rate)
 
@@ -102,7 +102,7 @@ class Market(Learner[Bidder]):
         super().__init__(config, team, policies)
 
     def make_policy(self, generator: torch.Generator) -> Bidder:
-        """Return the acting and trained networks of one policy."""
+        """Create one policy's `Bidder`, which has one network for acting and one for training."""
         bidder = Bidder(make_actor(self.config, self.team, generator))
         problem = self.config.environment
         for network in (bidder.torso, bidder.learned):
@@ -113,7 +113,10 @@ class Market(Learner[Bidder]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments (by default at most 20) and the episode length."""
+        """Return the number of environments to sample from, and the episode length.
+
+        Unless ``training.num_envs`` is set, at most 20 environments are used.
+        """
         problem = config.environment
         default = max(1, min(20, 2_000 // (problem.num_agents * problem.num_resources)))
         return config.training.num_envs or default, problem.max_episode_length
@@ -149,7 +152,7 @@ class Market(Learner[Bidder]):
             parts.clear()
 
     def lost_on_resume(self) -> str | None:
-        """Return a warning if the buffers were not restored, and None otherwise."""
+        """Return a warning if recent training data was not restored on resume, and None otherwise."""
         if any(self._buffers.values()):
             return None
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
@@ -247,9 +250,10 @@ class Market(Learner[Bidder]):
         return targets
 
     def _premium(self, fragment: Fragment, t: int) -> np.ndarray:
-        """Return the amount (B, N or 1, R) by which the market price exceeds the tariff in step ``t``.
+        """Return the amount by which the market price exceeds the base price (the tariff) in step ``t``.
 
-        The amount is divided by the agents' mean weight (``environment.mean_weight``).
+        The amount is divided by ``environment.mean_weight``, the agents' mean weight in the objective. The
+        result has the shape (B, N, R), or (B, 1, R) if all agents face the same market price.
         """
         state: EnvironmentState = fragment.seen[t]
         demand = demand_curves(fragment.actions[t], state.offer.most, state.pending)
@@ -313,7 +317,7 @@ class Market(Learner[Bidder]):
         return np.moveaxis(slope, 0, -1)
 
     def _minibatches(self, updates: int) -> Iterator[dict[str, Any]]:
-        """Yield ``updates`` random minibatches from the buffers."""
+        """Yield random minibatches of stored training examples, enough for ``updates`` gradient updates."""
         stored = {
             name: {key: torch.cat([part[key] for part in parts]) for key in parts[0]}
             for name, parts in self._buffers.items()
@@ -328,11 +332,11 @@ class Market(Learner[Bidder]):
             yield draws
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the mean squared error of the predicted value of waiting."""
+        """Return the mean squared error in predicting the value of one more unit of queued work."""
         values = self.policies[name].learned.waiting(batch["inputs"]) * batch["weight"]
         return (values - batch["targets"]).square().mean(), {"value_of_waiting": values.mean()}
 
     def after_step(self) -> None:
-        """Move the acting networks towards the trained ones."""
+        """Move the weights of each policy's acting network towards those of the network being trained."""
         for bidder in self.policies.values():
             bidder.follow(_POLYAK_RATE)

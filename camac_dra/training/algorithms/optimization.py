@@ -126,7 +126,7 @@ class LearningScheduler:
         self.duration = duration
 
     def value(self, done: float) -> float:
-        """Return the value after ``done`` steps."""
+        """Return the scheduled value at the point where ``done`` steps have elapsed."""
         start = self.start
         end = self.end
         progress = min(max(done / self.duration, 0.0), 1.0)

@@ -350,7 +350,10 @@ def _scaled_inputs(
 
 @torch.no_grad()
 def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor | None) -> np.ndarray:
-    """Return the critic's predicted returns (T, B, n, ...) for its inputs (T, B, n, ...), in reward units."""
+    """Run the critic, and return its value estimates converted to the scale of the raw rewards.
+
+    The inputs and the result all start with the axes (T, B, n): steps, environments and agents.
+    """
     values = policy.values(x.flatten(0, 2), None if joint is None else joint.flatten(0, 2))
     returns = values if policy.return_scaler is None else policy.return_scaler.to_returns(values)
     return returns.unflatten(0, x.shape[:3]).cpu().numpy()

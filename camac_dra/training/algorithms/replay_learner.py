@@ -129,7 +129,7 @@ class ReplayLearner(Learner[NetworksT]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments per sampling process, and the fragment length."""
+        """Return the number of environments in each sampling process, and the steps per rollout fragment."""
         num_envs, steps = super().sampled(config)
         if config.training.fragment_length is None:
             iterations = MIN_ITERATIONS * num_envs * max(1, config.training.num_workers)
@@ -200,7 +200,10 @@ class ReplayLearner(Learner[NetworksT]):
         self._update_debt = float(state["owed"])
 
     def get_memory(self) -> dict[str, Any] | None:
-        """Return the replay buffers if ``checkpoint_replay`` is set. An exact resume needs them."""
+        """Return the contents of the replay buffers, or None if ``checkpoint_replay`` is off.
+
+        A resumed run needs these contents to continue exactly as an uninterrupted run would.
+        """
         if not self.config.training.checkpoint_replay:
             return None
         return {name: buffer.get_state() for name, buffer in self.buffers.items()}
@@ -231,7 +234,7 @@ class ReplayLearner(Learner[NetworksT]):
 
 
 def _check_finite(fragment: Fragment, agents: slice | np.ndarray) -> None:
-    """Raise ``TrainingDivergedError`` if these agents have a non-finite reward or observation."""
+    """Raise ``TrainingDivergedError`` if any of ``agents`` has a non-finite reward or observation."""
     rewards = fragment.rewards[:, :, agents][fragment.active[:, :, agents]]
     arrays = {"rewards": rewards, "observations": fragment.observations[:, :, agents]}
     names = [name for name, array in arrays.items() if not all_finite(array)]

@@ -51,7 +51,10 @@ class SACNetworks(ReplayNetworks[TwinCritics]):
     head: SquashedGaussianHead
 
     def __init__(self, actor: Actor, model: ModelConfig, normalize: bool, generator: torch.Generator) -> None:
-        """Add critics and a temperature to an actor. With ``normalize``, critic outputs are normalised."""
+        """Build the SAC networks by adding twin critics and an entropy temperature to ``actor``.
+
+        If ``normalize`` is true, the critics predict normalised returns.
+        """
         super().__init__(actor.head, actor.input_shape, actor.torso, actor.output, actor.observation_scaler)
         inputs = self.input_shape[0] + self.head.action_shape[0]
         self.valued, self.target = (TwinCritics(inputs, model, generator) for _ in range(2))
@@ -62,9 +65,11 @@ class SACNetworks(ReplayNetworks[TwinCritics]):
 
 
 class SAC(ReplayLearner[SACNetworks]):
-    """Trains a squashed Gaussian policy, twin critics and the temperature in a single optimiser step.
+    """A soft actor-critic learner, which updates its policy, critics and entropy temperature together.
 
-    Each of the three losses has gradients only for its own parameters, so they can be summed.
+    The policy is a squashed Gaussian, and there are two critics. The policy, the critics and the temperature
+    each have a loss that affects only their own parameters. The three losses can therefore be summed and
+    minimised in a single optimiser step.
     """
 
     def __init__(

@@ -95,7 +95,11 @@ class SlackMarket(Learner[Actor]):
                 yield minibatch
 
     def _compute_targets(self, name: str, observed: torch.Tensor) -> Batch:
-        """Return network inputs and regression targets for a random subset of ``observed`` (Q, T + 1, C)."""
+        """Return a training batch of network inputs and regression targets.
+
+        ``observed`` (Q, T + 1, C) holds Q sequences of observations. The batch is built from a random subset
+        of these sequences.
+        """
         count = max(1, _MAX_ROWS // observed.shape[1])
         chosen = torch.randperm(len(observed), generator=self.generator)[:count]
         history = ObservationHistory.of(observed[None, chosen])
