@@ -198,7 +198,7 @@ class RecordedPolicy(JointPolicy):
     """A trained policy that records its agents' observations and actions."""
 
     def __init__(self, policy: JointPolicy) -> None:
-        """Wrap ``policy``, sharing its actors."""
+        """Wrap ``policy``, reusing its actor networks without copying them."""
         super().__init__(policy.actors, policy.team, policy.config, policy.action_mode)
         # Per batch of episodes and step: present (B, N), observations (B, N, ...), actions (B, N, ...).
         self._batches: list[list[tuple[np.ndarray, ...]]] = []
@@ -252,7 +252,10 @@ class RecordedPolicy(JointPolicy):
         return {name: np.concatenate(parts) for name, parts in arrays.items()}
 
     def _split_components(self, actions: np.ndarray) -> dict[str, np.ndarray]:
-        """Split actions (num_steps, ..., parts) into named components. Scalar actions have no components."""
+        """Split actions (num_steps, ..., parts) along the last axis, into one named array per component.
+
+        The result is empty if each action is a scalar.
+        """
         if actions.ndim == 1:
             return {}
         names = [name.replace("/", "%2F") for name in self._resource_ids]
@@ -313,10 +316,11 @@ def _value_at(data: Any, path: str) -> Any:
 
 
 def find_code_settings(config: Config) -> dict[str, Any]:
-    """Return the settings that may make the program import code, as a mapping from setting name to value.
+    """Return the names and values of the settings that may cause code to be imported.
 
-    A setting from `CODE_SETTINGS` is included if its value contains a dot, as in ``package.module.Class``.
-    If the options for that code, such as ``model.options``, contain any string, they are included too.
+    A setting listed in `CODE_SETTINGS` is included if its value contains a dot, as in
+    ``package.module.Class``. Such a setting may have a companion that holds its options: ``model.type`` has
+    ``model.options``, for example. The companion is included too if it contains a non-empty string.
     """
     settings = {}
     for path, options in CODE_SETTINGS.items():

@@ -54,7 +54,10 @@ class PolicyNetwork(BaseModel):
         normalize_returns: bool = False,
         seed: Seed = None,
     ) -> None:
-        """``action_space`` is a Gymnasium space or its description from `describe_space`."""
+        """Build the actor and the critic.
+
+        ``action_space`` is either a Gymnasium space or a description returned by `describe_space`.
+        """
         space = space_of(action_space) if isinstance(action_space, Mapping) else action_space
         space = spaces.Discrete(output_size) if space is None else space
         super().__init__(

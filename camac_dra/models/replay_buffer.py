@@ -43,7 +43,7 @@ class ExperienceBuffer:
         self.clear()
 
     def clear(self) -> None:
-        """Remove all transitions. New transitions may have a different shape."""
+        """Remove all transitions, so that the buffer can be refilled with transitions of any one shape."""
         self._columns: dict[str, np.ndarray] = {}
         self._added = 0
 

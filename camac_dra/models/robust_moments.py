@@ -51,7 +51,7 @@ class RobustMoments:
 
     @classmethod
     def empty(cls, size: int) -> RobustMoments:
-        """Return empty sums for ``size`` features."""
+        """Return moments for ``size`` features that contain no observations yet."""
         return cls(0.0, np.zeros(size), np.zeros(0, np.int64), np.zeros((3, 0, size)))
 
     @classmethod
@@ -64,7 +64,7 @@ class RobustMoments:
         return cls(moments.count, moments.mean, *_bin_entries(size, np.arange(size), _magnitude(reach), sums))
 
     def add(self, rows: torch.Tensor) -> RobustMoments:
-        """Return the sums with ``rows`` (n, F) added.
+        """Return these moments updated with the observations ``rows`` (n, F), leaving ``self`` unchanged.
 
         Raises:
             TrainingDivergedError: a value is not finite.
@@ -78,7 +78,7 @@ class RobustMoments:
         return reduce(RobustMoments._add_chunk, rows.split(step), self)
 
     def merge(self, other: RobustMoments) -> RobustMoments:
-        """Return the combined sums of both data sets."""
+        """Return the moments of the observations in ``self`` and ``other`` together."""
         if not self.count:
             return other
         if not other.count:
@@ -124,14 +124,20 @@ class RobustMoments:
         return varied, varied[::-1].cumsum(0)[::-1]
 
     def _safe_distance(self) -> np.ndarray:
-        """Return the distance (F,) from each feature's typical value within which no value is an outlier."""
+        """Return, for each feature, how far (F,) a value can be from ``pivot`` and never be an outlier.
+
+        ``pivot`` is the feature's typical value.
+        """
         _, beyond = self._counts
         common = beyond > max(RARE_COUNT, RARE_SHARE * self.count)
         reach = (common * 4.0 ** (self.magnitudes[:, None] + GAP - 1)).max(0, initial=0.0)
         return np.maximum(reach, ROUNDING_TOLERANCE * np.abs(self.pivot))
 
     def _add_first_rows(self, rows: torch.Tensor) -> RobustMoments:
-        """Add the first ``rows`` (n, F), using a subsample of them to choose each feature's typical value."""
+        """Return the moments of the first batch of observations, ``rows`` (n, F).
+
+        A subsample of the batch determines ``pivot``, the typical value of each feature.
+        """
         is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
         sample = rows[is_sampled]
         started = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)
@@ -213,16 +219,16 @@ def _magnitude(distances: np.ndarray) -> np.ndarray:
 
 
 def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
-    """Return the lowest order of magnitude that counts as far above each entry of ``magnitudes``.
+    """Return ``magnitudes`` plus `GAP`: the orders of magnitude at which outliers can begin.
 
-    The result is the entry plus `GAP`. An entry that is not finite means that there are no values to compare
-    with. Its result is infinity, so that nothing counts as far above it.
+    A non-finite entry means that there are no ordinary values to compare an outlier with. The result for such
+    an entry is infinity, so that no value counts as an outlier.
     """
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 
 def _robust_median(values: np.ndarray) -> np.ndarray:
-    """Return a median (F,) of each feature that is not affected by the size of a single outlier.
+    """Return an outlier-resistant median (F,) of each feature.
 
     Each feature's values are sorted by absolute value, and the middle one is returned with its sign. One zero
     is added to the values before sorting. An outlier is therefore not chosen even if it is the only value.

@@ -133,11 +133,14 @@ class ObservationScaler(nn.Module):
         return self.features(x)
 
     def rows(self, x: torch.Tensor) -> torch.Tensor:
-        """Return the feature rows (rows, F) of observations (..., F), for computing moments."""
+        """Return the samples from which moments are computed; for this scaler, they are ``x`` unchanged."""
         return x
 
     def moments(self) -> RunningMoments:
-        """Return this scaler's mean and variance as `RunningMoments`, which are empty if it is unfitted."""
+        """Return this scaler's mean and variance as `RunningMoments`.
+
+        The result is empty if the scaler has not been fitted.
+        """
         return RunningMoments.from_pretrained(self.mean, 1.0 / self.scale)
 
     @torch.no_grad()
@@ -153,9 +156,10 @@ class ObservationScaler(nn.Module):
 
 
 class EntityScaler(ObservationScaler):
-    """An observation scaler for entity rows (..., E, F + 1) that leaves the final mask column unchanged.
+    """An observation scaler for observations (..., E, F + 1) that have one row per visible entity.
 
-    All entities share one scaling, and padding rows are set to zero.
+    The same scaling is applied to every row. The last column is a mask, and is left unchanged. Rows that the
+    mask marks as padding are set to zero.
     """
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
@@ -194,7 +198,10 @@ class ReturnScaler(nn.Module):
         self.register_buffer("std", torch.ones(()))
 
     def moments(self) -> RunningMoments:
-        """Return this scaler's mean and variance as `RunningMoments`, which are empty if it is unfitted."""
+        """Return this scaler's mean and variance as `RunningMoments`.
+
+        The result is empty if the scaler has not been fitted.
+        """
         return RunningMoments.from_pretrained(self.mean[None], self.std[None])
 
     def to_returns(self, values: torch.Tensor) -> torch.Tensor:

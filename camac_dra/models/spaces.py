@@ -100,7 +100,7 @@ def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
 
 
 def _unbounded_box(shape: tuple[int, ...], dtype: Any) -> spaces.Box:
-    """Return the widest Box with the given shape and dtype."""
+    """Return a Box of the given shape whose bounds admit every value of ``dtype``."""
     if dtype.kind == "f":
         return spaces.Box(-np.inf, np.inf, shape, dtype)
     if dtype.kind == "b":

@@ -14,7 +14,7 @@ from torch import nn
 
 
 class Tanh(nn.Tanh):
-    """`torch.nn.Tanh`, computed by NumPy for large batches on one CPU thread."""
+    """A `torch.nn.Tanh` that uses NumPy for large batches when torch runs on a single CPU thread."""
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return tanh of each element."""

@@ -106,10 +106,10 @@ class PolicyMapping:
         return messages or self._space_differences(other)
 
     def _space_differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Describe the first agent whose observation or action space differs between this and ``other``.
+        """Describe the first difference between an agent's spaces in ``self`` and in ``other``.
 
-        The agents' original spaces are compared, before they are padded to a common size. Padding could make
-        different spaces look equal.
+        Each agent's original observation and action spaces are compared, before they are padded to a common
+        size. Padding could make different spaces look equal.
         """
         if self.own_spaces is None or other.own_spaces is None:
             return {}

@@ -14,7 +14,7 @@ from camac_dra.utils.errors import ConfigurationError
 
 
 class _FullyConnected(BaseModel):
-    """Base class for models with a fully connected ``torso``."""
+    """Base class for models whose hidden layers (``torso``) are fully connected."""
 
     torso: MLP | ResourceTorso
 
@@ -25,7 +25,7 @@ class _FullyConnected(BaseModel):
 
 
 class ValueNetwork(_FullyConnected):
-    """Estimates ``output_size`` returns per state. By default there is one output, the state value.
+    """Maps each state to ``output_size`` value estimates, by default a single state value.
 
     The network has fully connected layers of ``hidden_sizes``, followed by a linear output layer. The
     ``activation`` of the hidden layers is relu, elu or tanh.

@@ -1,1 +1,1 @@
-"""Network architectures other than MLPs, one per module."""
+"""Network architectures other than MLPs, each defined in its own Python module."""

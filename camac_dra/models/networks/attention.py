@@ -63,7 +63,7 @@ class AttentionNetwork(EntityModel):
         self._weights: torch.Tensor | None = None  # from the last call; not model state, so not a buffer
 
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> AttentionNetwork:
-        """Move or cast the cached attention weights together with the network."""
+        """Apply ``fn``, such as a dtype cast, to both the network and its cached attention weights."""
         if self._weights is not None:
             self._weights = fn(self._weights)
         return super()._apply(fn, recurse)

@@ -93,7 +93,7 @@ class BiddingNetwork(nn.Module):
 
     @property
     def has_learned(self) -> bool:
-        """Whether training has begun, judged by whether the input scaler has been fitted to data."""
+        """Whether training has begun, as indicated by a non-zero mean in the input scaler."""
         return bool(self.scaler.mean.any())
 
     def recurrent_step(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
@@ -129,10 +129,10 @@ class BiddingNetwork(nn.Module):
         return torch.cat(parts, 2), torch.cat([past.flatten(1), count], 1)
 
     def waiting(self, features: torch.Tensor) -> torch.Tensor:
-        """Return the marginal value (..., R, L + 1) of leaving a unit of work queued, for each queue length.
+        """Return the value (..., R, L + 1) of leaving one more unit of work queued, at each queue length.
 
-        The values decrease as the queue gets longer. The last entry also applies to all longer queues.
-        A value of 1 equals the agent's weight, which is the amount that it earns by serving one unit.
+        This value decreases as the queue gets longer. The last entry also applies to all longer queues.
+        A value of 1 means that leaving the unit queued is worth as much as the agent earns by serving it.
         """
         first, raw_drops = self.output(self.body(self.scaler(features))).split([1, LENGTHS], -1)
         drops = nn.functional.softplus(raw_drops - _SOFTPLUS_OFFSET).cumsum(-1)
@@ -141,8 +141,9 @@ class BiddingNetwork(nn.Module):
     def gain(self, x: torch.Tensor, waiting: torch.Tensor) -> torch.Tensor:
         """Return the gain (n, R, L + 1) from serving a unit of work now instead of leaving it queued.
 
-        Serving the unit earns the agent's weight (its value per served unit). The gain is that weight, minus
-        the tariff, minus the value of ``waiting``. It is expressed as a multiple of `mean_weight`.
+        The gain is the amount that the agent earns by serving the unit, minus the resource's base price,
+        minus the value of leaving the unit queued (``waiting``). It is expressed as a multiple of
+        `mean_weight`, the average amount that an agent earns per unit.
         """
         weight = x[:, PARTIAL_PER_RESOURCE * self.num_resources + WEIGHT, None, None]
         tariff = self._by_resource(x)[:, :, PRICE, None] / self.mean_weight
@@ -161,7 +162,7 @@ class BiddingNetwork(nn.Module):
 
 
 class CrossResourceTorso(nn.Module):
-    """Adapts an entity network so that each resource is encoded in the context of all other resources."""
+    """Wraps a network that encodes sets, so that each resource's encoding depends on all resources."""
 
     def __init__(self, torso: Any) -> None:
         """Wrap ``torso``, a network that encodes a set of rows (n, R, S + 1) as one feature vector (n, H).

@@ -42,9 +42,10 @@ class ChoiceNetwork(BaseModel):
         self.score = linear(self.mlp.output_size, 1, gain, generator)
 
     def forward(self, state: torch.Tensor) -> torch.Tensor:
-        """Map action rows (..., L, input_size + 1) to scores (..., L) or to a value (..., 1).
+        """Map per-action features (..., L, input_size + 1) to action scores (..., L).
 
-        The last input column is the action mask.
+        A critic returns one value (..., 1) instead. The last input column is 1 for valid actions and 0 for
+        invalid ones.
         """
         rows = state[..., :-1]
         valid = state[..., -1:] > 0.5

@@ -27,7 +27,7 @@ _ENCODER_SIZE = 64  # units of the encoder's hidden layer
 
 
 class CommunicationNetwork(EntityModel):
-    """Encodes each agent's observation row as a message, and applies attention to the received messages.
+    """Encodes each agent's features as a message, and lets each agent attend to the messages it receives.
 
     As in CommNet (Sukhbaatar et al. 2016), messages are differentiable, so gradients flow from the
     receiver's loss to the sender's encoder. As in TarMAC (Das et al. 2019), the receiver weights the senders
@@ -89,7 +89,7 @@ class CommunicationNetwork(EntityModel):
     # Sending
 
     def encode(self, rows: torch.Tensor) -> torch.Tensor:
-        """Map agents' own rows (..., F) to their messages (..., C), between -1 and 1."""
+        """Encode each agent's features (..., F) as a message (..., C) of values between -1 and 1."""
         hidden, last = self.encoder
         return functional.softsign(last(functional.relu(hidden(rows))))
 
@@ -98,7 +98,7 @@ class CommunicationNetwork(EntityModel):
     def forward(  # type: ignore[override]
         self, rows: torch.Tensor, messages: torch.Tensor, mask: torch.Tensor
     ) -> torch.Tensor:
-        """Map the agents' own rows (B, F) and their received messages (B, M, C) to outputs (B, output_size).
+        """Map each agent's features (B, F) and received messages (B, M, C) to outputs (B, output_size).
 
         Slots for which ``mask`` (B, M) is false hold no message, and their content is ignored. An agent
         without any messages gets a zero attention output.
@@ -119,14 +119,17 @@ class CommunicationNetwork(EntityModel):
 
 
 class MessagingPolicy:
-    """Runs a communicating policy for agents that exchange messages across processes.
+    """Runs a policy whose agents exchange messages, with separate steps for sending and for acting.
 
     Attributes:
         message_size: C, the number of float32 values in a message.
     """
 
     def __init__(self, policy: JointPolicy) -> None:
-        """Wrap a policy that uses a `CommunicationNetwork`. Use `of` if the network type is unknown."""
+        """Wrap a policy that uses a `CommunicationNetwork`.
+
+        The network type is not checked here. `MessagingPolicy.of` checks it before wrapping the policy.
+        """
         self._policy = policy
         self._actor = policy.actors[0]
         self._network = self._actor.torso.model
@@ -154,14 +157,14 @@ class MessagingPolicy:
 
     @torch.no_grad()
     def encode_messages(self, rows: np.ndarray) -> np.ndarray:
-        """Encode the agents' own rows (n, F + 1) as outgoing messages (n, C)."""
+        """Encode the first row (n, F + 1) of each agent's observation as its outgoing message (n, C)."""
         return self._network.encode(self._normalize(rows)).cpu().numpy()
 
     @torch.no_grad()
     def act(
         self, rows: np.ndarray, messages: np.ndarray, mask: np.ndarray, agents: np.ndarray | None = None
     ) -> np.ndarray:
-        """Return environment actions (n, *action_shape) from the agents' own rows and received messages.
+        """Return environment actions (n, *action_shape), given each agent's features and received messages.
 
         Args:
             rows: (n, F + 1) float32, the first row of each agent's observation.

@@ -1,4 +1,4 @@
-"""A graph neural network over the agents' topology."""
+"""A graph neural network in which each agent is a node, connected to its neighbouring agents."""
 
 from __future__ import annotations
 

@@ -124,7 +124,7 @@ class SlackNetwork(nn.Module):
         return bids.reshape(len(observations), self.num_resources, -1).transpose(1, 2).flatten(1)
 
     def estimate(self, columns: torch.Tensor) -> torch.Tensor:
-        """Return the raw waiting costs (n, rows, K), as multiples of `price_scale`.
+        """Estimate the costs (n, rows, K) of deferring work, as unclipped multiples of `price_scale`.
 
         ``columns`` (n, rows, C) holds the observed features of one resource in each row.
         """
