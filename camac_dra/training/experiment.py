@@ -261,7 +261,10 @@ class Experiment:
         return comparison
 
     def best_checkpoint(self) -> Path:
-        """Return the best checkpoint's folder, or the latest checkpoint's if no checkpoint has a score."""
+        """Return the folder of the checkpoint with the highest validation score.
+
+        If no checkpoint has a score, the folder of the latest checkpoint is returned.
+        """
         return find_checkpoint(self.run.path, prefer_best=True)
 
     def close(self) -> None:

@@ -177,7 +177,11 @@ class TrainingHistory:
     seconds: float = 0.0  # total training time, across resumes
 
     def add_iteration(self, row: Row, episodes: Sequence[Mapping[str, float]]) -> None:
-        """Record one iteration: its row from `iteration_row`, and the episodes that ended during it."""
+        """Add the results of one training iteration to the history.
+
+        ``row`` holds the iteration's metrics, as returned by `iteration_row`. ``episodes`` holds the metrics
+        of each episode that ended during the iteration.
+        """
         if _curve_stride(self.iterations + 1) > _curve_stride(self.iterations):
             self.curves = {name: column[::2] for name, column in self.curves.items()}
         if self.iterations % _curve_stride(self.iterations + 1) == 0:
@@ -252,9 +256,9 @@ def team_reward(episode: Mapping[str, float]) -> float:
 
 
 def training_score(row: Row) -> float | None:
-    """Return an iteration's mean episode return, or None if no episode ended.
+    """Return the mean return of the episodes that ended in a training iteration.
 
-    The return is measured on the same scale as the validation score.
+    The result is on the same scale as the validation score. It is None if no episode ended.
     """
     return row.get("return_per_agent", row.get("earned"))
 
@@ -300,7 +304,11 @@ def mean_episode_metrics(episodes: Iterable[Mapping[str, float]]) -> dict[str, f
 def iteration_row(
     result: Mapping[str, Any], counters: Mapping[str, int], episodes: Sequence[Mapping[str, float]]
 ) -> Row:
-    """Return one iteration's counters, learner metrics (averaged over policies) and mean episode metrics."""
+    """Collect the metrics of one training iteration in a flat dict.
+
+    The dict holds the run's progress counters, the learner's metrics averaged over the policies, and the
+    episode metrics averaged over ``episodes``.
+    """
     row: Row = {
         "iteration": counters["iterations"],
         **{k: v for k, v in counters.items() if k != "iterations"},
@@ -320,7 +328,7 @@ def iteration_row(
 
 
 def learner_metrics_by_policy(result: Mapping[str, Any]) -> Breakdown:
-    """Return an iteration's learner metrics, by metric and then by policy."""
+    """Return the learner's metrics for one training iteration, as ``{metric: {policy: value}}``."""
     policies = result.get("learners", {})
     by_metric = {
         name: {policy: float(metrics[name]) for policy, metrics in policies.items() if name in metrics}
@@ -352,10 +360,10 @@ def agent_breakdown(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
 
 
 def extremes(values: Row) -> Row:
-    """Return the lowest and highest entries of ``values``, at most `MAX_BREAKDOWN_SIZE` in total.
+    """Limit ``values`` to `MAX_BREAKDOWN_SIZE` entries by keeping only the lowest and the highest ones.
 
-    If ``values`` is within that limit, it is returned unchanged. If it exceeds the limit, the selected
-    entries are returned in ascending order.
+    If ``values`` is already small enough, it is returned unchanged. Otherwise, the kept entries are returned
+    in ascending order.
     """
     if len(values) <= MAX_BREAKDOWN_SIZE:
         return values

@@ -70,7 +70,7 @@ class _TrainingCredit:
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Record the rewards that the vector environment computes while the block runs."""
+        """Record the rewards that the vector environment computes inside a ``with`` block."""
         self._rewarder = self._core.rewarder
         stand_in: Any = copy.copy(self._rewarder)
         stand_in.rewards = self._rewards
@@ -81,7 +81,11 @@ class _TrainingCredit:
             self._core.rewarder = self._rewarder
 
     def assign(self, returned: np.ndarray) -> np.ndarray:
-        """Return the training rewards (N,), given the rewards that the user's ``step`` returned."""
+        """Return the N agents' training rewards, given the rewards that the user's ``step`` returned.
+
+        The result is normally the rewards after credit assignment. If ``step`` has ever changed a reward,
+        ``returned`` is passed through instead.
+        """
         self._changed |= self._core_rewards is None or not np.array_equal(returned, self._core_rewards)
         return returned if self._changed else self._credited
 

@@ -132,7 +132,7 @@ def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, 
 
 
 def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> None:
-    """Warn about configured layer settings that differ from the model's actual layers."""
+    """Warn about layer settings that have no effect because ``model`` was built with different values."""
     model_config = model.get_config()
     defaults = ModelConfig()
     for name, value in plain(requested).items():
@@ -222,7 +222,10 @@ class _ThroughForward(ActorCritic):
         self.output = None
 
     def scaled(self, observations: torch.Tensor) -> torch.Tensor:
-        """Reshape the observations into rows. They stay unscaled, because the model scales its own inputs."""
+        """Reshape the observations into a batch, without scaling them.
+
+        Despite this method's name, no scaling is needed here: the wrapped model scales its own inputs.
+        """
         return observations.reshape(-1, *self.input_shape)
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:

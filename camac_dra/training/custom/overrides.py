@@ -108,7 +108,10 @@ def find_core_change(core: VectorEnvironment) -> str | None:
 
 
 def _is_plain(instance: Any, kind: Any) -> bool:
-    """Return whether an object has exactly this class, with no method replaced on the instance."""
+    """Return whether ``instance`` is an unmodified instance of the class ``kind``.
+
+    The result is False if it belongs to a subclass, or if one of its methods has been monkey-patched.
+    """
     return type(instance) is kind and not any(callable(getattr(kind, name, None)) for name in vars(instance))
 
 

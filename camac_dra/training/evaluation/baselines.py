@@ -19,7 +19,10 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 
 @dataclass(frozen=True)
 class BaselineResults:
-    """The baseline results that a policy is compared with. Picklable."""
+    """The results of the heuristics and the optimum, for comparison with a policy.
+
+    Instances can be pickled.
+    """
 
     results: list[EvaluationResult]
     reference: Reference

@@ -322,7 +322,7 @@ def validation_episodes(config: Config) -> int:
 
 
 def selection_seed(config: Config) -> int:
-    """Return the seed of the validation episodes, which select the best checkpoint."""
+    """Return the seed of the validation episodes, whose scores are used to choose the best checkpoint."""
     return (config.training.evaluation_seed + 1) % 2**32
 
 
@@ -441,7 +441,7 @@ def best_rule(comparison: Comparison) -> Row:
 
 
 def answer(row: Row, baseline: Row) -> str:
-    """Return one sentence that compares the evaluated policy with the best simple rule."""
+    """Return one sentence that compares the evaluated policy (``row``) with the best simple heuristic."""
     subject = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
     kind = "simple" if is_trained(row) else "other"
     rule = f"the best {kind} rule ({baseline.name}: {baseline.description})"
@@ -509,7 +509,7 @@ def advice(row: Row, baseline: Row, run: str) -> list[str]:
 
 
 def is_trained(row: Row) -> bool:
-    """Return whether the row belongs to trained agents rather than a rule."""
+    """Return whether a row of the comparison table describes trained agents rather than a heuristic."""
     return row.name == JointPolicy.name
 
 

@@ -71,11 +71,14 @@ class EvaluationResult(Method):
 
     @property
     def efficiency(self) -> np.ndarray:
-        """The undiscounted team objective of each episode, (E,)."""
+        """The value of the team's objective in each of the E episodes, without discounting."""
         return self.episodes["efficiency"]
 
     def means(self) -> dict[str, float]:
-        """Return ``avg_reward`` and ``std_reward`` over the episodes, and the mean of every metric."""
+        """Return the mean of every metric over the episodes.
+
+        The result also has ``avg_reward`` and ``std_reward``, the reward's mean and standard deviation.
+        """
         reward = self.episodes["reward"]
         means = {name: float(values.mean()) for name, values in self.episodes.items()}
         return {"avg_reward": means["reward"], "std_reward": float(reward.std()), **means}
@@ -83,7 +86,10 @@ class EvaluationResult(Method):
 
 @dataclass(frozen=True)
 class Reference:
-    """The clairvoyant optimum of each of the E episodes, against which the policies are measured."""
+    """The best possible result of each episode, which serves as the benchmark for the policies.
+
+    This optimum assumes that the whole episode is known in advance.
+    """
 
     optimum: np.ndarray | None  # (E,) clairvoyant efficiency; None if unknown
     gap: float = 0.0  # relative amount by which the attainable optimum may be below ``optimum``

@@ -43,7 +43,7 @@ class EpisodeReturns:
 
     @property
     def per_agent(self) -> np.ndarray:
-        """The mean return of the active agents in each episode, (E,)."""
+        """The return of each of the E episodes, averaged over the agents that took part in it."""
         return np.nanmean(self.returns, axis=1)
 
     @property
@@ -199,7 +199,10 @@ class RandomActions:
 
 
 def _sample(space: Any) -> Any:
-    """Sample a random action, even from a Box so wide that Gymnasium's own sampler overflows."""
+    """Sample a random action from ``space``.
+
+    This also works for a Box space whose bounds are so large that Gymnasium's sampler overflows.
+    """
     try:
         with np.errstate(over="raise", invalid="raise"):
             return space.sample()

@@ -23,9 +23,10 @@ from camac_dra.environment.rewards.objective import Objective
 
 @dataclass(frozen=True)
 class Ledger:
-    """A record of one policy's costs, and of its served and late work, in each step of an evaluation.
+    """A step-by-step record of one policy's costs during an evaluation.
 
-    All amounts are summed over the agents.
+    It also records how much work was served in each step, and how much missed its deadline. All amounts are
+    summed over the agents.
     """
 
     objective: np.ndarray  # (T, E) the efficiency objective, with the backlog booked
@@ -41,7 +42,10 @@ class Ledger:
 
     @property
     def on_time(self) -> float:
-        """The share of finished work that was not late."""
+        """The fraction of work that was on time, computed as ``served / (served + late)``.
+
+        Work that is still waiting is not counted.
+        """
         finished = float(self.served.sum() + self.late.sum())
         return 1.0 - float(self.late.sum()) / finished if finished > 0.0 else 1.0
 

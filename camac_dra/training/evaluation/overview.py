@@ -30,7 +30,7 @@ _MAX_SHARE = 0.3  # ratio of preview episodes to training episodes, which each c
 
 
 def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
-    """Return an evaluation's key metrics by TensorBoard tag."""
+    """Return an evaluation's main metrics as a mapping from TensorBoard tags to values."""
     return {tag: round(measures[name], _DECIMALS) for name, tag in _TAGS.items() if name in measures}
 
 

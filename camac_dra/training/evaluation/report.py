@@ -75,7 +75,10 @@ class EpisodeTrace:
 
 
 def record_episode(policy: RequestPolicy, config: EnvironmentConfig | Config, seed: int) -> EpisodeTrace:
-    """Run the first episode of `evaluate` and return its per-step record."""
+    """Run ``policy`` for one episode, and return a record of every step.
+
+    The episode is the first one that `evaluate` would run with the same ``seed``.
+    """
     pools = environment_section(config).constraints.num_groups  # these first groups partition the capacity
     steps: list[tuple[np.ndarray, ...]] = []
 
@@ -162,7 +165,7 @@ def _savings_finding(
     title: str,
     scores: Sequence[tuple[int, float]],
 ) -> Finding:
-    """Return the report's content for a problem that has a price trace."""
+    """Return the report's content on cost savings, for a problem that uses recorded prices."""
     unknown = comparison.reference.unknown_because
     notes = [*([f"The optimum is not known: {unknown}"] if unknown else []), *remarks(comparison)]
     return Finding(

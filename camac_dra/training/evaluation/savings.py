@@ -126,7 +126,10 @@ class Savings:
 
     @property
     def at_once(self) -> Saving:
-        """The result of running all work immediately, against which all savings are measured."""
+        """The result of the baseline that runs all work immediately.
+
+        All savings are measured against this baseline.
+        """
         return next(iter(self.rows.values()))
 
     @property
@@ -143,7 +146,10 @@ class Savings:
 
     @property
     def nothing_to_save(self) -> bool:
-        """Whether the optimum is known and does no better than running all work immediately."""
+        """Whether even the optimal plan does no better than running all work immediately.
+
+        The value is False if the optimum is unknown.
+        """
         return OPTIMUM in self.rows and self.rows[OPTIMUM].gain <= self.tolerance
 
     def to_dict(self) -> dict[str, Any]:

@@ -88,7 +88,11 @@ def facts(savings: Savings) -> Iterator[tuple[str, str]]:
 
 
 def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str]) -> list[PageSection]:
-    """Return the report sections: price and usage over a few days, savings per period, and the ranking."""
+    """Return the sections of the savings report.
+
+    They show the price and resource usage over a few days, the savings in each period (such as a week),
+    and a ranking of the policies.
+    """
     return [
         _price_and_use_section(savings, problem),
         *_period_sections(savings),

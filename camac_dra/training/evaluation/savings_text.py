@@ -114,7 +114,7 @@ def noun(row: Saving) -> str:
 
 
 def is_agents(row: Saving) -> bool:
-    """Return whether the row belongs to trained agents."""
+    """Return whether a row of the savings table describes trained agents (frozen or still learning)."""
     return row.name in (TRAINED, LEARNING)
 
 
@@ -171,8 +171,9 @@ def conclusion(savings: Savings) -> str:
 def cautions(savings: Savings, run: str) -> list[str]:
     """Return warnings that help the reader interpret the savings of the evaluated policy.
 
-    For example, one warning says that the policy makes more work late. If a heuristic does at least as well
-    as the trained agents, the last warning includes the command that deploys that heuristic.
+    For example, one warning says that more work misses its deadline than when all work runs immediately.
+    If a heuristic does at least as well as the trained agents, the last warning includes the command that
+    deploys that heuristic.
     """
     row = savings.subject
     best_rule = savings.best_baseline
