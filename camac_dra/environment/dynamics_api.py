@@ -27,7 +27,7 @@ from camac_dra.utils.schema.traces import KINDS
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The optimal grants for B episodes of T steps, with an upper bound on their value."""
+    """The optimal grants for B episodes of T steps, and an upper bound on the value achievable in each."""
 
     grants: np.ndarray  # (T, B, N, R) feasible
     bound: np.ndarray  # (B,) upper bound on the value of any grants
@@ -118,7 +118,8 @@ class Dynamics(ABC):
     def features(self, state: EnvironmentState) -> np.ndarray | None:
         """Return the scenario's extra observation features; by default, `Offer.features`.
 
-        Override this for features that depend on earlier requests, such as the last load on a resource.
+        Override this method if a feature depends on the agents' earlier requests. An example is the load on a
+        resource in the previous step.
         """
         return state.offer.features
 
@@ -130,11 +131,11 @@ class Dynamics(ABC):
         return {}
 
     def useful(self, draw: Any, requests: np.ndarray) -> np.ndarray | None:
-        """Return the demand (B, N, R) that the requests would serve if granted in full.
+        """Return the amount of demand (B, N, R) that would be served if every request were granted in full.
 
-        Marginal credit assignment needs each agent's effect on the other agents. With this result, that
-        effect can be computed in closed form. The default implementation returns None. The environment then
-        measures the effect by re-running the step once per agent, with that agent left out.
+        Marginal credit assignment needs each agent's effect on the other agents. If this method returns an
+        array, the environment computes that effect in closed form. If it returns None, as it does by default,
+        the environment re-runs the step once per agent, with that agent left out.
 
         Override this method only if both of these conditions hold:
 

@@ -1,4 +1,4 @@
-"""A log of the running episodes' initial state and of every step since then.
+"""A log that records how the current episodes started and every step taken in them.
 
 `VectorEnvironment.get_state` saves the log as plain data (dicts, arrays, numbers and strings). Restoring a
 state replays the log, so scenarios and observers need no serialisation code.
@@ -45,13 +45,13 @@ class EpisodeLog:
         self._steps: list[tuple[str, np.ndarray]] = []
 
     def record(self, name: str, value: np.ndarray) -> None:
-        """Record that the environment's method ``name`` was called with ``value``, which is copied."""
+        """Log a call to the environment's method ``name``, with a copy of its argument ``value``."""
         array = np.asarray(value)
         self._record_changes()
         self._steps.append((name, np.array(array, np.int32 if array.dtype.kind in "iu" else None)))
 
     def _record_changes(self) -> None:
-        """Record the topology if it has changed since the last call."""
+        """Log the graph that connects the agents, if the graph has changed since it was last logged."""
         if self._topology.version != self._version:
             self._version = self._topology.version
             if self._steps and self._steps[-1][0] == CONNECT:  # logged on save, then changed again
@@ -74,7 +74,7 @@ class EpisodeLog:
 
 
 def logged_calls(saved: dict[str, Any]) -> Iterator[tuple[str, np.ndarray]]:
-    """Yield the method name and argument of each call in a saved log.
+    """Yield each call to the environment that a saved log records, as a pair (method name, argument).
 
     Raises:
         CheckpointError: the log names an unknown method.

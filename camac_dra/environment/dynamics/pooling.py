@@ -19,7 +19,10 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True)
 class AgentClasses:
-    """A partition into classes of interchangeable agents, with each class's deadline and constraints."""
+    """A division of the agents into classes, so that each class can be planned as one queue.
+
+    The agents in a class are interchangeable: they have the same deadline, weight and constraints.
+    """
 
     index: np.ndarray  # (N,) class of each agent
     members: np.ndarray  # (C, N) 0/1
@@ -65,7 +68,7 @@ class AgentClasses:
         return self.members @ amounts
 
     def split(self, served: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
-        """Divide the demand served for each class among the agents of that class.
+        """Distribute the amount served from each class's pooled queue among the agents in that class.
 
         ``served`` is (T, B, C, R). ``arrivals`` and the result are (T, B, N, R). Each class's queue starts
         empty and is served oldest first, so ``arrivals`` determines whose demand was served.

@@ -27,7 +27,10 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class LeastSlack(Heuristic):
-    """Serves work from one shared pool, nearest deadline first, until the capacity is used up."""
+    """A baseline policy that serves the work with the nearest deadline first, until capacity runs out.
+
+    All agents draw on one shared pool.
+    """
 
     name = "least_slack"
     description = "one pool, urgent work first"
@@ -40,7 +43,10 @@ class LeastSlack(Heuristic):
         return None if problem.patience is not None else "needs environment.patience"
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Compute a service order for each environment, since environments can differ in agent weights."""
+        """Compute the order in which queued work is served.
+
+        Each environment gets its own order, because the agents' weights can differ between environments.
+        """
         patience = self.field(env).patience
         unique_weights, inverse = np.unique(env.state.weights, axis=0, return_inverse=True)
         order = Order.of(patience, [self.sort_keys(patience, weights) for weights in unique_weights])
@@ -65,10 +71,11 @@ class LeastSlack(Heuristic):
         return requested
 
     def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
-        """Return each agent's allocation (B, N) of a resource.
+        """Return the amount (B, N) of one resource that each agent is allocated.
 
-        Demand is divided into L priority ranks, which are served in order. ``demand_by_rank`` (B, N, L + 1)
-        is cumulative along its last axis. For example, demands of 2 and 3 in two ranks give [0, 2, 5].
+        Demand is divided into L priority levels, and higher levels are served first. ``demand_by_rank``
+        (B, N, L + 1) holds running totals over the levels. For example, an agent that demands 2 at the
+        highest level and 3 at the next has [0, 2, 5].
         """
         return _serve_in_order(self._pools, demand_by_rank, env.state.capacity[:, :, resource])
 

@@ -30,9 +30,10 @@ CALL_CELLS = 2_000
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """Known or forecast inputs for N agents over T periods, in resource units.
+    """The inputs to a plan, such as arrivals and prices, for N agents over T future periods.
 
-    Amounts are totals per period, and a period may be longer than a step.
+    The inputs may be known or forecast. Amounts are in resource units, and are totals per period. A period
+    may be longer than a step.
     """
 
     lengths: np.ndarray  # (T,) period lengths in steps
@@ -49,9 +50,9 @@ class Outlook:
 class Planner:
     """Computes optimal plans for a subset of agents and resources over a fixed number of periods.
 
-    Each resource is normally planned separately. With ``leontief`` coupling, an agent can use its resources
-    only together. Its demand is then planned in bundles, each of which contains a fixed mix of the resources.
-    This is exact if each agent always demands the same mix and no queue overflows.
+    Each resource is normally planned separately. With ``leontief`` coupling, an agent needs its resources in
+    fixed proportions. Its demand is then planned in bundles that contain the resources in those proportions.
+    The plan is exact if each agent's proportions never change and no queue overflows.
 
     Attributes:
         agents: indices (N,) of the agents to plan for.
@@ -236,10 +237,10 @@ def _stack_steps(steps: list[np.ndarray], num_envs: int) -> np.ndarray:
 
 
 def _check_fixed_proportions(config: EnvironmentConfig, arrivals: np.ndarray) -> None:
-    """Raise `OracleError` if the mix of resources in an agent's pending demand can vary over time.
+    """Raise `OracleError` unless each agent's pending demand always has the same mix of resources.
 
-    With ``leontief`` coupling, the amount served is a fraction of the pending demand. If the mix varies, both
-    the fraction and the pending demand are variables. A linear programme cannot express their product.
+    With ``leontief`` coupling, the amount served is a fraction times the pending demand. If the mix could
+    vary, both of these factors would be variables. A linear programme cannot multiply two variables.
     """
     if config.backlog_limit is not None:
         raise OracleError(

@@ -32,7 +32,10 @@ _ROUNDING = 1e-9
 
 @dataclass(frozen=True, slots=True)
 class QueueData:
-    """Inputs of the linear programme for T periods; each queue may measure its demand in a different unit."""
+    """The inputs of the linear programme for T periods, such as arrivals, costs and capacities.
+
+    Different queues may measure their demand in different units.
+    """
 
     arrivals: np.ndarray  # (T, Q) the first period includes the initial backlog
     worth: np.ndarray  # (T, Q) value of a served unit, less its price
@@ -66,10 +69,12 @@ class QueueProgram:
         self._served = sparse.hstack([previous - identity, -identity], format="csr")
 
     def solve(self, data: QueueData) -> tuple[np.ndarray, float]:
-        """Return the optimal service (T, Q) and a certified upper bound on the objective.
+        """Return the optimal amount (T, Q) to serve per period and queue, and a bound on the objective.
+
+        The bound is an upper bound that follows from duality, so it holds even if the solver is inaccurate.
 
         Raises:
-            OracleError: the solver found no solution, or one whose optimality is not certified.
+            OracleError: the solver found no solution, or the bound does not prove the solution optimal.
         """
         arrivals = data.arrivals.ravel()  # (cells,)
         worth = data.worth.ravel()  # (cells,)
@@ -98,10 +103,11 @@ class QueueProgram:
         return sparse.vstack(matrices, format="csr"), np.concatenate(rights)
 
     def _pool_usage(self, data: QueueData) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return a matrix that converts amounts served into pool usage, and the capacities for that usage.
+        """Return the matrix and the right-hand side of the constraints on the pools' capacities.
 
-        The matrix is (rows, T * Q), and the capacities are (rows,). There is one row for each combination of
-        period and pool that has a finite capacity.
+        The matrix (rows, T * Q) converts the amounts served into the capacity that they use. The right-hand
+        side (rows,) holds the available capacity. There is one row for each combination of period and pool
+        that has a finite capacity.
         """
         periods, queues = self._shape
         pools = data.capacity.shape[1]

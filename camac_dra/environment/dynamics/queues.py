@@ -90,7 +90,7 @@ class Queues(Dynamics):
             raise ConfigurationError(f"environment.patience: {error}") from None
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Start with empty queues."""
+        """Return the initial state of new episodes, in which all queues are empty."""
         world = {"waiting": np.zeros(self.cells)}
         if self.patience is not None:
             world["recent"] = np.zeros((*self.cells, int(self.patience.max()) + 1))
@@ -140,9 +140,9 @@ class Queues(Dynamics):
         return {"waiting": waiting, **after}, Outcome(draw.arrivals, served, waiting, lost, draw.leaving)
 
     def useful(self, draw: Draw, requests: np.ndarray) -> np.ndarray | None:
-        """Return the demand that the requests would serve if they were granted in full.
+        """Return the amount of demand that would be served if every request were granted in full.
 
-        With ``leontief`` coupling, this amount is not computed, and None is returned.
+        Return None if the coupling is ``leontief``, where the amount depends on the scarcest resource.
         """
         if self._leontief:
             return None

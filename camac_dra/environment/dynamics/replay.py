@@ -84,7 +84,7 @@ class ReplayDynamics(Queues):
         self.starts = np.zeros(num_envs, np.int64)  # (B,)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Choose the trace windows for new episodes."""
+        """Choose the part of the trace that each environment replays in its new episode."""
         if self.settings.order == "random":
             self.starts = rng.integers(self._last_start + 1, size=self.num_envs)
         else:

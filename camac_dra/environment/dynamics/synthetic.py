@@ -127,7 +127,7 @@ class SyntheticDynamics(Queues):
         self._chunk_start = start
 
     def _outage(self, rng: np.random.Generator, draw: Draw) -> None:
-        """Start outages at random, and reduce the capacity in ``draw`` of each group that has an outage."""
+        """Start random outages, and reduce the capacity of the affected capacity groups in ``draw``."""
         left = self._arrays["outage"]
         starts = (rng.random(left.shape) < self.settings.outage_probability) & (left == 0)
         left[starts] = self.settings.outage_duration

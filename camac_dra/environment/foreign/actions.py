@@ -46,7 +46,10 @@ def common_box(boxes: Sequence[spaces.Box]) -> spaces.Box | None:
 
 
 def _float_bounds(space: spaces.Box) -> tuple[np.ndarray, np.ndarray]:
-    """Return the bounds (D,) as float64, using infinity for unbounded sides of an integer space."""
+    """Return the lower and upper bounds of a Box as float64 arrays (D,).
+
+    A missing bound is returned as minus or plus infinity, even if the Box has an integer dtype.
+    """
     low = np.where(space.bounded_below, space.low.astype(np.float64), -np.inf)
     high = np.where(space.bounded_above, space.high.astype(np.float64), np.inf)
     return low.ravel(), high.ravel()

@@ -83,7 +83,7 @@ def remove_redundant_wrappers(env: Any) -> None:
 
 @dataclass(slots=True)
 class Transition:
-    """The checked result of one step."""
+    """The validated rewards, terminations and truncation flag from one step of a third-party environment."""
 
     rewards: list[float]  # (N,) 0 for agents that took no part
     terminated: list[int]  # indices of agents
@@ -262,10 +262,10 @@ class CheckedEnvironment:
         return number
 
     def _check_other_rewards(self, rewards: ByAgent) -> None:
-        """Report any nonzero reward that is not for an agent that acted in this step.
+        """Report nonzero rewards that the environment gave to agents that did not act in this step.
 
-        Such a reward is for an agent that has left or has not yet joined, or its key names no agent. It is
-        not counted.
+        The recipient may have left, may not have joined yet, or may not be a known agent at all. These
+        rewards are ignored.
         """
         acted = set(self.present)
         for name, reward in rewards.items():
@@ -410,13 +410,13 @@ class CheckedEnvironment:
         return f"possible_agents {describe_value(list(self._index))}"
 
     def _warn(self, kind: str, message: str) -> None:
-        """Log a warning, unless a problem of the same kind was already reported for any agent."""
+        """Log ``message`` as a warning, at most once per ``kind`` of problem, however many agents have it."""
         if kind not in self._warned:
             self._warned.add(kind)
             warn_once(f"{SETTING}: {message}")
 
     def _add_step_and_seed(self, error: ConfigurationError) -> ConfigurationError:
-        """Return a copy of the error that also names the step and the episode's seed."""
+        """Return a copy of ``error`` with the step number and the episode's seed added to its message."""
         when = f"in step {self.steps}" if self.steps else "in reset(), step 0"
         return ConfigurationError(f"{SETTING}: {error}, {when} of the episode with seed {self.seed}")
 

@@ -102,7 +102,7 @@ class ForeignVectorEnvironment:
 
     @property
     def present(self) -> np.ndarray:
-        """(B, N) bool: which agents take part in the next decision."""
+        """A boolean mask (B, N) of the agents that act in the next step."""
         return self._present.copy()
 
     @property
@@ -169,9 +169,10 @@ class ForeignVectorEnvironment:
         )
 
     def step_own(self, actions: Sequence[Mapping[Hashable, Any]]) -> StepResult:
-        """Step each environment with a dict of actions in the agents' own spaces.
+        """Step all environments with actions in the format that the third-party environment defines.
 
-        Actions of absent agents are ignored. `get_state` cannot restore episodes that are stepped this way.
+        ``actions`` has one dict per environment, which maps agent names to actions. Actions of absent agents
+        are ignored. Episodes that are stepped with this method cannot be restored from `get_state`.
 
         Raises:
             ActionError: an agent is unknown, an action does not fit its space, or there was no reset yet.
@@ -348,7 +349,7 @@ class ForeignVectorEnvironment:
         return numbers if isinstance(space, spaces.Box) else numbers.astype(space.dtype)
 
     def _fit_actions(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:
-        """Convert each present agent's action to the dtype and bounds of that agent's own action space."""
+        """Convert the action of each present agent to the dtype and bounds of its action space."""
         try:
             actions = dict(actions)
         except (TypeError, ValueError):
