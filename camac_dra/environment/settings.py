@@ -57,10 +57,11 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
 
 
 def describe_trace_costs(config: EnvironmentConfig) -> str | None:
-    """Return a message that tells the user which prices and agent weights apply to their recorded data.
+    """Return a message that tells the user which prices and agent weights the replayed scenario uses.
 
-    The recorded data, or trace, is the file of demand or charging sessions that the scenario replays. The
-    message also warns if training and evaluation use the same data. Returns None if there is no trace.
+    A replayed scenario reads a trace, which is a file of recorded demand or charging sessions. The message
+    also warns if training and evaluation use the same part of the trace. If the scenario has no trace, the
+    result is None.
     """
     trace = config.dynamics.replay or config.dynamics.sessions
     if trace is None:
@@ -79,6 +80,6 @@ def describe_trace_costs(config: EnvironmentConfig) -> str | None:
 
 
 def generators(seed: int) -> dict[str, np.random.Generator]:
-    """Derive independent random generators from ``seed``, one for each name in `STREAMS`."""
+    """Derive one independent random generator from ``seed`` for each source of randomness in `STREAMS`."""
     children = np.random.SeedSequence(seed).spawn(len(STREAMS))
     return {name: np.random.default_rng(child) for name, child in zip(STREAMS, children, strict=True)}

@@ -18,7 +18,7 @@ World = dict[str, np.ndarray]
 
 @dataclass(slots=True)
 class Offer:
-    """The limits and prices that a scenario presents to the agents before they request resources in a step.
+    """The request limits and prices that the agents face in one step, as set by the scenario.
 
     Amounts are in resource units.
 
@@ -41,7 +41,7 @@ class Offer:
 
 @dataclass(slots=True)
 class Outcome:
-    """The effect of one step's granted resources on demand: how much was served, left waiting or lost.
+    """The amounts of demand that were served, left waiting and lost in one step.
 
     Amounts are arrays (B, N, R), in resource units.
     """
@@ -56,7 +56,10 @@ class Outcome:
 
 @dataclass(slots=True)
 class Draw:
-    """The exogenous events of one step of a queueing scenario, in resource units."""
+    """The events of one step that do not depend on the agents' actions, such as new demand and prices.
+
+    Scenarios in which demand waits in queues use this class. Amounts are in resource units.
+    """
 
     arrivals: np.ndarray  # (B, N, R) new demand, zero for absent agents
     price: np.ndarray  # (B or 1, R) per `Constraints.unit` granted
@@ -105,7 +108,7 @@ class StepOutcome:
     paid: np.ndarray  # (B, N or 1, R) premium per unit above the tariff, if agents bid
 
     def arrays(self, state: EnvironmentState) -> dict[str, np.ndarray]:
-        """Return the ``info`` arrays documented in `VectorEnvironment.step`."""
+        """Return this step's arrays for the ``info`` dict, which `VectorEnvironment.step` describes."""
         outcome = self.outcome
         resolution = self.resolution
         return {

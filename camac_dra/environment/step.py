@@ -67,9 +67,9 @@ def build_state(
 
 
 def _fair_share(offer: Offer, constraints: Constraints) -> np.ndarray:
-    """Return each agent's equal share (B or 1, N, R) of the capacity that is available in this step.
+    """Return the amount (B or 1, N, R) that each agent would get if this step's capacity were split equally.
 
-    The capacity is divided only among the agents that are present.
+    Absent agents are not counted when the capacity is split.
     """
     nominal = constraints.fair_share[None]  # (1, N, R)
     if offer.present is None and offer.capacity is None:
@@ -86,7 +86,7 @@ Agree = Callable[[np.ndarray, int], np.ndarray]
 
 @dataclass(slots=True)
 class Step:
-    """All inputs that determine the outcome of a step, except for the requests."""
+    """A snapshot of one environment step, from which the outcome of any requests can be simulated."""
 
     dynamics: Dynamics
     contention_model: ContentionModel

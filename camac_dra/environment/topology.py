@@ -158,7 +158,11 @@ class Topology:
 
     @property
     def edges(self) -> np.ndarray:
-        """(E, 2) the agent indices of each edge; raises `TopologyError` if there are too many to store."""
+        """An array (E, 2) that holds the indices of the two agents at the ends of each edge.
+
+        Raises:
+            TopologyError: the graph has too many edges to store.
+        """
         return np.fromiter(chain.from_iterable(self._explicit_graph().edges), np.int64).reshape(-1, 2)
 
     @property
@@ -170,7 +174,7 @@ class Topology:
 
     @property
     def largest_weight(self) -> float:
-        """The weight of the longest edge, or 0 if there are no edges."""
+        """The largest weight of any edge, or 0 if there are no edges."""
         if self._graph is None:
             return float(len(self.agents) > 1)
         return float(self.weights.max(initial=0.0))

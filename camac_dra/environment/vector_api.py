@@ -68,7 +68,7 @@ class VectorMultiAgentEnvironment(Protocol):
 
     @property
     def present(self) -> np.ndarray:
-        """(B, N) bool: which agents take part in the next decision."""
+        """A boolean array (B, N) that is True for the agents that act in the next step."""
         ...
 
     def step(self, actions: np.ndarray) -> StepResult:

@@ -170,7 +170,7 @@ class VectorEnvironment:
 
     @property
     def present(self) -> np.ndarray:
-        """(B, N) bool: which agents take part in the next decision."""
+        """A boolean array (B, N) that is True for the agents that act in the next step."""
         present = self.state.offer.present
         return self._all_present if present is None else present
 
@@ -299,7 +299,7 @@ class VectorEnvironment:
         self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
-        """Set the price at which reward shaping assumes that waiting demand will be served later.
+        """Configure the reward shaping that assumes that waiting demand will be served later at ``price``.
 
         ``price`` must not be negative; see `Objective.deferring` for how it is used. A price of None switches
         the shaping off. The change takes effect at the next reset. The shaping is a training aid, and affects
@@ -382,7 +382,10 @@ class VectorEnvironment:
         self.autoreset = autoreset
 
     def close(self) -> None:
-        """End the running episodes; stepping again requires a reset. There are no resources to release."""
+        """End the running episodes, so that ``reset`` must be called before the next step.
+
+        The environment holds no files or connections that need closing.
+        """
         self._over = True
 
     # The step ---------------------------------------------------------------------------------------
@@ -420,7 +423,7 @@ class VectorEnvironment:
         return result
 
     def _current_step(self, rng: np.random.Generator) -> Step:
-        """Return a `Step` that can simulate the current step for any requests.
+        """Return a `Step` object, which simulates the outcome of any requests in the current state.
 
         If the allocation mechanism is a lottery, ``rng`` draws the order in which the agents are served.
         """
@@ -437,7 +440,10 @@ class VectorEnvironment:
     def _build_result(
         self, rewards: np.ndarray, active: np.ndarray, truncated: bool, info: dict[str, np.ndarray]
     ) -> StepResult:
-        """Build the step's result, and autoreset if the episodes have ended."""
+        """Return the `StepResult` of the step that has just run.
+
+        If the episodes have ended and ``autoreset`` is on, new episodes are started as well.
+        """
         observations = self._observe()
         over = np.zeros(self.num_envs, bool)
         over[:] = truncated

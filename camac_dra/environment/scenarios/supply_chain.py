@@ -49,7 +49,7 @@ class OrderWhatWasSold(Heuristic):
     description = "every stage orders the demand that it saw in the last period"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, 1)."""
+        """Return each stage's order (B, N, 1), which equals the demand on it in the previous period."""
         self.field(env)
         return env.state.world["flow"][:, :-1, None]
 
@@ -72,14 +72,17 @@ class BaseStock(Heuristic):
         self._fixed_levels = levels
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Set the base-stock levels, optimising them unless they were given."""
+        """Set each stage's base-stock level (its target inventory position) before an episode.
+
+        If no levels were passed to the constructor, they are computed by `compute_levels`.
+        """
         chain: SupplyChain = self.field(env)
         self.levels = (
             self.compute_levels(chain) if self._fixed_levels is None else np.array(self._fixed_levels)
         )  # (N,)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, 1)."""
+        """Return the orders (B, N, 1) that raise each stage's inventory position to its target."""
         return self.orders(self.field(env), env.state.world, self.levels)[..., None]
 
     def orders(self, chain: SupplyChain, world: World, levels: np.ndarray) -> np.ndarray:
@@ -117,7 +120,7 @@ class RunOut(BaseStock):
     description = "a base-stock policy that stops ordering once goods would arrive too late to be sold"
 
     def orders(self, chain: SupplyChain, world: World, levels: np.ndarray) -> np.ndarray:
-        """Return the order quantities (B, N)."""
+        """Return the base-stock orders (B, N), with 0 where goods would arrive too late to be sold."""
         left = chain.episode_length - world["period"][:, None]
         return super().orders(chain, world, levels) * (left >= chain.risk_period)
 
@@ -220,8 +223,11 @@ class SupplyChain(Dynamics):
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Build the supply chain and check its configuration.
 
-        Each list setting, such as ``lead_time``, must have one entry per stage. Profit is the only objective,
-        so the environment's general settings for agent weights, holding cost and loss cost must be neutral.
+        Each list setting, such as ``lead_time``, must have one entry per stage.
+
+        Profit is the only objective, and the environment's general settings must not distort it. The
+        ``environment`` section must therefore have no ``weights``, a ``holding_cost`` of 1 and a
+        ``loss_cost`` of 0.
         """
         super().__init__(problem, constraints, num_envs)
         settings = self.settings
@@ -266,7 +272,7 @@ class SupplyChain(Dynamics):
         return np.maximum(rng.normal(mean, deviation, self.num_envs), 0.0)
 
     def offer(self, world: World, demand: np.ndarray) -> Offer:
-        """Let each stage order up to the amount that its supplier can ship."""
+        """Return this period's `Offer`, which limits each stage's order to the most its supplier can ship."""
         max_order = self.available(world)
         price = np.zeros((*max_order.shape, 1))
         price[:, -1, 0] = self.settings.material_cost * self._money_value(world)
@@ -330,9 +336,10 @@ class SupplyChain(Dynamics):
         return np.minimum(np.concatenate([stock[:, 1:], unlimited], axis=1), self.settings.capacity)
 
     def position(self, world: World) -> np.ndarray:
-        """Return the echelon inventory position (B, N).
+        """Return each stage's echelon inventory position (B, N).
 
-        This is the stock on hand and in transit at a stage and all stages downstream, minus backorders.
+        A stage's echelon consists of that stage and all stages downstream of it. The position is the
+        echelon's stock, plus the goods in transit to its stages, minus the customers' backorders.
         """
         return np.cumsum(world["stock"] + world["transit"].sum(axis=2), axis=1) - world["owed"][:, None]
 
@@ -403,10 +410,10 @@ class SupplyChain(Dynamics):
         return np.concatenate([uses.reshape(gain.size, -1), np.kron(members, np.eye(steps))]), gain.ravel()
 
     def _money_value(self, world: World) -> np.ndarray:
-        """Return the factor (B,) by which this period's revenue and costs are multiplied in the outcome.
+        """Return the factor (B,) that converts this period's revenue and costs into `Outcome` amounts.
 
-        The factor discounts them to the start of the episode. It also cancels the scaling that the objective
-        applies later, so that rewards are measured in money.
+        The factor has two parts. One discounts money to the start of the episode. The other is the resource
+        unit by which the objective later divides all amounts; including it keeps the rewards in money.
         """
         return self._unit * self.settings.discount ** world["period"]
 

@@ -50,7 +50,7 @@ class SessionTable:
     stations: list[str]  # one per agent
 
     def kept(self) -> np.ndarray:
-        """Estimate, once per day (D,), the ratio of a session's actual stay to its announced stay.
+        """Return an estimate for each day (D,) of the ratio of a session's actual stay to its announced stay.
 
         A day's estimate is the 30th percentile of this ratio over the sessions of the previous two weeks. For
         example, 0.8 means that 70 % of those sessions stayed for at least 80 % of their announced time. If
@@ -145,7 +145,10 @@ def read_sessions(
 
 
 def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
-    """Raise if a selected station appears in the file only with different capitalisation."""
+    """Raise an error if the file spells a station in ``selected`` only with different capitalisation.
+
+    For example, the user selected ``north``, but the file contains only ``North``.
+    """
     idle = {name.casefold(): name for name in selected if name not in station.categories}
     miscased = [name for name in station.categories if name.casefold() in idle and name not in selected]
     rule = "must be spelt as in environment.agent_names"
@@ -153,7 +156,11 @@ def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[s
 
 
 def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
-    """Warn about selected stations without sessions, and about sessions at unselected stations."""
+    """Warn if the ``selected`` stations differ from the stations in the session file.
+
+    One warning lists the selected stations that have no sessions. Another counts the sessions that are
+    left out because their stations were not selected.
+    """
     idle = [name for name in selected if name not in station.categories]
     others = [name for name in station.categories if name not in selected]
     if idle:

@@ -42,7 +42,10 @@ class SessionsDraw(Draw):
 
     @property
     def left(self) -> np.ndarray:
-        """(B, N) steps until the announced departure; 0 if that time has passed or was never announced."""
+        """The number of steps (B, N) until each charging session's announced departure time.
+
+        It is 0 if that time has passed, or if the session announced no departure time.
+        """
         assert self.announced is not None
         return np.where(np.isfinite(self.announced), np.maximum(self.announced, 0.0), 0.0)
 
@@ -136,7 +139,10 @@ class SessionsDynamics(Queues):
         self.days = self.price_days = np.zeros(num_envs, np.int64)  # (B,)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Choose the day that each new episode replays, and sample the episode's capacities."""
+        """Start new episodes by choosing a recorded day to replay in each environment.
+
+        If ``capacity_range`` is set, each episode's capacities are scaled by a random factor in that range.
+        """
         num_days = len(self.table.midnights)
         if self.settings.order == "random":
             self.days = rng.integers(num_days, size=self.num_envs)
@@ -157,7 +163,7 @@ class SessionsDynamics(Queues):
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> SessionsDraw:
-        """Return the events of step ``time``."""
+        """Return the recorded events of step ``time``, such as arrivals, departures and prices."""
         session = self._occupant[time]  # (B, N)
         table = self.table
         present = session >= 0
