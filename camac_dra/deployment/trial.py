@@ -43,12 +43,15 @@ class RecordedGrants:
         """Do nothing, since this policy has no state to reset."""
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return this step's grants (1, N, R) as requests."""
+        """Request exactly the amounts (1, N, R) that the deployment granted at the same step."""
         return self._grants[env.state.time][None]
 
 
 def assumptions(config: Config) -> tuple[str, ...]:
-    """Return notes that tell the user which parts of the held-out simulation use real data or assumptions."""
+    """Return notes for the user about the simulation in which the agents are evaluated.
+
+    The notes say which inputs of the simulation come from real data and which are assumed.
+    """
     return getattr(VectorEnvironment(config.environment.held_out()).dynamics, "assumptions", ())
 
 

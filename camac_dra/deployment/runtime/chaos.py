@@ -50,7 +50,11 @@ class Chaos:
     """A schedule of faults to inject. The caller asks which faults are due, and injects them itself."""
 
     def __init__(self, spec: ChaosSpec, agents: Sequence[str], processes: int, shards: int) -> None:
-        """Schedule faults for these agents, given the number of processes and bus shards."""
+        """Create a random fault schedule with the fault rates in ``spec``.
+
+        ``agents`` holds the agents' names. ``processes`` is the number of agent processes, and ``shards`` is
+        the number of message bus shards.
+        """
         self.spec = spec
         self._agents = list(agents)
         self._processes = processes
@@ -91,5 +95,5 @@ class Chaos:
         return "cut", frozenset(self._agents[index] for index in half)
 
     def _draw_delay(self, per_minute: float) -> float:
-        """Return a random delay in seconds until the next event, given its rate per minute."""
+        """Draw the seconds until the next fault, given the mean number of such faults per minute."""
         return float(self._rng.exponential(60.0 / per_minute)) if per_minute > 0.0 else math.inf

@@ -103,9 +103,9 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
 
 
 def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: bool) -> None:
-    """Make the plant read its prices from the price file, if a price file was given.
+    """Make the plant read its prices from the user's price file, if there is one.
 
-    Without a price file, check that the plant itself reports a price if the agents need one.
+    If there is none and the agents need a price, check that the plant reports its own price.
     """
     environment = plant.env.config
     if prices is not None:
@@ -186,7 +186,7 @@ def _open_custom_plant(path: str, environment: EnvironmentConfig, seed: int) -> 
 
 
 def close_plant(plant: Plant, failures: list[CamacError]) -> None:
-    """Close a plant; if that hangs or fails, add an error to ``failures``."""
+    """Close a plant, and append an error to ``failures`` if closing fails or times out."""
     thread = PlantThread()
     try:
         thread.call(plant.close, _CLOSE_TIMEOUT)

@@ -47,7 +47,7 @@ class DecisionInputs:
 
 @dataclass(frozen=True, slots=True)
 class AgentAnswer:
-    """One process's requests after the agreement protocol."""
+    """An agent process's reply for one step: the resource requests that its agents have agreed on."""
 
     step: int
     requests: np.ndarray  # (n, R)

@@ -193,7 +193,10 @@ def _is_trial(config: Config, request: Request) -> bool:
 
 
 def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
-    """Return the baseline or trained policy; raise `CapabilityError` if ``--learn`` is unsupported."""
+    """Return the policy to deploy, which is either a baseline rule or a trained policy from a checkpoint.
+
+    Raise `CapabilityError` if ``--learn`` was given but the trained policy cannot learn online.
+    """
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
     policy = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)

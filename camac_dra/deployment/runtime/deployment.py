@@ -202,10 +202,13 @@ class Deployment:
             self._cleanup = cleanup.pop_all()  # startup succeeded: defer the cleanup to `close`
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
-        """Make up to ``decisions`` decisions, checking ``stop()`` before each; return the overall summary.
+        """Make at most ``decisions`` more decisions, and return a summary of all decisions so far.
+
+        The loop calls ``stop()`` before each decision, and ends early if the result is true.
 
         Raises:
-            PlantError: the plant failed for longer than the options allow; earlier decisions stay recorded.
+            PlantError: the plant kept failing for longer than `Options` allows. The decisions made before
+                the failure remain recorded.
         """
         self._plant_thread.stop = stop
         try:
@@ -370,7 +373,11 @@ class Deployment:
         return check_instance("the plant's return value", result, kind, PlantError)
 
     def _decide(self, state: PlantState) -> Decision:
-        """Query all idle processes and merge their answers."""
+        """Return the resource requests of all agents for one step, as a `Decision`.
+
+        A baseline policy computes the requests directly. Otherwise, every agent process that is not busy is
+        asked for its agents' requests, and the answers are merged.
+        """
         env = self.plant.env
         if self._baseline is not None:
             agreed = env.agreed(self._baseline_requests(self._baseline, state))[0]
@@ -421,7 +428,10 @@ class Deployment:
         return at_once.requests(env)
 
     def _coordinate(self, state: PlantState, requests: np.ndarray) -> np.ndarray:
-        """Apply the central coordinator to requests (N, R) or bids (N, P, R)."""
+        """Fit the agents' requests to the capacity centrally, and return the adjusted requests (N, R).
+
+        If the agents bid in a market, ``requests`` holds their bids (N, P, R) at P prices.
+        """
         constraints = self.plant.env.constraints
         capacity = state.capacity[None]
         if self._num_price_levels is None:
@@ -441,7 +451,7 @@ class Deployment:
                 self._cut = target
 
     def _exceeds_capacity(self, grants: np.ndarray, capacity: np.ndarray) -> bool:
-        """Return whether grants (N, R) exceed a capacity (K, R)."""
+        """Return whether any group's total ``grants`` (N, R) exceed that group's ``capacity`` (K, R)."""
         load = self.plant.env.constraints.groups.load(grants[None])[0]  # (K, R)
         return bool((load > capacity * (1.0 + _CAPACITY_TOLERANCE)).any())
 

@@ -132,14 +132,14 @@ class Fleet:
 
     @property
     def idle(self) -> list[int]:
-        """Indices of the processes that are ready for a call."""
+        """The indices of the agent processes that are running and are not busy with a remote call."""
         return [
             n for n, process in enumerate(self._processes) if process.call is None and process.lost_at is None
         ]
 
     @property
     def dead(self) -> list[int]:
-        """Indices of the lost processes whose replacements are not ready yet."""
+        """The indices of the agent processes that have failed and whose replacements are not ready yet."""
         return [index for index, process in enumerate(self._processes) if process.lost_at is not None]
 
     def supervise(self) -> None:
@@ -236,7 +236,10 @@ class Fleet:
         return self._placement.host(index)
 
     def kill(self, index: int) -> None:
-        """Kill a process to simulate a crash; it is replaced once the loss is detected."""
+        """Kill an agent process to simulate a crash.
+
+        The fleet starts a replacement when it notices that the process has died.
+        """
         ray.kill(self._processes[index].actor)
 
     def close(self) -> None:
@@ -280,7 +283,11 @@ class Fleet:
             process.called_at = time.monotonic()
 
     def _collect(self, indices: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
-        """Wait for these processes' pending calls, handle failures and return the answers."""
+        """Wait at most ``seconds`` for some processes to reply, and return their answers by process index.
+
+        ``indices`` selects the processes. An error raised by a call is counted in ``problems``. A process
+        that has died is replaced.
+        """
         calls = {self._processes[n].call: n for n in indices if self._processes[n].call is not None}
         if not calls:
             return {}

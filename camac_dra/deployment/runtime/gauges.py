@@ -28,7 +28,10 @@ def refresh_seconds() -> float:
 
 
 class Gauges:
-    """Ray gauges tagged by agent and resource. They are exported from the first `show` until `close`."""
+    """A set of Ray gauge metrics, each with one value per agent and resource.
+
+    Ray exports the gauges from the first call to `show` until `close` is called.
+    """
 
     def __init__(
         self, descriptions: Mapping[str, str], agents: Sequence[str], resources: Sequence[str]

@@ -58,8 +58,9 @@ class DecisionRecord:
     def available(self) -> np.ndarray:
         """The amounts (N, R) that each agent can actually use.
 
-        These are the limits that the plant has set, which can differ from the grants. If an agent already
-        uses more than its limit, its usage counts instead. If the plant reports no limits, the grants count.
+        An amount is normally the limit that the plant has set, which can differ from the agent's grant. If
+        the agent already uses more than that limit, the amount is its usage. If the plant reports no limits,
+        the amount is the grant.
         """
         if self.limits is None:
             return self.grants
@@ -106,7 +107,10 @@ class Shortfalls:
         self._has_deadlines = False
 
     def add(self, record: DecisionRecord) -> None:
-        """Add one decision's unmet demand or late work to the totals."""
+        """Add the demand that one decision left unmet to each agent's running total.
+
+        If work has deadlines, only the work that has just missed its deadline is added.
+        """
         effect = record.effect
         if effect is not None and effect.on_time is not None and effect.late is not None:
             self._has_deadlines = True
@@ -258,7 +262,7 @@ class DecisionMetrics:
         )
 
     def add(self, record: DecisionRecord) -> None:
-        """Record a decision and update the gauges."""
+        """Update the Ray metrics with one decision's latency, fallbacks and resource amounts."""
         self._seconds.observe(record.seconds)
         for agent, source in zip(self._agents, record.decision.sources.tolist(), strict=True):
             if source in FALLBACKS:

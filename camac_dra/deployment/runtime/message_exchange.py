@@ -116,7 +116,7 @@ class MessageExchange:
         return ReceivedMessages(messages, mask, cost)
 
     def _receive(self, party: int, version: int, payload: object) -> None:
-        """Store another process's messages, unless they are stale or malformed."""
+        """Store the messages received from another process, ignoring outdated or malformed ones."""
         shape = self._history[:, self._members[party]].shape
         if (
             not isinstance(payload, np.ndarray)

@@ -52,13 +52,13 @@ class Placement:
         return str(self._nodes[process]["NodeManagerHostname"])
 
     def probe(self, processes: list[int]) -> None:
-        """Start a background check of whether the nodes that host ``processes`` accept a connection."""
+        """Start a background check of whether the nodes that run these ``processes`` are reachable."""
         for node in (self._nodes[process] for process in processes):
             if node["NodeID"] not in self._probes:
                 self._probes[node["NodeID"]] = self._threads.submit(node_responds, node)
 
     def unreachable_processes(self, processes: list[int]) -> list[int]:
-        """Return those ``processes`` that run on a node that a `probe` has found to be unreachable.
+        """Return the subset of ``processes`` whose nodes failed the connection check started by `probe`.
 
         Only the probes that have finished since the previous call to this method are considered.
         """

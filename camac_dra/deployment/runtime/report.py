@@ -64,7 +64,7 @@ class Deployed:
 
     @property
     def finished(self) -> bool:
-        """Whether all decisions were made, and the deployment ended cleanly."""
+        """Whether the deployment ran to completion, without an error or an interrupting signal."""
         return self.failure is None and self.signal_number is None
 
     def to_dict(self) -> dict[str, Any]:
@@ -81,7 +81,11 @@ class Deployed:
         return "\n".join(lines)
 
     def page(self, title: str, again: str, configuration: str) -> Page:
-        """Return the HTML report. ``again`` is the command that reproduces the run."""
+        """Return the deployment's HTML report.
+
+        ``again`` is the command line that started the deployment. The report shows it so that the user can
+        repeat the run.
+        """
         summary = self.summary
         lines = summary_lines(self.summary)
         if self.learned is not None:

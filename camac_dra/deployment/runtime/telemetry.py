@@ -197,7 +197,10 @@ class Telemetry:
         return {name: dict(zip(self._agents, column, strict=True)) for name, column in columns}
 
     def _by_name(self, prefix: str, grants: np.ndarray) -> dict[str, float]:
-        """Sum the grants (N, R) over the agents; key each sum by ``prefix`` plus the resource's name."""
+        """Return the total amount granted of each resource, summed over the agents in ``grants`` (N, R).
+
+        Each key of the result is ``prefix`` followed by a resource name, such as ``granted/cpu``.
+        """
         totals = grants.sum(axis=0).tolist()
         return {prefix + name: total for name, total in zip(self._resources, totals, strict=True)}
 
@@ -249,9 +252,9 @@ def summary_lines(summary: Summary) -> dict[str, str]:
 
 
 def _format_shortfall(shortfall: Shortfall, has_deadlines: bool) -> str:
-    """Return a summary line that says how much of an agent's demand was met, and why the rest was not.
+    """Return a line of text that says how much of an agent's demand was met, and why the rest was not.
 
-    These lines are listed under the label "Got least".
+    The deployment summary shows such a line for each of the worst-served agents, under "Got least".
     """
     if has_deadlines:
         result = f"{_format_on_time(shortfall.share)} of its {shortfall.resource} work on time; late"

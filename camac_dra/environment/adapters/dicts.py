@@ -297,9 +297,10 @@ class Environment:
         upper: float,
         discrete: bool = False,
     ) -> np.ndarray:
-        """Validate per-agent values and stack them into an array (N, *shape).
+        """Validate a dict of values keyed by agent, and stack the values into an array (N, *shape).
 
-        Values must lie between 0 and ``upper``. Rows of absent or omitted agents are 0.
+        Values must lie between 0 and ``upper``. An agent gets a row of zeros if it is missing from the dict,
+        or if it takes no part in the current step.
         """
         if not self.running:
             raise ActionError(
@@ -361,7 +362,9 @@ class Environment:
 
 
 def _format_step(env: VectorEnvironment, result: StepResult) -> str:
-    """Format a step of the first environment as text, with amounts in resource units.
+    """Format a step's result as text tables, using the first environment in the batch.
+
+    Amounts are shown in resource units.
 
     One table has a row per agent, and a second table has a row per finite capacity.
     Long tables omit their middle rows.
