@@ -20,7 +20,10 @@ _MIN_QUEUE = 0.01  # in fair shares; gives every non-zero request a positive val
 
 
 def in_fair_shares(amounts: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
-    """Express amounts (..., N, R) as multiples of the fair shares (N, R); a zero share gives 0."""
+    """Divide each agent's ``amounts`` (..., N, R) by its fair share (N, R).
+
+    The result is 0 where the fair share is 0.
+    """
     return amounts * np.divide(1.0, fair_share, out=np.zeros_like(fair_share), where=fair_share > 0.0)
 
 
@@ -57,7 +60,7 @@ class Agreement(Protocol):
     messages: int  # messages per decision and environment
 
     def __call__(self, requests: np.ndarray, context: AgreementContext) -> np.ndarray:
-        """Return the agreed requests (B, N, R), never above ``requests`` (B, N, R)."""
+        """Return the agreed requests (B, N, R), each of which is at most the agent's original request."""
         ...
 
 
@@ -122,7 +125,7 @@ class PriceAgreement:
         return full_request * np.minimum(1.0, value / np.maximum(prices, SMALLEST))
 
     def __call__(self, requests: FloatArray, context: AgreementContext) -> FloatArray:
-        """Return the quantities (B, N, R) that clear the market for the requests (B, N, R)."""
+        """Turn the requests into bids, and return each agent's quantity (B, N, R) at the clearing price."""
         demand = self.demand(requests, context.weights, context.queues)
         return clear_market(demand, context.capacity, context.groups, np.array(self.prices))[0]
 

@@ -173,7 +173,11 @@ class SequentialEnvironment:
             self.present[0, index] = True
 
     def _read_rewards(self, rewards: Mapping[str, Any], active: np.ndarray) -> np.ndarray:
-        """Return the training rewards (N,); ``active`` (N,) marks the agents that acted."""
+        """Validate the rewards that ``env.step`` returned, and convert them to training rewards (N,).
+
+        ``active`` (N,) marks the agents that acted in this step. A reward for any other agent causes a
+        warning.
+        """
         returned = np.zeros(len(self.agent_ids))
         for agent, reward in rewards.items():
             number = _to_float_array(reward)

@@ -94,14 +94,15 @@ class Constraints:
 
 
 def pool_capacities(config: EnvironmentConfig) -> np.ndarray:
-    """Return the pool's nominal capacities (R,)."""
+    """Return the configured total capacity (R,) of each resource."""
     return np.array(list(config.capacities.values()))
 
 
 def _rack_groups(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.ndarray, list[str]]:
-    """Split the agents into racks of nearly equal size; return membership, capacity and names.
+    """Split the agents into K capacity groups ("racks") of nearly equal size.
 
-    Membership is (K, N) and capacity is (K, R). Each rack contains consecutive agents.
+    Each rack contains consecutive agents. Return the 0/1 membership matrix (K, N), the racks' capacities
+    (K, R) and the racks' names.
     """
     count = config.constraints.num_groups
     agents = config.num_agents
@@ -116,7 +117,7 @@ def _rack_groups(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarra
 def _explicit_groups(
     config: EnvironmentConfig, groups: Sequence[GroupConfig]
 ) -> tuple[np.ndarray, np.ndarray, list[str]]:
-    """Return membership, capacity and names of groups listed in the configuration."""
+    """Return the membership matrix, the capacities and the names of the configured capacity ``groups``."""
     membership = np.zeros((len(groups), config.num_agents))  # (K', N)
     capacity = np.full((len(groups), config.num_resources), np.inf)  # (K', R)
     for k, group in enumerate(groups):
@@ -139,7 +140,10 @@ def lending_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
 
 
 def _access_matrix(config: EnvironmentConfig) -> np.ndarray | None:
-    """Return the access matrix (N, R), or None if access is unrestricted."""
+    """Return a 0/1 matrix (N, R) that marks the resources each agent may use.
+
+    The result is None if the configuration does not restrict access.
+    """
     listed = config.constraints.access
     if listed is None:
         return None

@@ -22,7 +22,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(slots=True)
 class Resolution:
-    """The loads and grants that result from one step's requests."""
+    """The outcome of one step's allocation: each agent's grants and the load on each capacity group."""
 
     load: np.ndarray  # (B, K, R) total requests / capacity; 0 if the group does not bind
     overload: np.ndarray  # (B, K, R) share by which the load exceeds the capacity
@@ -42,7 +42,10 @@ class ContentionModel:
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints) -> None:
-        """Set up the mechanism of ``config``, and validate it if it is user-defined."""
+        """Set up the allocation mechanism that ``config`` selects.
+
+        A user-defined mechanism is validated by calling it on sample requests.
+        """
         self.groups = constraints.groups
         self.floor = config.contention_floor
         self.whole = [config.resource_index(name) for name in config.whole_units]

@@ -58,9 +58,9 @@ def slacks(patience: np.ndarray | None) -> np.ndarray:
 def due_within(
     pending: np.ndarray, recent: np.ndarray, patience: np.ndarray, steps: np.ndarray
 ) -> np.ndarray:
-    """Return the amount of pending work that can wait at most s more steps, for each s in ``steps`` (C,).
+    """Return how much pending work is due within each of C time horizons, as an array (B, N, C, R).
 
-    The result has the shape (B, N, C, R).
+    ``steps`` (C,) holds the horizons. A horizon of s covers the work that can wait at most s more steps.
     """
     younger = np.maximum(patience[:, None] - 1 - steps, 0)  # (N, C)
     rest = np.take_along_axis(recent, younger[None, :, None], axis=3)  # (B, N, R, C)
@@ -147,7 +147,7 @@ def oldest_first(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
 
 
 def worth_first(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
-    """Return sort keys that put the most valuable work first, breaking ties by least slack."""
+    """Return sort keys that put the most valuable work first, breaking ties by the earliest deadline."""
     rank = np.searchsorted(np.unique(-value), -value)  # (N,) 0 is the most valuable
     return least_slack(patience, value) + rank[:, None] * int(patience.max())
 
@@ -164,7 +164,7 @@ class Pools:
     """
 
     def __init__(self, groups: Groups) -> None:
-        """Set up K ``groups``, which may overlap."""
+        """Prepare to distribute the capacity of K ``groups``; an agent may belong to several of them."""
         self._groups = groups
         self.members = groups.members.T  # (N, K)
         self.partitioned = groups.disjoint and groups.covered
@@ -202,7 +202,7 @@ class Pools:
         return full + part * share[:, group], fits + (demand <= left)
 
     def _serve_rank_by_rank(self, prefix: QueuePrefix, num_ranks: int, units: np.ndarray) -> np.ndarray:
-        """Return the work served (B, N), going through the ranks one at a time."""
+        """Serve queued work one priority rank at a time, and return the amount served per agent (B, N)."""
         before = done = prefix(np.zeros((len(units), 1), int))
         for rank in range(1, num_ranks + 1):
             now = prefix(np.full((len(units), 1), rank))

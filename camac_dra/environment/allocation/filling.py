@@ -24,7 +24,11 @@ _MANY_CELLS = 512
 
 
 def proportional(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
-    """Scale each request by the smallest min(1, capacity / load) among the agent's groups."""
+    """Scale the requests down in proportion so that they fit the capacity of every group.
+
+    Each group has the scale factor min(1, capacity / total requests). An agent in several groups gets the
+    smallest of their factors.
+    """
     load = groups.load(requests)  # (B, K, R)
     scale = groups.min_over_groups(np.minimum(capacity / np.maximum(load, SMALLEST), 1.0))  # (B, N or 1, R)
     if not groups.covered:
@@ -106,7 +110,10 @@ def _single_group_level(requests: FloatArray, capacity: FloatArray) -> FloatArra
 def _single_group_weighted_level(
     requests: FloatArray, capacity: FloatArray, weights: FloatArray
 ) -> FloatArray:
-    """Return the water level (B, 1, R) at which the grants min(request, weight * level) fill the group."""
+    """Return the water level (B, 1, R) at which the grants just use up a single group's capacity.
+
+    The water level is the cap on grant / weight: each agent is granted min(request, weight * level).
+    """
     amounts = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     tiled_weights = np.broadcast_to(weights.transpose(0, 2, 1), amounts.shape)  # (B, R, N)
     by_level = np.argsort(amounts / tiled_weights, axis=2)  # (B, R, N)
@@ -249,7 +256,7 @@ class _Filling:
         return held, stop
 
     def among(self, kept: NDArray[np.intp]) -> _Filling:
-        """Return the filling state of only the ``kept`` agents.
+        """Return a new `_Filling` that contains only the agents whose indices are in ``kept``.
 
         The grants of all other agents are deducted from the capacity.
         """

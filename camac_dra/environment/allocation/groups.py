@@ -54,7 +54,10 @@ class Groups:
 
     @classmethod
     def from_membership(cls, membership: ArrayLike, access: ArrayLike | None = None) -> Groups:
-        """Build the index from `membership` (K, N) and `access` (N, R), both 0/1.
+        """Build a `Groups` from 0/1 matrices.
+
+        `membership` (K, N) marks the agents in each group. The optional `access` (N, R) marks the resources
+        that each agent may use.
 
         Raises:
             AllocationError: a matrix has the wrong shape, or contains a value other than 0 and 1.
@@ -84,7 +87,10 @@ class Groups:
         num_agents: int,
         access: FloatArray | None,
     ) -> Groups:
-        """Build the index from P (group, agent) pairs, sorted by group and then by agent."""
+        """Build a `Groups` from a list of memberships, each given as a (group, agent) pair.
+
+        The pairs must be sorted by group and then by agent.
+        """
         per_agent = np.bincount(pair_agents, minlength=num_agents)  # (N,)
         starts = np.concatenate(([0], np.cumsum(np.bincount(pair_groups, minlength=num_groups))))  # (K + 1,)
         matrix = sparse.csr_array(
@@ -117,11 +123,11 @@ class Groups:
 
     @property
     def members(self) -> FloatArray:
-        """The membership matrix (K, N), 0/1."""
+        """A matrix (K, N) whose entry (k, n) is 1 if agent n belongs to group k, and 0 otherwise."""
         return self._matrix if isinstance(self._matrix, np.ndarray) else self._matrix.toarray()
 
     def load(self, amounts: FloatArray) -> FloatArray:
-        """Return the sum over each group's members: (B, N, R) gives (B, K, R)."""
+        """Sum the agents' ``amounts`` (B, N, R) within each group, and return the totals (B, K, R)."""
         return _product(self._matrix, amounts)
 
     def sum_over_groups(self, values: FloatArray) -> FloatArray:

@@ -63,7 +63,10 @@ def demand_at(demand: FloatArray, level: FloatArray) -> FloatArray:
 
 
 def _demand_at_index(demand: FloatArray, index: np.ndarray) -> FloatArray:
-    """Return the demand (..., R) at a price index (..., R), or zero beyond the last price."""
+    """Look up the demand (..., R) at the price whose position in the price grid is ``index`` (..., R).
+
+    The demand is zero if the index is past the end of the grid.
+    """
     last = demand.shape[-2] - 1
     shape = np.broadcast_shapes(demand.shape[:-2], index.shape[:-1])
     demand = np.broadcast_to(demand, (*shape, *demand.shape[-2:]))
@@ -220,9 +223,10 @@ def clear_market(
 
 
 def price_at(level: FloatArray) -> FloatArray:
-    """Convert a fractional index into `PRICES` to the premium that is paid on top of the base price.
+    """Return the premium, a surcharge on a resource's base price, at the position ``level`` in `PRICES`.
 
-    The premium is expressed as a multiple of the mean agent weight.
+    A fractional position is interpolated linearly. The premium is expressed as a multiple of the mean agent
+    weight.
     """
     return np.interp(level, np.arange(len(PRICES)), PRICES)
 

@@ -88,11 +88,17 @@ class _Programme:
     live: NDArray[np.bool_]  # (P, N)
 
     def load(self, shares: FloatArray) -> FloatArray:
-        """Return each group's relative load: (P, N) gives (P, K)."""
+        """Return the fraction (P, K) of each group's capacity that is used.
+
+        ``shares`` (P, N) holds the fraction of each agent's request that is granted.
+        """
         return self.groups.load((self.requests * shares)[:, :, None])[:, :, 0] * self.per_capacity
 
     def cost(self, prices: FloatArray) -> FloatArray:
-        """Return the cost (P, N) of each agent's full request at the groups' dual ``prices`` (P, K)."""
+        """Return the amount (P, N) that each agent would pay if its whole request were granted.
+
+        ``prices`` (P, K) holds each group's dual price: the Lagrange multiplier of its capacity constraint.
+        """
         return self.requests * self.groups.sum_over_groups((prices * self.per_capacity)[:, :, None])[:, :, 0]
 
     def system(self, sensitivity: FloatArray) -> FloatArray:
@@ -125,7 +131,10 @@ class _Programme:
         return shares
 
     def start(self) -> _Point:
-        """Return the solver's starting point, where each agent gets half of its proportional allocation."""
+        """Return the solver's starting point.
+
+        At this point, each agent gets half of the grant that proportional sharing would give it.
+        """
         fit = 1.0 / np.maximum(self.load(np.ones_like(self.requests)), 1.0)  # (P, K)
         point = _Point(len(self.live), self.groups)
         point.share[:] = 0.5 * self.groups.min_or_default(fit[:, :, None], 1.0)[:, :, 0]
@@ -136,7 +145,11 @@ class _Programme:
         return point
 
     def approach(self, point: _Point, gap: float, done: NDArray[np.bool_]) -> None:
-        """Take Newton steps along the central path until the mean complementarity gap is at most `gap`."""
+        """Move ``point`` towards the optimum in place, using the primal-dual interior-point method.
+
+        The method takes Newton steps along the central path. It stops once the mean complementarity gap and
+        the residuals are at most `gap`, or after `_MAX_STEPS` steps.
+        """
         share = point.share
         rest = point.rest
         premium = point.premium
@@ -169,9 +182,10 @@ class _Programme:
             point.all += length[:, None] * move.all
 
     def polish(self, point: _Point) -> tuple[FloatArray, NDArray[np.bool_]]:
-        """Refine an interior-point iterate by applying Newton's method to the dual prices of the full groups.
+        """Refine the approximate solution ``point`` that the interior-point method has found.
 
-        Return the granted fraction (P, N) of each request, and a mask (P,) of the problems that converged.
+        Newton's method is applied to the dual prices of the groups whose capacity is fully used. Return the
+        granted fraction (P, N) of each request, and a mask (P,) of the problems that converged.
         """
         scale = self.weights.sum(axis=1, keepdims=True)  # (P, 1)
         price = np.where(point.price > point.room * scale, point.price, 0.0)  # (P, K)

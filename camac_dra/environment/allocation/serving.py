@@ -213,7 +213,7 @@ class _ServiceQueue:
     """
 
     def __init__(self, requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: FloatArray) -> None:
-        """Sort the `requests` (B, N, R) by `ranks` (B, N)."""
+        """Sort each group's members by their service `ranks` (B, N), and store their `requests` (B, N, R)."""
         self.groups = groups
         self.requests = requests
         num_envs, num_agents, resources = requests.shape
@@ -244,7 +244,11 @@ class _ServiceQueue:
         self.requested = np.maximum(of_rank.take(rank, axis=0), SMALLEST)
 
     def grants(self, amounts: FloatArray) -> FloatArray:
-        """Return the grants (B, N, R), assuming that the agents served earlier use `amounts` (B, N, R)."""
+        """Return each agent's grant (B, N, R) from the capacity left over by the agents served before it.
+
+        `amounts` (B, N, R) is the current estimate of each agent's usage. It determines how much capacity
+        is left over.
+        """
         num_envs, num_agents, resources = amounts.shape
         # (B, P, R)
         line = amounts.reshape(-1, resources).take(self.agent, axis=0).reshape(num_envs, -1, resources)
