@@ -284,8 +284,8 @@ def _capacity_by_deadline(
 def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
     """Return the capacity to recommend if demand grows by ``percent`` percent.
 
-    ``enough`` is the capacity recommended for today's demand. If a job fits into ``enough``, the result is
-    never smaller than that job.
+    ``enough`` is the capacity recommended for today's demand. The result is always large enough for every
+    job that fits into ``enough``, even if the growth is negative.
     """
     units = (need.enough or math.inf) * (1.0 + percent / 100.0)
     if isinstance(simulator, WholeJobs):
@@ -295,7 +295,10 @@ def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, perc
 
 
 def _reduce_capacity(simulator: Simulator, need: Need) -> float:
-    """Return a capacity slightly below the required one, rounded down if job sizes are integers."""
+    """Return a capacity slightly below the required capacity.
+
+    The result is rounded down if the workload consists of jobs whose sizes are all integers.
+    """
     units = _REDUCED_FRACTION * (need.enough or math.inf)
     return float(math.floor(units)) if isinstance(simulator, WholeJobs) and simulator.whole else units
 

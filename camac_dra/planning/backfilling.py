@@ -305,10 +305,11 @@ def _reserve(
 
 @compiled
 def _move_top(source: np.ndarray, target: np.ndarray) -> int:
-    """Move the entries with the smallest key from the heap ``source`` to ``target``, and return their sum.
+    """Move the smallest key from the heap ``source`` to ``target``, and return that key's total value.
 
-    Their values are added up and pushed as a single entry. Nothing is pushed if the sum is zero. The key is
-    negated, because the two heaps sort in opposite directions.
+    Several entries may have this key. They are merged into a single entry by adding up their values. If the
+    total is zero, nothing is pushed to ``target``. The key is negated as it moves, because the two heaps sort
+    in opposite directions.
     """
     key = source[1]["key"]
     grains = 0

@@ -14,7 +14,7 @@ def is_money(case: Case, resource: str) -> bool:
 
 
 def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
-    """Return the lines of the report's headline about the budget, and a clause that continues the headline.
+    """Return the report's headline for a budget plan, as a list of lines and a closing clause.
 
     There are one or two lines, such as "A budget of ... is enough". The clause, such as "if all teams share
     it", is meant to be appended to the last line.
@@ -31,7 +31,7 @@ def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
 
 
 def budget_cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
-    """Return the report's sentence that explains when a budget counts as enough."""
+    """Return the report's caveats on the budget, which say how much of the spending it must cover."""
     spending = "each week's spending" if case.step_seconds else "the spending"
     mean = format_number(result.work.mean_demand)
     return [

@@ -1,4 +1,4 @@
-"""Settings derived from the deadlines and prices, so that a generated configuration needs no editing.
+"""Derives training settings from deadlines and prices, so that a generated configuration needs no editing.
 
 Axes: N agents, R resources with a price.
 """
@@ -34,10 +34,10 @@ def derive_schedule(demand: Demand, patience: int) -> Schedule:
 
 
 def derive_costs(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
-    """Return the cost of late work and each agent's weight (N,), the value of serving a unit of its work.
+    """Return the cost of late work and the agents' weights (N,).
 
-    Both are scaled to the prices in the training period of the demand table. For example, the smallest
-    weight equals the mean price.
+    An agent's weight is the value of serving one unit of its work. The cost and the weights are scaled to the
+    prices in the training period of the demand table. For example, the smallest weight equals the mean price.
 
     Raises:
         TraceError: the training period has no positive price.

@@ -277,7 +277,7 @@ def _patience_notes(
 
 
 def _reading_notes(demand: Demand) -> Iterator[str]:
-    """Yield planning-specific notes on how the table was interpreted."""
+    """Yield notes that tell the user how the planner interprets the demand table."""
     if demand.jobs is not None:
         yield "Jobs are replayed at their exact times. The step length only matters for pausable work."
     if demand.sessions:
@@ -354,7 +354,10 @@ def _build_jobs(
 
 
 def _steps_per_week(demand: Demand) -> int:
-    """Return the number of steps per week, or the table's length if the step length is unknown."""
+    """Return the number of steps per week.
+
+    If the duration of a step is unknown, the whole demand table counts as one week.
+    """
     seconds = demand.step_seconds
     return len(demand.times) if seconds is None else max(1, round(SECONDS["w"] / seconds))
 

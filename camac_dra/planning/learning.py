@@ -80,7 +80,7 @@ def _learn_gains(training: Work) -> np.ndarray:
 
 
 def _order_by_bid(work: Work, gains: np.ndarray) -> Order:
-    """Return the service order that puts the highest bid first."""
+    """Return a priority order in which waiting work with a higher bid is served first."""
     values, value_index = np.unique(work.classes.worth, return_inverse=True)  # (V,), (C,)
     bids = np.minimum.accumulate(values[:, None] - gains, axis=2)
     return Order.of(work.classes.patience, list(-bids[:, value_index]), _LOADS * work.patience.max())
@@ -122,10 +122,10 @@ def _add_gains(
     by_deadline: np.ndarray,
     sums: np.ndarray,
 ) -> None:
-    """Add to ``sums`` (X, P) the gains that work of value ``worth`` obtained by waiting in a simulation.
+    """Add to ``sums`` (X, P) the gains that waiting work obtained in a simulation.
 
-    A gain is ``worth`` minus the price at which the work is eventually served. It depends on later prices,
-    so the steps are visited from last to first.
+    ``worth`` is the value of one unit of the work. Its gain is ``worth`` minus the price at which the unit is
+    eventually served. The gain depends on later prices, so the steps are visited from last to first.
 
     ``by_deadline`` (B, T + P) is a working array, indexed by capacity and deadline. Each entry is the gain
     of a unit of work that is still waiting after the step being visited.

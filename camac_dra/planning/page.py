@@ -1,4 +1,4 @@
-"""One resource's section of a plan's HTML report, written for the budget owner."""
+"""Builds the section for one resource in a plan's HTML report, whose intended reader is a budget owner."""
 
 from __future__ import annotations
 

@@ -39,14 +39,17 @@ def format_capacity(units: float | None) -> str:
 
 
 def format_period(case: Case) -> str:
-    """Format the step length as the suffix of a rate: "a day", "per 15 minutes"."""
+    """Return the step length as a phrase to follow an amount, such as "a day" or "per 15 minutes"."""
     if case.monthly:
         return "a month"
     return _PERIODS.get(case.step_seconds or 0.0, f"per {format_step(case.step_seconds)}")
 
 
 def unit_name(case: Case, resource: str) -> str:
-    """Return a resource's unit name, with the period appended for a consumable: "gpus", "kWh a day"."""
+    """Return the name of a resource's unit, such as "gpus".
+
+    For a consumable resource, such as energy, the name includes a period: "kWh a day".
+    """
     unit = case.units[resource]
     return unit.name if unit.measure is Measure.HELD or unit.period else f"{unit.name} {format_period(case)}"
 

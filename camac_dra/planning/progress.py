@@ -18,7 +18,7 @@ _BAR = 20  # characters
 
 
 class StageProgress:
-    """The current stage of a task with a known number of stages."""
+    """Tracks a task's progress through a known number of stages, for display in a progress bar."""
 
     def __init__(self, stages: int = 1) -> None:
         self.stages = stages

@@ -69,7 +69,7 @@ class CompiledRule(NamedTuple):
 
 
 class Cursor(NamedTuple):
-    """The loop's state between two calls, from which the simulation resumes."""
+    """The position at which one call of `simulate_steps` stopped and the next call resumes."""
 
     step: int  # the next step to simulate
     row: int  # of the next arrivals
@@ -188,7 +188,10 @@ def _serve_from_quotas(
     ago: np.ndarray,
     cumulative: np.ndarray,
 ) -> float:
-    """Serve each team from its own quota, and return the capacity used for work that is not yet overdue."""
+    """Serve each team's queues from that team's quota.
+
+    Returns the total capacity used, excluding any that went to overdue work.
+    """
     used = 0.0
     start = 0
     while start < len(busy):

@@ -143,7 +143,10 @@ class Work:
 
     @cached_property
     def _by_class(self) -> Work:
-        """A copy of the workload that has one team, with one agent per combination of deadline and value."""
+        """A simplified workload in which agents with the same deadline and value of work are merged.
+
+        All the merged agents belong to a single team.
+        """
         classes = self.classes
         return replace(
             self,
@@ -196,7 +199,7 @@ class Rule:
 
 @dataclass(frozen=True)
 class QueueOutcome:
-    """Simulation results at each capacity, by week of arrival."""
+    """Simulation results at each capacity, grouped by the week in which the work arrived."""
 
     demanded: np.ndarray  # (W, K) units
     overdue: np.ndarray  # (B, W, K) units that were not done on time
@@ -217,12 +220,12 @@ class QueueOutcome:
 
     @property
     def mean_waits(self) -> np.ndarray:
-        """Mean wait per unit in steps, by week and team, (B, W, K)."""
+        """Mean number of steps that a unit of work waits, by week and team, (B, W, K)."""
         return self.waits / np.maximum(self.demanded, TINY)
 
     @property
     def total_waits(self) -> np.ndarray:
-        """Mean wait per unit in steps, by team, (B, K)."""
+        """Mean number of steps that a unit of each team's work waits, over all weeks, (B, K)."""
         return self.waits.sum(axis=1) / np.maximum(self.demanded.sum(axis=0), TINY)
 
     def shares(self) -> dict[str, np.ndarray]:

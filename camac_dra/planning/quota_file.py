@@ -166,7 +166,7 @@ def _resource_cells(sheet: QuotaSheet, demand: Demand) -> list[str] | None:
 
 
 def _quota_column(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[str, list[str]]:
-    """Return the quota column of a long-format file."""
+    """Return the heading and cells of the quota column in a file with one row per team and resource."""
     matches = [match_resource(heading, demand.resources[0], demand.step_seconds) for heading, _ in numeric]
     best = max([Match.UNKNOWN, *matches])
     fields = [field for field, match in zip(numeric, matches, strict=True) if match is best]
@@ -266,7 +266,7 @@ def _deduplicate(
     teams: set[str],
     remarks: list[str],
 ) -> list[tuple[int, float]]:
-    """Return (row, quota) pairs, skipping empty quotas and exact duplicates."""
+    """Return (row index, quota) pairs, skipping rows that have no quota or duplicate an earlier row."""
     quotas = list[tuple[int, float]]()
     first = dict[str, tuple[int, float]]()
     for row, value in zip(selection.rows, values, strict=True):

@@ -24,7 +24,7 @@ _SIZED = {"memory", "disk", "storage"}  # resources that are measured in bytes
 
 
 class Match(IntEnum):
-    """The grades of similarity between a heading and a resource's name, from worst to best."""
+    """How closely a column heading matches a resource's name, ordered from worst to best."""
 
     OTHER = 0  # cpus for gpus
     UNKNOWN = 1  # Kontingent
@@ -65,7 +65,7 @@ def _resource_words(name: str) -> set[str]:
 
 
 def _is_metadata(heading: str, resource: str) -> bool:
-    """Whether a heading names a percentage, current usage or metadata such as a priority."""
+    """Whether a heading describes something other than a quota: a percentage, usage or a priority, say."""
     percent = r"(?i)%|percent|pct|fraction|share\b"
     if re.search(percent, heading) and not re.search(percent, resource):
         return True

@@ -64,7 +64,7 @@ class QuotaSheet:
 
 
 def has_numbers(cells: Sequence[str]) -> bool:
-    """Whether any cell is a number, perhaps with a unit."""
+    """Whether any cell holds a number, with or without a unit."""
     return any(re.fullmatch(r"\W{0,2}\d[\d.,'’ ]*(?:[eE][+-]?\d+)?\D{0,12}", cell) for cell in cells)
 
 

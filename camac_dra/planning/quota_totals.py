@@ -93,7 +93,10 @@ def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
 
 
 def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], min_parts: int = 1) -> bool:
-    """Whether a row equals the sum of ``parts``, and at least ``min_parts`` of the parts are nonzero."""
+    """Whether the quotas in the rows ``parts`` add up to the quotas in the row ``total``.
+
+    The result is false if fewer than ``min_parts`` of those rows have a nonzero quota.
+    """
     if not parts:
         return False
     units = _stack_quotas(parts)

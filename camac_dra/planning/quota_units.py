@@ -37,7 +37,7 @@ _POWER = re.compile(r"(?i)(?<![a-z])(power|kva)(?![a-z])")
 
 @dataclass(frozen=True)
 class QuotaUnit:
-    """The unit of the quotas, together with the demand converted to that unit."""
+    """The result of `infer_quota_unit`: the demand converted to the quotas' unit, and the factors used."""
 
     demand: Demand
     scales: np.ndarray  # (R,) factor from the original demand per step to the unit of the quotas
@@ -144,7 +144,7 @@ def _check_known_periods(source: str, headings: Sequence[str]) -> None:
 
 
 def _period_seconds(period: re.Match[str]) -> float:
-    """Return the length in seconds of a period that was matched in a heading."""
+    """Return the length in seconds of a period, such as "per day", given its regex match in a heading."""
     unit = next(seconds for word, seconds in _SECONDS.items() if re.fullmatch(word, period["word"].lower()))
     return unit * int(period["count"] or 1)
 
