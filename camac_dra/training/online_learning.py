@@ -111,7 +111,11 @@ class OnlineLearner:
 
     @torch.no_grad()
     def act(self, observations: np.ndarray) -> np.ndarray:
-        """Return bids (n, P, R) for observations (n, F)."""
+        """Return the agents' bids, given their observations.
+
+        ``observations`` has the shape (n, F), for n agents and F features. The result (n, P, R) holds each
+        agent's demand at P price levels for each of R resources.
+        """
         bids = self.acting(torch.tensor(observations, dtype=torch.float32))
         return bids.unflatten(1, (-1, self.acting.num_resources)).numpy()
 
@@ -122,7 +126,7 @@ class OnlineLearner:
         self.steps += 1
 
     def mark_gap(self) -> None:
-        """Mark in the history that observations are missing between the last observation and the next."""
+        """Add a marker to the observation history to show that some steps were missed at this point."""
         if self._history:
             self._history.append(np.full_like(self._history[-1], np.nan))
 
@@ -207,11 +211,11 @@ class OnlineLearner:
             return torch.where(known.any(1), loss_of(self._candidate), math.nan), loss_of(self.acting)
 
     def _shrink_targets(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
-        """Return a weighted mean of ``targets`` (n, rows, K) and the offline-trained network's predictions.
+        """Blend the regression ``targets`` (n, rows, K) with the offline-trained network's predictions.
 
-        Mixing in the predictions guards against overfitting to a few days of data. Their share of the average
-        decays as more steps are observed. Their share is also reduced whenever they fit ``targets`` worse
-        than a constant would. This can happen after a tariff change, for example.
+        Blending guards against overfitting to a few days of data. The weight given to the predictions decays
+        as more steps are observed. That weight is also reduced when the predictions match ``targets`` worse
+        than a constant would, for example after a tariff change.
         """
         trained = self._trained.estimate(columns)
         error = (trained - targets).square().mean((1, 2))
@@ -235,9 +239,10 @@ class OnlineLearner:
         return torch.from_numpy(np.stack(rows))
 
     def _reset_diverged(self) -> None:
-        """Reset each network in training (candidate) whose weights are no longer finite.
+        """Reset each candidate network whose weights are no longer finite.
 
-        The candidate gets the weights of the network that currently makes the same agent's bids.
+        Each agent trains a candidate network while it bids with a separate network. A diverged candidate is
+        overwritten with the weights of that bidding network.
         """
         parameters = list(self._candidate.parameters())
         diverged = ~torch.cat([part.detach().flatten(1) for part in parameters], 1).isfinite().all(1)
@@ -285,7 +290,10 @@ class OnlineLearner:
         self._history.extend(rows[started])
 
     def _tensors(self) -> dict[str, torch.Tensor]:
-        """Return the weights and the optimiser's moments by name, without copying them."""
+        """Return the networks' weights and the optimiser's moment estimates, keyed by name.
+
+        The tensors are not copied.
+        """
         networks = {"acting": self.acting, "candidate": self._candidate, "trained": self._trained}
         tensors = {
             f"{role}.{name}": tensor
@@ -346,9 +354,9 @@ class LearningPolicy:
         self.learner = OnlineLearner(agent_networks(self._policy, agents), agents, settings)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return the agents' bids (B, N, P, R).
+        """Return the agents' bids, and then run a learning update if one is due.
 
-        After the bids are computed, a learning update runs if one is due.
+        The bids have the shape (B, N, P, R): environments, agents, price levels and resources.
         """
         observations = env.observations.reshape(env.num_envs * env.num_agents, -1)
         bids = self.learner.act(observations)

@@ -69,7 +69,7 @@ class RemoteAlgorithm:
         return self._call("train")
 
     def joint_policy(self) -> JointPolicy:
-        """Return a copy of the policies, on the CPU."""
+        """Fetch the current policies from the GPU node, and return a copy whose tensors are on the CPU."""
         return self._call("joint_policy")
 
     def get_training_state(self) -> dict[str, Any]:

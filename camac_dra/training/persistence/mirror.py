@@ -120,7 +120,7 @@ def _leased(store: Store, label: str) -> Iterator[_Lease]:
 
 
 class _Lease:
-    """The exclusive right to write to a stored run."""
+    """A time-limited lock that gives one process the right to write to a run in a remote store."""
 
     def __init__(self, store: Store, label: str) -> None:
         self._store = store
@@ -251,9 +251,10 @@ class _Mirror:
                 self._upload({RESULT: now[RESULT]})
 
     def _upload(self, stamps: dict[str, tuple[int, int]]) -> bool:
-        """Upload the files named in ``stamps``, which are either a single file or a whole checkpoint.
+        """Upload either a single file or all the files of one checkpoint.
 
-        A checkpoint's manifest is uploaded last, because it marks the checkpoint as complete.
+        The keys of ``stamps`` are the file names. A checkpoint's manifest is uploaded last, because it marks
+        the checkpoint as complete.
 
         Return True on success. If one of the local files no longer exists, upload nothing and return False.
         """
@@ -275,9 +276,10 @@ class _Mirror:
 
 
 def _complete_files(names: list[str]) -> list[str]:
-    """Return the paths in ``names`` that belong to a run, leaving out incomplete checkpoints.
+    """Filter the file paths in ``names``, dropping temporary files and those of incomplete checkpoints.
 
-    A checkpoint is incomplete if its manifest file is missing from ``names``.
+    Temporary files are lock files and partially written files. A checkpoint is incomplete if its manifest
+    file is missing from ``names``.
     """
     complete = {_checkpoint_of(name) for name in names if name.endswith(f"/{MANIFEST}")} | {""}
     return [name for name in names if _is_run_file(name) and _checkpoint_of(name) in complete]

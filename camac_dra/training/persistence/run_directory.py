@@ -70,7 +70,7 @@ class CheckpointStore:
         return best_checkpoint_in(self.folder)
 
     def recover(self) -> None:
-        """Restore any checkpoint that was being overwritten when the process crashed."""
+        """Restore any checkpoint whose overwriting was interrupted by a crash."""
         for aside in self.folder.glob(f".*{REPLACED}"):
             recover_directory(self.folder / aside.name.removeprefix(".").removesuffix(REPLACED))
 
@@ -219,7 +219,10 @@ def check_name(name: str) -> str:
 
 
 def _remove_empty(folders: Sequence[Path]) -> None:
-    """Remove folders, innermost first, stopping at the first that is not empty."""
+    """Remove the given nested folders in order, and stop at the first one that is not empty.
+
+    ``folders`` must list the innermost folder first.
+    """
     with suppress(OSError):
         for folder in folders:
             folder.rmdir()
@@ -239,7 +242,11 @@ def find_run_directory(path: StrPath) -> Path | None:
 
 
 def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
-    """Create a folder called ``name``. If the name is taken and ``exact`` is false, add a numeric suffix."""
+    """Create a folder called ``name`` in ``parent``, and return its path.
+
+    If such a folder already exists, a numeric suffix is added, as in ``name_2``. If ``exact`` is true,
+    `ConfigurationError` is raised instead of adding a suffix.
+    """
     for number in range(1, MAX_NAME_ATTEMPTS):
         path = parent / (name if number == 1 else f"{name}_{number}")
         try:

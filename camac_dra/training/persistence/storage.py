@@ -113,7 +113,10 @@ def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
 
 
 def _relocate(run_dir: Path, moved: Mapping[str, str]) -> None:
-    """Update the data file paths in a run's checkpoints."""
+    """Update a run's checkpoints to refer to the new locations of data files that have moved.
+
+    ``moved`` maps each old path to the new one.
+    """
     with lock_directory(run_dir):
         for path in checkpoints_in(run_dir / FOLDER) if moved else ():
             checkpoint = read_checkpoint(path)

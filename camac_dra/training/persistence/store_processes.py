@@ -20,9 +20,10 @@ from camac_dra.training.persistence import store_worker
 
 
 class StoreProcesses:
-    """Runs the methods of an `ArrowFolder` at a URL, with one process for each concurrent call.
+    """A pool of child processes that run `ArrowFolder` methods on a remote folder.
 
-    Processes are reused, and replaced if they die. They exit when `close` is called or the parent exits.
+    Each process handles one call at a time. Processes are reused, and replaced if they die. They exit when
+    `close` is called or the parent exits.
     """
 
     def __init__(self, url: str) -> None:

@@ -17,7 +17,10 @@ from typing import Any, BinaryIO
 
 
 class ArrowFolder:
-    """In-process PyArrow access to a folder at a URL or an absolute path. The methods match `Store`'s."""
+    """Accesses a folder through PyArrow, directly in the calling process.
+
+    The folder is given as a URL or an absolute path. The methods correspond to those of `Store`.
+    """
 
     def __init__(self, location: str, *, is_url: bool) -> None:
         from pyarrow import fs  # imported late, to keep command start-up fast
@@ -41,7 +44,7 @@ class ArrowFolder:
             return None
 
     def write(self, name: str, data: bytes) -> None:
-        """Write a file. The write is atomic only on an object store."""
+        """Write a file, atomically only if the folder is in an object store such as S3."""
         with self._fs.open_output_stream(f"{self.root}/{name}", compression=None) as file:
             file.write(data)
 

@@ -197,7 +197,10 @@ class EnvRunner:
         self._episodes.begin(self.env_seed)
 
     def _draw_seeds(self, env_steps: int) -> None:
-        """Derive the environment and action seeds from the run's seed, the worker and ``env_steps``."""
+        """Derive new random seeds for the environment and for action sampling.
+
+        Both depend on the run's seed, this runner's worker index and ``env_steps``.
+        """
         entropy = [self._seed, self.worker_index, *([env_steps] if env_steps else [])]
         env_seed, action_seed = np.random.SeedSequence(entropy).generate_state(2)
         self.env_seed = int(env_seed)

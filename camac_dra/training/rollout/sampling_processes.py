@@ -79,7 +79,7 @@ class SamplingProcesses:
             self._pings[self.actors[index].__ray_ready__.remote()] = index
 
     def _wait_for_start(self, free: int) -> None:
-        """Wait for the sampling processes to start, as far as the number of ``free`` cores allows.
+        """Wait until as many sampling processes have started as can run on ``free`` cores.
 
         Each process needs one core. For example, with 8 processes and 3 free cores, this method waits for 3
         processes. If no core is free, it still waits for one process.
@@ -131,9 +131,10 @@ class SamplingProcesses:
         return failures
 
     def _drop_late_fragment(self, index: int, seconds: float) -> None:
-        """Give up on the overdue fragment of process ``index``, unless it arrives within ``seconds``.
+        """Wait up to ``seconds`` for an overdue rollout fragment, and give up on it if it does not arrive.
 
-        The wait is limited because, after an outage, Ray can take a minute to resend a fragment.
+        ``index`` identifies the sampling process that owes the fragment. The wait is limited because, after
+        an outage, Ray can take a minute to resend a fragment.
         """
         refs = [ref for ref, owner in self._pending.items() if owner == index]
         if refs and not ray.wait(refs, timeout=seconds)[0]:
@@ -162,7 +163,7 @@ class SamplingProcesses:
             logger.warning("Sampling process %d is down: %s", index + 1, reason)
 
     def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
-        """Set the weights for the next fragments; see `EnvRunner.set_weights`."""
+        """Set the policy weights with which future fragments are sampled; see `EnvRunner.set_weights`."""
         self._acting = ray.put((weights, counters))
         self._updates = counters.iterations
 
@@ -223,7 +224,10 @@ class SamplingProcesses:
         return lag <= self._max_lag
 
     def reset_episodes(self, env_steps: int) -> None:
-        """Drop the fragments in flight, and call `EnvRunner.reset_episodes` in every process."""
+        """Start new episodes in every sampling process; see `EnvRunner.reset_episodes`.
+
+        Fragments that were requested but have not been received yet are discarded.
+        """
         self._pending.clear()
         for actor in self.actors:
             actor.reset_episodes.remote(env_steps)

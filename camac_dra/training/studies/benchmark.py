@@ -176,7 +176,10 @@ def grid(
 
 
 def _check_scenario_names(names: Sequence[str]) -> None:
-    """Raise `ConfigurationError` unless there is at least one name and all are distinct folder names."""
+    """Raise `ConfigurationError` if the list of scenario names is invalid.
+
+    The list must not be empty. Each name must be unique, and must be usable as a folder name.
+    """
     if not names:
         raise ConfigurationError("--scenarios: is empty. Name at least one scenario")
     if wrong := [name for name in names if names.count(name) > 1 or not re.fullmatch(r"\w[\w.+=@-]*", name)]:
@@ -288,7 +291,10 @@ def execute_run(
 
 
 def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
-    """Evaluate all baselines on the held-out episodes, and solve the optimum if there is one."""
+    """Evaluate all baselines on the held-out episodes, and return a summary of their results.
+
+    On the built-in allocation problem, the optimum is computed as well.
+    """
     run_dir.mkdir(parents=True, exist_ok=True)
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
     if config.environment.factory is None:

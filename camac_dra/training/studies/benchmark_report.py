@@ -75,7 +75,7 @@ NOTES = (
 
 @dataclass(frozen=True)
 class BenchmarkResults:
-    """The results of a benchmark, as table rows."""
+    """The results of a benchmark, as several tables that are each stored as a list of rows."""
 
     runs: Rows
     curves: Rows
@@ -120,7 +120,9 @@ class BenchmarkResults:
         )
 
     def write(self, folder: Path, again: str) -> None:
-        """Write the CSV tables and the HTML report; ``again`` is the command that reproduces them.
+        """Write the CSV tables and the HTML report to ``folder``.
+
+        ``again`` is the command that a reader of the report can run to reproduce the results.
 
         Raises:
             OutputError: the folder cannot be written.
@@ -132,7 +134,7 @@ class BenchmarkResults:
 
     @property
     def algorithms(self) -> list[str]:
-        """The algorithm names, in input order."""
+        """The names of the algorithms, in the order in which they first appear in ``scores``."""
         return list(_group_by("algorithm", self.scores))
 
     def answer(self) -> str:
@@ -245,7 +247,10 @@ class BenchmarkResults:
 
 
 def _chart_lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]:
-    """Return curves with confidence bands for the first few algorithms that have data."""
+    """Return one chart line, with its confidence band, for each algorithm in ``names`` that has data.
+
+    ``x`` and ``y`` name the columns of ``rows`` to plot. Only the first ``len(KINDS)`` lines are returned.
+    """
     by_name = _group_by("algorithm", rows)
     columns = {
         name: [[row[column] for row in by_name[name]] for column in (x, y, "low", "high")]
@@ -257,7 +262,7 @@ def _chart_lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]
 
 
 def _format_score(row: Mapping[str, Any]) -> str:
-    """Format a score as a percentage, with its interval if there are several runs."""
+    """Format a score as a percentage, adding its confidence interval if it is based on several runs."""
     interval = f" [{100 * row['low']:.0f}, {100 * row['high']:.0f}]" if row["runs"] > 1 else ""
     return f"{100 * row['score']:.1f}{interval}"
 
@@ -285,7 +290,7 @@ def _score_scale(rules: Mapping[str, Any], reached: Sequence[float]) -> Scale:
 
 
 def _result_rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[dict[str, Any]]:
-    """Yield a run's rows for ``runs.csv``."""
+    """Yield the rows that one benchmark run contributes to the table ``runs.csv``."""
 
     def row(algorithm: str, kind: str, measures: Mapping[str, float], **more: Any) -> dict[str, Any]:
         score = (earned(measures) - scale[0]) / ((scale[1] - scale[0]) or 1.0)
