@@ -59,7 +59,10 @@ class Heuristic(RequestPolicy):
         return None
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Fit the heuristic's parameters or forecasts to the ``training`` problem; by default, do nothing."""
+        """Fit the heuristic's parameters or forecasts to the environment that ``training`` configures.
+
+        The default implementation does nothing.
+        """
 
     def field(self, env: VectorEnvironment) -> Any:
         """Check that this heuristic applies to ``env``, and return the scenario's dynamics object.

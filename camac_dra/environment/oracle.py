@@ -26,7 +26,10 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True, slots=True)
 class Episodes:
-    """A recording of the events in B episodes that do not depend on actions, such as demand and prices."""
+    """A recording of the demand, prices and other exogenous events in B episodes.
+
+    These events are the same whichever actions the agents take.
+    """
 
     dynamics: Dynamics
     weights: np.ndarray  # (B, N)
@@ -37,7 +40,7 @@ class Episodes:
 
 @dataclass(frozen=True, slots=True)
 class OracleSolution:
-    """The clairvoyant optimum of B episodes."""
+    """The optimal grants and their value for B episodes, computed with full knowledge of the future."""
 
     efficiency: np.ndarray  # (B,) upper bound on the value that any policy can earn
     attained: np.ndarray  # (B,) simulated value of the planner's grants; at most ``efficiency``
@@ -45,18 +48,19 @@ class OracleSolution:
 
     @property
     def gap(self) -> float:
-        """The fraction by which the plan's simulated value falls short of the upper bound, ``efficiency``.
+        """The relative shortfall of the plan's simulated value (``attained``) from its upper bound.
 
-        Both values are summed over all episodes first.
+        The upper bound is ``efficiency``. Each of the two is summed over all episodes before the comparison.
         """
         total = float(np.abs(self.efficiency).sum())
         return max(0.0, float((self.efficiency - self.attained).sum())) / total if total > 0.0 else 0.0
 
 
 def record_episodes(config: EnvironmentConfig | Mapping[str, Any], num_envs: int, seed: int) -> Episodes:
-    """Record the first episodes of ``VectorEnvironment(config, num_envs)`` after ``reset(seed)``.
+    """Record the exogenous events, such as demand and prices, of one episode per environment.
 
-    Every policy that starts from this seed sees exactly these events.
+    These are the episodes that ``VectorEnvironment(config, num_envs)`` runs first after ``reset(seed)``.
+    Every policy that is run with the same seed therefore faces exactly these events.
 
     Raises:
         ConfigurationError: a setting is invalid.

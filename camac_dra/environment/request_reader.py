@@ -100,7 +100,7 @@ class RequestReader:
         fair_share: np.ndarray,
         limit: np.ndarray,
     ) -> np.ndarray:
-        """Convert actions of the expected ``shape`` to requests (B, n, R) or bids (B, n, P, R)."""
+        """Check that ``actions`` has ``shape``, and convert it to requests (B, n, R) or bids (B, n, P, R)."""
         if len(shape) == 4:
             part = self._check_numbers("actions", actions, shape, offer.present, 1.0)
             return demand_curves(part, offer.most, pending)
@@ -138,7 +138,10 @@ class RequestReader:
     def _check_levels(
         self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
     ) -> np.ndarray:
-        """Validate and return the discrete action levels. The levels of absent agents are replaced by 0."""
+        """Check that all discrete actions are integers in the valid range, and return them.
+
+        The actions of absent agents are replaced by 0 before the range is checked.
+        """
         levels = np.asarray(actions)
         if levels.dtype.kind not in "iu":
             raise ActionError(f"discrete actions must have an integer dtype, got {levels.dtype}")

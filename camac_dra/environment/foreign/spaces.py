@@ -281,7 +281,10 @@ def component_masks(mask: Any) -> list[np.ndarray]:
 def _strip_masks(
     names: Sequence[Hashable], agent_spaces: Sequence[Space], actions: Sequence[Space]
 ) -> list[Space]:
-    """Return the observation spaces without their action masks, after checking each agent's mask size."""
+    """Return each agent's observation space without its ``action_mask`` entry.
+
+    An error is raised if an agent has no such entry, or if its mask does not fit its action space.
+    """
     for name, space, action in zip(names, agent_spaces, actions, strict=True):
         parts = dict(space.spaces) if isinstance(space, spaces.Dict) else {}
         if set(parts) != {OBSERVATION, MASK}:

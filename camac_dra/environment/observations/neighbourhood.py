@@ -16,9 +16,10 @@ _MAX_DENSE_AGENTS = 200  # total agents over all environments, up to which a den
 
 
 def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
-    """Return each edge's message delay in steps: its weight times ``delay``, rounded up.
+    """Return the number of steps that a message takes to cross each edge.
 
-    There is one exception. If ``delay`` is 0, an edge whose weight exceeds 1 still delays messages by a step.
+    This is the edge's ``weight`` times ``delay``, rounded up. An edge whose weight exceeds 1 always takes at
+    least one step, even if ``delay`` is 0.
     """
     return np.clip(np.ceil(weight * delay - 1e-9), weight > 1.0, NEVER).astype(np.int64)
 
@@ -65,7 +66,7 @@ class Mailbox:
         return len(self._sent) == 1 and self.loss == 0.0
 
     def begin(self) -> None:
-        """Clear all rows at the start of new episodes."""
+        """Discard all stored messages at the start of new episodes."""
         self._clock = 0
         self._first = 0  # time of the oldest row that is kept
         self._sent = np.zeros((self._depth, *self._rows_sent))  # (D, B, N, F) ring buffer of sent rows
@@ -178,7 +179,10 @@ class NeighbourDemand:
         self._list_pairs()
 
     def begin(self, weights: np.ndarray) -> None:
-        """Start new episodes, and classify each agent's neighbours by the agent ``weights`` (B, N)."""
+        """Start new episodes, in which the agents have the given ``weights`` (B, N).
+
+        Each agent's neighbours are classified by whether their weight is above, equal to or below its own.
+        """
         self._weights = weights
         self._previous = np.zeros(self._shape)
         if self._mailbox is not None:

@@ -104,7 +104,7 @@ class Observer(Protocol):
 
 
 class OwnRow:
-    """Builds the row of features that describes an agent itself and the capacity groups that it belongs to.
+    """Builds each agent's feature vector (its "row"), which describes the agent and its capacity groups.
 
     All features are first written to one array and then scaled with a single multiplication. Scaling each
     feature separately would take most of the time of a step in a small problem.
@@ -204,7 +204,7 @@ class OwnRow:
             self.scale_extra(extra)
 
     def scale_extra(self, extra: np.ndarray) -> None:
-        """Set the scale factors (N, Y) for the Y additional features that the caller passes to `rows`."""
+        """Set the factors (N, Y) by which the `rows` method multiplies the Y features in its ``extra``."""
         own = _PER_RESOURCE * self._resources
         self._factor[:, :, own : own + extra.shape[1]] = extra
 
@@ -280,7 +280,7 @@ class PartialObserver:
         self.shape: tuple[int, ...] = (max(self.used, min_size),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Reset the agents' own features and the sums of their neighbours' demand for new episodes."""
+        """Prepare for new episodes by resetting each agent's features and its view of neighbours' demand."""
         self._own.begin(weights, self.shape[0], self._inverse, preferences)
         self._demand.begin(weights)
 
@@ -323,7 +323,7 @@ class GraphObserver:
         self.shape: tuple[int, ...] = (1 + mailbox.index.shape[1], own.size + 1)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Reset the rows and clear the mailbox."""
+        """Prepare for new episodes by resetting the agents' features and discarding all stored messages."""
         self._own.begin(weights, self._own.size, preferences=preferences)
         self._mailbox.begin()
 
@@ -343,7 +343,10 @@ class GraphObserver:
         return out
 
     def _warn_about_missing_rows(self) -> None:
-        """Warn once when an agent has more neighbours than its observation has rows."""
+        """Warn if an agent has more neighbours than fit into its observation.
+
+        The warning is logged when the limit is first exceeded, not in every step.
+        """
         rows = self.shape[0] - 1
         before = self._degree
         degrees = self._topology.degrees
@@ -371,7 +374,7 @@ class FullObserver:
         self.shape: tuple[int, ...] = (max(self.used, min_size),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Reset the observation rows for new episodes."""
+        """Reset the agents' features for new episodes."""
         self._own.begin(weights, self._own.size, preferences=preferences)
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
@@ -423,7 +426,7 @@ def make_observer(
 ) -> Observer:
     """Create the observer for ``config.observation_type``.
 
-    Its observations include ``num_preferences`` objective weights.
+    ``num_preferences`` is the number of objective weights to include in each observation.
 
     Raises:
         ConfigurationError: the scenario does not support this observation type.

@@ -112,7 +112,7 @@ class SlackObserver:
         self.shape: tuple[int, ...] = ((NUM_COLUMNS + len(self._slacks)) * dynamics.num_resources,)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Reset the running averages."""
+        """Start new episodes, and reset the running averages of the price and of the resource pool's load."""
         num_envs, num_agents = weights.shape
         resources = self._dynamics.num_resources
         relative = weights[..., None] / self._problem.mean_weight  # (B, N, 1)
@@ -139,11 +139,12 @@ class SlackObserver:
         return self._table.reshape(*self._table.shape[:2], -1).copy()
 
     def _work_due_by_slack(self, state: EnvironmentState) -> np.ndarray:
-        """Return each agent's pending work (B, N, S, R), accumulated by how long the work can wait.
+        """Return how much of each agent's pending work (B, N, S, R) can wait at most 0, 1, ..., S - 1 steps.
 
-        Entry s is the work that can wait at most s more steps. Deadlines are not the only reason why work
-        cannot wait. Work that would exceed the backlog limit is due immediately. If an agent's usage per step
-        is limited, work that takes several steps must start correspondingly earlier.
+        Besides deadlines, two limits can make work more urgent:
+
+        - Work that would exceed the backlog limit is due immediately.
+        - If an agent's usage per step is limited, work that takes several steps must start that much earlier.
         """
         assert state.offer.recent is not None
         due = due_within(state.pending, state.offer.recent, self._patience, self._slacks)
@@ -158,11 +159,14 @@ class SlackObserver:
         return due
 
     def _write_prices(self, state: EnvironmentState) -> None:
-        """Write the price features to the observation table.
+        """Write the price-related features into the table that holds the agents' observations.
 
-        They are the current base price (the tariff), its running averages, and its usual values at this time
-        of day and in the coming steps. They also include the premium: the amount by which the last market
-        price exceeded the tariff.
+        The features are:
+
+        - the current base price, called the tariff;
+        - running averages of the tariff;
+        - the usual tariff at this time of day, and the lowest usual tariffs in the coming steps;
+        - the premium, which is the amount by which the last market price exceeded the tariff.
         """
         tariff = state.price / self._problem.mean_weight  # (B or 1, 1, R)
         # A faulty reading must not distort the averages for days.

@@ -168,10 +168,10 @@ def _closed_form(
 
 
 def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) -> np.ndarray:
-    """Return, for each agent, how much more the other agents would be granted if it requested nothing.
+    """Return, for each agent, the rise in the others' granted fraction if that agent requested nothing.
 
-    All agents in a capacity group are granted the same fraction of their requests. The result (B, N, R) is
-    the rise in that fraction. For example, it is 0.3 if the fraction would rise from 0.5 to 0.8.
+    The granted fraction is the grant divided by the request. It is the same for all agents in a capacity
+    group. For example, the result (B, N, R) is 0.3 where the fraction would rise from 0.5 to 0.8.
     """
     contention_model = step.contention_model
     groups = step.contention_model.groups

@@ -46,7 +46,10 @@ def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
-    """Return, for each agent, Jain's index (B, N) of the other agents that are marked in ``counted``."""
+    """Return Jain's fairness index (B, N) of the ``ratios``, computed with each agent left out in turn.
+
+    Only the agents marked in ``counted`` contribute to the index.
+    """
     kept = ratios * counted
     total = kept.sum(axis=1, keepdims=True) - kept
     count = counted.sum(axis=1, keepdims=True) - counted
@@ -78,7 +81,7 @@ def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> 
 
 
 class Totals:
-    """Running sums over an episode, by agent (B, N, R) and by group (B, K, R)."""
+    """Running totals for the current episodes, kept per agent (B, N, R) or per capacity group (B, K, R)."""
 
     def __init__(self, cells: tuple[int, int, int], num_groups: int) -> None:
         """Start all sums at zero; ``cells`` is the shape (B, N, R)."""
@@ -106,9 +109,9 @@ class Totals:
         self.efficiency += values
 
     def gave_way(self, unit: np.ndarray) -> np.ndarray:
-        """Return the fraction (B, N) of each agent's requests that was not granted.
+        """Return the fraction (B, N) of each agent's total requested amount that was denied.
 
-        Amounts are divided by ``unit`` (R,) before they are summed over resources.
+        To make the resources comparable, each is divided by its entry in ``unit`` (R,) before summing.
         """
         requested = (self.requested / unit).sum(axis=2)  # (B, N)
         granted = (self.granted / unit).sum(axis=2)  # (B, N)

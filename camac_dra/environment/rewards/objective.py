@@ -17,7 +17,11 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True)
 class Objective:
-    """The objective's values and costs per unit of each resource, for one batch of episodes."""
+    """The coefficients of the agents' objective in one batch of episodes.
+
+    They give the value of serving one unit of each resource, and the cost of a unit that waits, is lost or
+    is granted.
+    """
 
     served: np.ndarray  # (B, N, R) value of a unit served
     waiting: np.ndarray  # (B, N, R) cost of a unit that waits for a step
@@ -27,7 +31,10 @@ class Objective:
 
     @classmethod
     def of(cls, weights: np.ndarray, constraints: Constraints, config: EnvironmentConfig) -> Objective:
-        """Build the objective from the agents' ``weights`` (B, N). The objective is a mean over resources."""
+        """Build the objective from the agents' ``weights`` (B, N).
+
+        The coefficients are divided by the number of resources, so that the objective averages over them.
+        """
         per_unit = 1.0 / (constraints.unit * len(constraints.unit))  # (R,)
         scale = np.tile(per_unit, (1, weights.shape[1], 1))  # (1, N, R) multiplies faster than (R,)
         unit_value = weights[..., None] * scale  # (B, N, R)
@@ -62,7 +69,7 @@ class Objective:
         return replace(self, price=np.zeros_like(self.price))
 
     def cost(self) -> Objective:
-        """Return the cost part of the objective: only the price of grants."""
+        """Return a copy of the objective that counts only the price paid for the granted resources."""
         zeros = np.zeros_like(self.served)
         return replace(self, served=zeros, waiting=zeros, lost=zeros)
 
@@ -94,7 +101,10 @@ class Objective:
 
     @cached_property
     def lost_over_waiting(self) -> np.ndarray:
-        """(B, N, R) the extra cost of losing a unit instead of keeping it waiting; may be negative."""
+        """The cost (B, N, R) of losing a unit of demand, minus the cost of letting it wait for a step.
+
+        The difference may be negative.
+        """
         return self.lost - self.waiting
 
     @cached_property
@@ -117,7 +127,10 @@ class Objective:
 
 
 def drawn_weights(config: EnvironmentConfig, rng: np.random.Generator, num_envs: int) -> np.ndarray:
-    """Return the agents' weights (B, N) for new episodes, either configured or sampled."""
+    """Return the agents' weights (B, N) for new episodes.
+
+    The weights are ``config.weights`` if that is set. Otherwise they are sampled at random.
+    """
     if config.weights is not None:
         return np.tile(np.asarray(config.weights, float), (num_envs, 1))
     size = (num_envs, config.num_agents)
