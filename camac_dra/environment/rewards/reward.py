@@ -160,7 +160,7 @@ class Preferences:
 
     @property
     def num_features(self) -> int:
-        """The number of observation features that the weights occupy."""
+        """The number of objective weights in each observation; 0 if the weights are not observed."""
         return len(OBJECTIVES) if self.shown else 0
 
     def fix(self, weights: Mapping[str, float] | Sequence[float] | None) -> None:
@@ -239,7 +239,9 @@ class Rewarder:
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, preferences: Preferences) -> None:
-        """Set up the rewards of ``config``; ``preferences`` supplies the current objective weights.
+        """Set up the reward function and the credit assignment method that ``config`` specifies.
+
+        ``preferences`` supplies the current weights of the objectives.
 
         Raises:
             ConfigurationError: the path of the user's reward function does not lead to a callable.
@@ -280,7 +282,10 @@ class Rewarder:
     def _assign_credit(
         self, step: Step, step_outcome: StepOutcome, objective: Objective, earned: np.ndarray
     ) -> np.ndarray:
-        """Apply credit assignment to the values ``earned`` under one objective, (B, N) or (B, N, R)."""
+        """Convert the values that the agents ``earned`` under one objective into rewards.
+
+        The conversion uses individual, team or marginal credit. ``earned`` is (B, N) or (B, N, R).
+        """
         if self.credit == "marginal" and self._reward_fn is not None:
             query = partial(call_reward_fn, self._reward_fn, self._agent_ids, self._pool)
             return earned - sample_others_gain(step, step_outcome, earned, query)

@@ -68,7 +68,10 @@ class _ScoringScheduler(Heuristic):
 
     @abstractmethod
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return scores (B, N) in [0, 1] for the offered pod, given the host features (B, N, X)."""
+        """Return each host's score (B, N) in [0, 1] for the arriving pod; the highest score wins the pod.
+
+        ``host_features`` is (B, N, X).
+        """
 
     def points(self, offer: Offer) -> np.ndarray:
         """Return integer scores (B, N) from 0 to 100."""
@@ -94,15 +97,18 @@ class FirstFit(_ScoringScheduler):
 
 
 class BestFit(_ScoringScheduler):
-    """Picks the host with the least remaining capacity, weighting cores and GPUs equally."""
+    """A scheduler that picks the host with the least capacity left after placing the pod.
+
+    CPU cores and GPUs count equally towards that capacity.
+    """
 
     name = "best_fit"
     description = "the host with the least capacity left after placing the pod"
 
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return a score that is higher the fewer cores and GPUs a host would have left after taking the pod.
+        """Return scores that favour the hosts that would be fullest after taking the pod.
 
-        The score is one minus the mean of the remaining share of cores and the remaining share of GPUs.
+        The score is ``1 - (c + g) / 2``, where ``c`` and ``g`` are the shares of cores and GPUs left free.
         """
         return 1.0 - (host_features[..., CORES_LEFT] + host_features[..., GPUS_LEFT]) / 2.0
 
@@ -262,7 +268,11 @@ class Cloud(Dynamics):
         return rng.geometric(1.0 / max(stay, 1.0), sequence.shape)
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
-        """Return the arriving pod (B, 5), and masks (B, N) of working hosts and of hosts about to fail."""
+        """Return the step's events, including the pod (B, 5) that arrives.
+
+        If hosts can fail, the events include two masks (B, N): the hosts that are working, and the hosts that
+        are about to fail.
+        """
         options = self.settings
         events = {"pod": self._pods[:, time], "time": np.array(time)}
         if options.card == "random":
@@ -351,7 +361,7 @@ class Cloud(Dynamics):
     def _allocate(
         self, world: World, env_index: np.ndarray, host: np.ndarray, pod: np.ndarray, taken: np.ndarray
     ) -> World:
-        """Return the state after subtracting the resources of W pods (W, 5) from their hosts' free resources.
+        """Return the cluster's state after W pods (W, 5) have taken their resources from their hosts.
 
         ``taken`` (W, G) says how much each pod occupies of each GPU card on its host, in hundredths of a
         card.

@@ -89,7 +89,10 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
 
 
 def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
-    """Return a bitmask (J,) of the GPU models each pod accepts; an empty ``gpu_spec`` means any model."""
+    """Return one bitmask per pod (J,), in which bit i is set if the pod can run on GPU model ``models[i]``.
+
+    A pod whose ``gpu_spec`` column is empty can run on any model.
+    """
     specs = trace.text("gpu_spec", optional=True)
     named = [{name.strip() for name in spec.split("|")} - {""} for spec in specs.categories]
     bit_of = {model: 1 << index for index, model in enumerate(models)}

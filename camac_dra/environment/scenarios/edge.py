@@ -107,7 +107,10 @@ class PowerOfTwo(LeastLoaded):
     description = "like least_loaded, but users choose between two random servers"
 
     def candidate_loads(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
-        """Return the loads of two random servers in range, and infinity for all others."""
+        """Return the loads of two randomly chosen servers within each user's range.
+
+        All other servers get an infinite load, so the user never picks them.
+        """
         ticket = np.where(possible, self._rng.random(load.shape), 1.0)
         return np.where(ticket <= np.sort(ticket, axis=2)[..., 1:2], load, np.inf)
 
@@ -219,7 +222,10 @@ class Edge(Dynamics):
         }
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """Let each user request up to its whole demand from each server in range."""
+        """Return the step's request limits, server capacities and upload costs.
+
+        From any server within its range, a user may request at most its whole demand.
+        """
         server = draw["server"]
         needed = draw["demand"][..., None] * draw["possible"]
         return Offer(
@@ -300,7 +306,11 @@ class Edge(Dynamics):
         return Plan(grants, bound)
 
     def _initial_positions(self, name: str, rng: np.random.Generator, count: int) -> np.ndarray:
-        """Return positions (B, count, 2) in metres, from the map or sampled uniformly over the city."""
+        """Return the starting positions (B, count, 2) of the sites or the users, in metres.
+
+        ``name`` says which of the two. Positions that were read from a file are used if there are any.
+        Otherwise the positions are sampled uniformly over the city.
+        """
         if name in self._map:
             return np.tile(self._map[name], (self.num_envs, 1, 1))
         return rng.random((self.num_envs, count, 2)) * self._size
@@ -328,12 +338,15 @@ class Edge(Dynamics):
 
 
 def last_load(state: EnvironmentState) -> np.ndarray:
-    """Return the load of each candidate server (B, N, L) in the previous slot; 1 means exactly full."""
+    """Return the load (B, N, L) that each user's L nearest servers had in the previous time slot.
+
+    A load of 1 means that the server was exactly full.
+    """
     return _gather_by_server(state.last_load[:, 0], state.draw["server"])
 
 
 def is_last_server(state: EnvironmentState) -> np.ndarray:
-    """Return whether the user requested each candidate server (B, N, L) in the previous slot."""
+    """Return a mask (B, N, L) of the nearby servers that each user sent work to in the previous time slot."""
     return np.take_along_axis(state.last_request, state.draw["server"], axis=2) > 0.0
 
 

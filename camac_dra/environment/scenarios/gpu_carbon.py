@@ -74,7 +74,10 @@ def hourly_carbon(year: int) -> np.ndarray:
 
 
 class GpuCarbon(Queues):
-    """Hourly GPU demand, priced at California's marginal emission rate; episodes start at midnight."""
+    """A scenario that replays hourly GPU demand, in which the cost of using a GPU is its carbon emissions.
+
+    The price in each hour is California's marginal emission rate. Episodes start at midnight.
+    """
 
     settings: GpuCarbonSettings
 

@@ -61,7 +61,10 @@ class _ChannelRule(Heuristic):
 
 
 class RoundRobin(_ChannelRule):
-    """Channel hopping as in TSCH: each node cycles through all channels, starting at its own offset."""
+    """A baseline in which each node hops to the next radio channel in every step.
+
+    The nodes' starting channels are spread evenly. This resembles time-slotted channel hopping (TSCH).
+    """
 
     name = "round_robin"
     description = "nodes are spread evenly over the channels and hop to the next one in every step"
@@ -185,7 +188,7 @@ class Iot(Dynamics):
         self._links = None if self.settings.links is None else read_links(self.settings.links)  # (J, 16)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Sample the links, the channels and each node's sun exposure."""
+        """Start new episodes by sampling the link quality, the channels in use and each node's sunlight."""
         batch_size, nodes, channels = self.cells
         if self._links is None:
             ratios = draw_links(rng, batch_size * nodes)
@@ -216,7 +219,11 @@ class Iot(Dynamics):
         }
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """Let each node request airtime on any channel, for as many packets as its charge allows."""
+        """Return the limits on this step's airtime requests.
+
+        A node may request airtime on any channel, but only for the packets that it has enough battery charge
+        to send.
+        """
         max_request = np.repeat(self._sendable(world, draw)[..., None], self.num_resources, axis=2)
         return Offer(
             max_request, menu=np.broadcast_to(self._menu, (*max_request.shape[:2], *self._menu.shape))
@@ -281,11 +288,14 @@ class Iot(Dynamics):
         return {"queue": queue, "charge": charge}, outcome
 
     def useful(self, draw: dict[str, np.ndarray], requests: np.ndarray) -> np.ndarray:
-        """Return the part of the requested airtime in which packets would be delivered successfully."""
+        """Return the packets that would be delivered if all requested airtime were granted."""
         return requests * draw["delivery"]
 
     def _sendable(self, world: World, draw: dict[str, np.ndarray]) -> np.ndarray:
-        """Return the packets (B, N) that each node can send, capped by charge and channel capacity."""
+        """Return how many of its waiting packets each node can send (B, N).
+
+        The number is limited by the node's battery charge and by the capacity of a channel.
+        """
         packets = np.minimum(world["queue"] + draw["new"], world["charge"])
         return np.minimum(packets, self.constraints.capacity[0, 0])
 

@@ -92,7 +92,7 @@ class DispatchingRule(Heuristic):
 
 
 class ShortestTime(DispatchingRule):
-    """Shortest processing time (SPT)."""
+    """The shortest processing time (SPT) rule: the order with the shortest next operation goes first."""
 
     name = "spt"
     description = "the shortest operation first"
@@ -100,7 +100,7 @@ class ShortestTime(DispatchingRule):
 
 
 class MostWork(DispatchingRule):
-    """Most work remaining (MWKR)."""
+    """The most work remaining (MWKR) rule: the order with the most processing time left goes first."""
 
     name = "mwkr"
     description = "the order with the most work remaining first"
@@ -108,7 +108,7 @@ class MostWork(DispatchingRule):
 
 
 class FirstInFirstOut(DispatchingRule):
-    """First in, first out (FIFO)."""
+    """The first in, first out (FIFO) rule: the order that reached the machine earliest goes first."""
 
     name = "fifo"
     description = "the order that reached the machine first"
@@ -116,7 +116,7 @@ class FirstInFirstOut(DispatchingRule):
 
 
 class EarliestDue(DispatchingRule):
-    """Earliest due date (EDD)."""
+    """The earliest due date (EDD) rule: the order that is due soonest goes first."""
 
     name = "edd"
     description = "the order that is due first"
@@ -124,7 +124,10 @@ class EarliestDue(DispatchingRule):
 
 
 class TardinessCost(DispatchingRule):
-    """Apparent tardiness cost (ATC) of Vepsalainen and Morton (1987), computed in log space."""
+    """The apparent tardiness cost (ATC) rule, which favours short operations and orders with little slack.
+
+    The rule is from Vepsalainen and Morton (1987). The priority used here is the logarithm of their index.
+    """
 
     name = "atc"
     description = "the shortest operation first, with lower priority for orders that have more slack"

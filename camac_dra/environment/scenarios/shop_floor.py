@@ -99,7 +99,10 @@ def initial_floor(times: np.ndarray, route: np.ndarray, num_machines: int) -> Wo
 
 
 def start_operations(floor: World, begins: np.ndarray) -> World:
-    """Start the next operation of the orders in the mask ``begins`` (B, N), and advance to the next event."""
+    """Start the next operation of each selected order, and return the shop's state at the next event.
+
+    ``begins`` (B, N) is true for the selected orders.
+    """
     env_index, order = np.nonzero(begins)
     machine = floor["machine"][env_index, order]
     time = floor["time"][env_index, order]

@@ -31,7 +31,10 @@ STAY = 0.994
 
 
 class FirstCome(Heuristic):
-    """Charges vehicles at their maximum rates in order of arrival; simultaneous arrivals share capacity."""
+    """Charges vehicles in order of arrival, each at its maximum rate.
+
+    Vehicles that arrived at the same time share the available capacity.
+    """
 
     name = "first_come"
     description = "the session that arrived first goes first"
@@ -49,7 +52,7 @@ class FirstCome(Heuristic):
 
 
 class EarliestDeadline(FirstCome):
-    """Serves the session with the earliest announced departure first."""
+    """Gives charging priority to the vehicle with the earliest announced departure time."""
 
     name = "earliest_deadline"
     description = "the session with the earliest announced departure goes first"
@@ -57,7 +60,7 @@ class EarliestDeadline(FirstCome):
 
 
 class LeastLaxity(FirstCome):
-    """Serves the session with the least laxity first.
+    """Gives charging priority to the vehicle with the least time to spare (laxity).
 
     Laxity is the time until the announced departure, minus the time needed to finish charging at full rate.
     """
@@ -81,7 +84,7 @@ class ExperiencedLaxity(FirstCome):
 
 
 class EqualShare(Heuristic):
-    """Charges all sessions at the same rate, except that no session gets more than it needs."""
+    """Charges all vehicles at the same rate, except that no vehicle gets more than it needs."""
 
     name = "equal_share"
     description = "all sessions charge at the same rate, except those that need less"
