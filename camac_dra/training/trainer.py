@@ -1,4 +1,4 @@
-"""``Trainer``: runs `TrainingLoop` on the user's own model object, without a run directory."""
+"""The ``Trainer`` class, which trains a user-supplied model in place without creating a run folder."""
 
 from __future__ import annotations
 
@@ -125,10 +125,11 @@ class Trainer:
         self._sync_environment()
 
     def _sync_environment(self) -> None:
-        """Update the trainer to match ``env``, which the user may have modified between calls to the trainer.
+        """Bring the trainer up to date with any changes that the user has made to ``env``.
 
-        This updates the configuration, and chooses between training on ``env`` itself and on parallel copies.
-        If either has changed, the current algorithm is stopped.
+        The trainer's configuration is updated first. The trainer then decides again whether to train on
+        ``env`` itself or on parallel copies. If the configuration or that decision has changed, the current
+        algorithm is stopped.
         """
         warn_of_unused_changes(self.env)
         config = sync_config(self.config, self.env)
@@ -202,10 +203,10 @@ class Trainer:
             self._close()
 
     def _episodes_per_round(self, num_episodes: int, length: int) -> int:
-        """Return how many episodes to run in each batch, so that equal batches cover ``num_episodes``.
+        """Return the batch size to use for running ``num_episodes`` episodes in batches of equal size.
 
-        The result is the smallest size that needs no more batches than the largest allowed size. For example,
-        10 episodes with at most 8 per batch are run as two batches of 5.
+        The configuration sets a maximum batch size. The episodes are spread evenly over as few batches as
+        that maximum allows. For example, 10 episodes with a maximum of 8 are run as two batches of 5.
         """
         limit = sampled(self.config)[0] * max(1, self.config.training.num_workers)
         if self._sequential:  # a round is one iteration, with about as many steps as a vectorised one
@@ -400,9 +401,10 @@ class Trainer:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
 
     def _check_scalers_unchanged(self) -> None:
-        """Raise `ModelError` if the model's scalers were replaced after this trainer was created.
+        """Raise `ModelError` if the model's observation scaler or return scaler has been replaced.
 
-        Loading weights into the model can replace its observation scaler and return scaler.
+        The trainer keeps using the scalers that the model had when the trainer was created. Loading weights
+        into the model afterwards can replace them.
         """
         model = self.model
         networks = self._policy.actors[0]

@@ -122,7 +122,10 @@ class TrainingLoop:
         )
 
     def _action_mode(self) -> str:
-        """Return the action mode (most likely or sampled) that scored higher in the latest evaluation."""
+        """Return the action mode that scored best in the latest evaluation.
+
+        The mode says whether agents take their most likely actions or sample their actions.
+        """
         last = self.history.evaluations[-1] if self.history.evaluations else {}
         return str(last.get("action_mode", MOST_LIKELY))
 
@@ -131,7 +134,7 @@ class TrainingLoop:
         self._run.write_metrics({"status": status.value, **self.history.to_metrics()})
 
     def write_final(self, evaluation: dict[str, Any]) -> None:
-        """Rewrite ``metrics.json`` so that it reports ``evaluation``, the final evaluation of the run.
+        """Rewrite ``metrics.json`` with the results of the run's final evaluation, given in ``evaluation``.
 
         Until this call, the file's ``evaluation`` entry holds the latest validation result from training.
         """
@@ -232,7 +235,7 @@ class TrainingLoop:
         return None
 
     def _episodes_since_best(self) -> int:
-        """Return the number of training episodes between the best evaluation and the latest evaluation."""
+        """Return how many episodes were trained from the best-scoring evaluation to the latest one."""
         evaluations = self.history.evaluations
         if not evaluations:
             return 0
@@ -277,10 +280,11 @@ class TrainingLoop:
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
 
     def _preview(self, steps_before: int) -> dict[str, float]:
-        """Run an extra evaluation that is only displayed in TensorBoard, and return the scalars to log.
+        """Run an extra evaluation for TensorBoard, and return the scalars to log.
 
-        The result is empty if no such evaluation is due in this iteration, or if ``measure`` is set. The
-        training history and the global random generators are left unchanged.
+        The evaluation does not affect the training history or the global random generators. The result is
+        empty if no extra evaluation is due in this iteration. It is also empty if the loop has a custom
+        evaluation function (``measure``).
         """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
@@ -340,7 +344,10 @@ class TrainingLoop:
         return self._seconds_before + time.monotonic() - self._session_start
 
     def _seconds_left(self) -> float:
-        """Estimate the remaining seconds from the average pace so far, capped by the time limit."""
+        """Estimate the remaining training time in seconds, from the average speed so far.
+
+        The estimate never exceeds the time left under ``training.time_limit``.
+        """
         done = self.algorithm.counters.env_steps
         left = self._seconds() * (self._total - done) / max(done, 1)
         limit = self.config.training.time_limit

@@ -61,7 +61,7 @@ class Command:
 
 
 def option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
-    """Declare an argument that takes a value."""
+    """Return the ``add_argument`` keywords for a command-line option that takes a value."""
     return {"metavar": metavar, "help": summary, **more}
 
 
@@ -96,7 +96,10 @@ def make_parser(program: str, description: str, **options: Any) -> argparse.Argu
 def run_subcommand(
     commands: Mapping[str, Command], parser: argparse.ArgumentParser, argv: Sequence[str]
 ) -> int:
-    """Parse ``argv``, run the subcommand that it names through `run_command`, and return the exit code."""
+    """Run the subcommand named in ``argv``, and return its exit code.
+
+    `run_command` handles any errors from parsing ``argv`` or running the subcommand.
+    """
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, command in commands.items():
         subparser = subparsers.add_parser(
@@ -157,10 +160,10 @@ def run_command(command: Callable[[], int]) -> int:
 
 
 def _early_exit_code(error: SystemExit) -> int:
-    """Return the exit code to report when a call to ``sys.exit(0)`` has ended a command.
+    """Return the exit code for a command that was cut short by ``sys.exit(0)``.
 
-    The result is 0 if argparse made the call, as it does after ``--help``. If any other code made the call,
-    the command has not finished its work. In that case, an error is printed and the result is 1.
+    If argparse called ``sys.exit``, as it does after ``--help``, the result is 0. A call from any other code
+    means that the command left its work unfinished. An error is then printed, and the result is 1.
     """
     frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
     if frame.f_globals is vars(argparse):

@@ -1,6 +1,6 @@
-"""Hyperparameter search with Ray Tune: each trial is a run, and ASHA stops the weak ones early.
+"""Hyperparameter search with Ray Tune, in which the ASHA scheduler stops low-scoring trials early.
 
-::
+Each trial is an ordinary training run. A search writes these files to its folder, DIR::
 
     DIR/trials/<trial>/   an ordinary run         DIR/tune/      Tune's state, for resuming
     DIR/results.csv       a row per trial         DIR/best.yaml  the best trial's configuration
@@ -119,7 +119,7 @@ class Search:
         raise KeyboardInterrupt  # Tune returns as usual after Ctrl-C
 
     def _is_finished(self) -> bool:
-        """Return whether all trials have finished according to Tune's saved state.
+        """Return whether Tune's saved state shows that all trials have finished.
 
         If Tune has no saved state, return True.
         """
@@ -295,7 +295,11 @@ def num_grid_points(space: Space) -> int:
 
 
 def _check_domain(name: str, domain: Any, config: Config, file: str) -> None:
-    """Raise `ConfigurationError` if a setting's domain is malformed or contains an invalid value."""
+    """Validate one setting's entry in a search space, such as ``{uniform: [0.0, 1.0]}``.
+
+    `ConfigurationError` is raised if the entry is malformed or allows an invalid value, or if the search
+    itself controls that setting.
+    """
     head = f"{file}: {name}"
     if name in _RESERVED_SETTINGS:
         raise ConfigurationError(f"{head}: is set by the search itself. Remove it from the search space")

@@ -1,4 +1,4 @@
-"""Lets trials use a study's run folder from nodes that do not have that folder on their file system."""
+"""Gives the trials of a study access to run folders that are stored on another node of the cluster."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ class SharedFolder:
 
     @contextmanager
     def working_copy(self, config: Config) -> Iterator[Config]:
-        """Yield a copy of ``config`` whose output folder is a temporary folder on the trial's node.
+        """Yield a copy of ``config`` that makes the trial write to a temporary folder on its own node.
 
-        During the block, the trial's files are mirrored from there to the permanent run folder. That folder
-        is on the node that created this object.
+        During the block, files in the temporary folder are mirrored to the trial's permanent run folder. The
+        permanent folder is on the node that created this `SharedFolder`.
         """
         name = str(config.training.name)
         run_dir = str(Path(config.training.output_dir) / name)

@@ -32,7 +32,9 @@ logger = logging.getLogger(__name__)
 
 
 def check_nodes() -> None:
-    """Warn about nodes that are unresponsive or have different Python or package versions than the driver.
+    """Warn about each node that is unresponsive or whose software versions differ from the driver's.
+
+    The versions of Python and of the required packages are compared.
 
     Raises:
         ConfigurationError: a node lacks a package.
@@ -180,8 +182,9 @@ def can_autoscale() -> bool:
 def wait_for_training_resources(training: TrainingConfig) -> None:
     """Wait until the cluster has the minimum resources that a training run needs.
 
-    This project's algorithms can start with only ``min_workers`` worker processes. RLlib's algorithms need
-    all their workers. `wait_for_resources` does the waiting.
+    With one of this project's algorithms, a run can start once there is room for ``min_workers`` worker
+    processes. With an RLlib algorithm, there must be room for all ``num_workers``. See `wait_for_resources`
+    for the timeout.
     """
     core = {"CPU": 1.0}
     gpu = {"GPU": training.num_gpus}

@@ -165,7 +165,7 @@ def resources_of(config: Config) -> PlacementGroupFactory:
 
 
 def in_short(error: Exception) -> str:
-    """Return a run's error message without the traceback that Ray embeds in it."""
+    """Return the last line of an error's message, leaving out any traceback that Ray has embedded."""
     cause = getattr(error, "cause", None) or error
     return str(cause).strip().rpartition("\n")[2] or type(cause).__name__
 

@@ -1,6 +1,7 @@
 """Ray initialisation and environment variables.
 
-Ray is started only here. A local instance listens on loopback only and requires a token.
+No other module starts Ray. A local Ray instance listens only on the loopback interface, and requires an
+authentication token.
 """
 
 from __future__ import annotations
@@ -93,9 +94,10 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
 
 
 def is_cluster_node() -> bool:
-    """Return whether a Ray node is running on this machine, waiting up to 3 s for a node to start.
+    """Return whether this machine is a node of a Ray cluster.
 
-    The check matters because a driver can join a cluster only from a machine that runs a Ray node.
+    A driver can join a cluster only from such a machine. The function waits up to 3 seconds, in case the node
+    is still starting.
     """
     from ray._private.services import find_node_ids  # `ray.init` polls this for a minute
 
@@ -117,10 +119,10 @@ def job_address() -> str | None:
 
 
 def persistent_output_path(path: str) -> str:
-    """Return an output path whose files survive the end of a Ray job.
+    """Return a version of ``path`` at which output files are kept after a Ray job ends.
 
-    A Ray job's working directory is temporary. Inside such a job, a relative path is therefore resolved
-    against the home folder.
+    A Ray job's working directory is temporary. Inside such a job, a relative ``path`` is therefore resolved
+    against the home folder. Outside a job, ``path`` is returned unchanged.
     """
     return str(Path.home() / path) if "working_dir" in (_job_environment() or {}) else path
 

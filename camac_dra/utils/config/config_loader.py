@@ -176,7 +176,10 @@ def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tu
 
 
 def scenarios() -> dict[str, tuple[About, Config]]:
-    """Return the ``about`` section and the configuration of each built-in scenario, by name."""
+    """Return an ``(About, Config)`` pair for each built-in scenario, keyed by the scenario's name.
+
+    `About` holds the description from the ``about`` section of the scenario's configuration file.
+    """
     descriptions = {name: read_config_file(file)[0].get("about") for name, file in SHIPPED.items()}
     return {name: (About(**about), build_config(name)) for name, about in descriptions.items() if about}
 
@@ -326,17 +329,17 @@ def import_path(function: Callable[..., Any]) -> str:
 
 
 class ScriptPath(str):
-    """A dotted path that also carries the class that it names.
+    """A dotted path string that also holds a reference to the class at that path.
 
-    It is used for classes that are defined in a script or notebook, because other processes cannot import
-    those. When Ray sends a `ScriptPath` to another process, the class is pickled by value and sent too.
+    Other processes cannot import a class that is defined in a script or notebook, so a plain path would not
+    work there. When Ray sends a `ScriptPath` to another process, the class is pickled by value and sent too.
     """
 
     target: Callable[..., Any]
 
     @classmethod
     def of(cls, path: str, target: Callable[..., Any]) -> ScriptPath:
-        """Return a path that `import_callable` resolves to ``target`` in any process."""
+        """Return ``path`` with ``target`` attached, so that `import_callable` works in any process."""
         script_path = cls(path)
         script_path.target = target
         return script_path

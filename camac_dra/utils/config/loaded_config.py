@@ -131,9 +131,9 @@ class _SectionDict(_ObservedDict):
 
 
 def _wrap(root: LoadedConfig, value: Any) -> Any:
-    """If ``value`` is a dict, return a version of it that notifies ``root`` of every change.
+    """Wrap a dict so that every change to it is reported to ``root``, the enclosing configuration.
 
-    Any other value is returned unchanged.
+    If ``value`` is not a dict, it is returned unchanged.
     """
     return _SectionDict(root, value) if isinstance(value, dict) else value
 
@@ -179,7 +179,7 @@ class LoadedConfig(_ObservedDict):
         return loaded
 
     def refresh(self) -> None:
-        """Record the changes since the last call, and update the derived settings."""
+        """Record which settings the user has edited since the last call, and update the derived settings."""
         if AGENTS in self.keys() and isinstance(self.get("environment"), dict):
             dict.__setitem__(self["environment"], AGENTS, dict.pop(self, AGENTS))
         for name in Config.model_fields:
@@ -217,7 +217,7 @@ class LoadedConfig(_ObservedDict):
     def _derive(self) -> tuple[Config, dict[str, str]]:
         """Compute the effective configuration from the values that the user set.
 
-        A setting is ignored if other settings prevent the user's value from taking effect.
+        Some of those values may have no effect because of other settings. Such values are ignored.
 
         Returns:
             The configuration, and a dict of the ignored settings. The dict maps each setting's dotted path to
@@ -235,12 +235,13 @@ class LoadedConfig(_ObservedDict):
     def _write_back(self, config: Config, ignored: Mapping[str, str]) -> Iterable[str]:
         """Write the values of ``config`` into the sections of this dict.
 
-        ``ignored`` names the settings for which the user's value has no effect. These settings normally keep
-        the user's value, and cause a warning when the configuration is used. There is one exception: if
-        ``model.type`` forces a non-default value on such a setting, that value overwrites the user's.
+        ``ignored`` lists the settings that the user has set but that have no effect. This dict normally keeps
+        the user's values for them, and a warning is logged when the configuration is used. However, the
+        chosen ``model.type`` may require a particular non-default value for such a setting. The required
+        value then overwrites the user's value.
 
         Returns:
-            The dotted paths of the ignored settings that were overwritten.
+            The dotted paths of the settings in ``ignored`` that were overwritten.
         """
         effective = _flatten(config.model_dump())
         if config.environment.factory is None:
@@ -261,10 +262,10 @@ class LoadedConfig(_ObservedDict):
 
 
 def _is_stale(stored: Any, effective: Any) -> bool:
-    """Return whether a setting needs updating, because its ``stored`` value differs from its derived value.
+    """Return whether a setting's ``stored`` value must be replaced by its ``effective`` (derived) value.
 
-    ``effective`` is the derived value. If either value is a `_LazySize`, the result is True without any
-    comparison, because comparing would trigger the computation of the observation size.
+    Normally this is the case if the two values differ. If either value is a `_LazySize` placeholder, the
+    result is always True. Comparing a placeholder would force the observation size to be computed.
     """
     return isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != effective
 
