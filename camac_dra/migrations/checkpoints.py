@@ -51,7 +51,10 @@ def convert_manifest(record: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _parse_space(text: str) -> dict[str, Any]:
-    """Parse the string form of a Gymnasium action space, either discrete or a Box from 0 to 1."""
+    """Parse the string form of a Gymnasium action space into a dict that describes the space.
+
+    The space may be a ``Discrete``, a ``MultiDiscrete``, or a ``Box`` with bounds 0 and 1.
+    """
     if text.startswith("Box"):
         (size,) = _parse_integers(text.split("(")[2])
         return {"kind": "continuous", "low": [0.0] * size, "high": [1.0] * size}
@@ -153,7 +156,7 @@ class LegacyPolicy:
 
     @cached_property
     def layout(self) -> FeatureMap | None:
-        """The mapping from old to current observations, or None if they are the same.
+        """The mapping from version 1 observations to current ones, or None if they need no conversion.
 
         Raises:
             InexactError: the network cannot be adapted to the current observations.
@@ -239,7 +242,11 @@ class LegacyPolicy:
         return result
 
     def _convert_input_weight(self, weight: torch.Tensor, power: float) -> torch.Tensor:
-        """Reorder and rescale the observation columns of an input layer's weight (H, ...)."""
+        """Adapt an input layer's weight matrix (H, ...) to the current observation format.
+
+        The columns that read observation features are put in the current feature order. Each is also
+        multiplied by its feature's unit conversion factor raised to ``power``. Other columns are unchanged.
+        """
         assert self.layout is not None
         width = weight.shape[1] // self.layout.size * self.layout.size
         observed = weight[:, :width].unflatten(1, (-1, self.layout.size))

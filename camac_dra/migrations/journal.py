@@ -55,7 +55,7 @@ _DATA = {
 
 
 class _Parcel(NamedTuple):
-    """The wrapper that old journals put around a pickled message that has extra data.
+    """A pickled message from an old journal, together with the extra data that was stored with it.
 
     The extra data is an expiry time, array buffers that are stored outside the pickle, or both.
     """
@@ -92,9 +92,11 @@ def _read(data: bytes, arrays: Iterable[Any] = ()) -> Any:
 
 
 def session_name(sender: str, client: str) -> str:
-    """Return the name under which a current journal stores the messages of a sender from an old journal.
+    """Return the process name to use for an old journal's ``sender`` in the current journal format.
 
-    The name is ``"<client>/<sender>"``, where ``client`` identifies the process that the sender ran in.
+    The current format stores messages by sending process, and each old sender is treated as a separate
+    process. The name is ``"<client>/<sender>"``, where ``client`` identifies the real process that the
+    sender ran in.
     """
     return f"{client}/{sender}"
 
@@ -214,7 +216,10 @@ def _pending_envelopes(
 
 
 def _convert_message(payload: Any, now: float) -> bytes:
-    """Convert an old message payload to a pickle in the current format (empty bytes if it has expired)."""
+    """Convert a message payload from an old journal to a pickle in the current format.
+
+    If the message has expired by the time ``now``, the result is empty bytes.
+    """
     if isinstance(payload, _Parcel):
         if payload.expiry is not None and payload.expiry <= now:
             return b""

@@ -72,9 +72,10 @@ MOVED = {  # {old module: {new module: names}}
 
 
 def moved_from(module: str) -> Callable[[str], Any]:
-    """Return a module-level ``__getattr__`` that keeps names importable after they have left ``module``.
+    """Return a module-level ``__getattr__`` that lets old code import names that moved out of ``module``.
 
-    It imports each such name from its new module, and issues a deprecation warning with the new location.
+    The returned function imports such a name from its new module. It also issues a deprecation warning that
+    gives the new location.
     """
     new_modules = {name: new_module for new_module, names in MOVED[module].items() for name in names.split()}
 
@@ -91,7 +92,10 @@ def moved_from(module: str) -> Callable[[str], Any]:
 
 
 def keep_importable(module: str) -> None:
-    """Register a stub for a removed module, so that the names listed in `MOVED` can still be imported."""
+    """Register a stub in place of a removed module, so that old imports from that module still work.
+
+    `MOVED` lists the names that the stub provides.
+    """
     old = ModuleType(module)
     old.__getattr__ = moved_from(module)  # type: ignore[method-assign]
     sys.modules[module] = old

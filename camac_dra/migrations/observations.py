@@ -21,7 +21,7 @@ _Column = tuple[str, int, int | None]  # (feature, resource, agent); agent None 
 
 @dataclass(frozen=True)
 class Problem:
-    """The properties of an allocation problem that determine its observations, as plain values."""
+    """Plain data about an allocation problem, from which its observation layout and units are derived."""
 
     settings: Mapping[str, Any]  # the section ``environment`` as saved in version 1
     rows: int  # rows of a graph observation, including the agent's own
@@ -189,15 +189,15 @@ class FeatureMap:
 
     @property
     def keeps_positions(self) -> bool:
-        """Whether every feature has kept its position."""
+        """Whether every feature has the same index in the old and the current observation."""
         return self.source == list(range(self.size))
 
     @property
     def places(self) -> torch.Tensor:
         """The position of each old feature in the current observation, as a tensor (size,).
 
-        A feature that has been removed has no position of its own, so it borrows the position of a newly
-        added feature. This is safe: the removed feature was always 0, and so is the added one.
+        An old feature that no longer exists is mapped to the position of a newly added feature instead. This
+        is safe because both features are always 0.
         """
         new = [place for place, source in enumerate(self.source) if source == self.size]
         return torch.tensor(

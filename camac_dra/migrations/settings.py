@@ -105,7 +105,11 @@ class RetiredMessages:
 
 
 def migrate(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
-    """Convert a configuration to the current settings, without otherwise validating it."""
+    """Convert an old configuration to the current format, and report the unsupported settings in it.
+
+    Returns the converted configuration, and the errors and warnings about settings that are no longer
+    supported. The remaining settings are not validated.
+    """
     result = _copy_nested(settings)
     for rewrite in _REWRITES:
         rewrite(result)
@@ -229,9 +233,10 @@ def _drop_unused_credit(settings: dict[str, Any]) -> None:
 
 
 def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
-    """Default ``model.by_resource`` to false if ``factored_credit`` is true.
+    """Preserve the old DQN architecture for configurations in which ``factored_credit`` is true.
 
-    This preserves the old DQN architecture, in which one network reads the features of all resources at once.
+    In that architecture, one network reads the features of all resources at once. It is selected by setting
+    ``model.by_resource`` to false, unless the configuration already has a value for that setting.
     """
     model = settings.get("model")
     training = settings.get("training")

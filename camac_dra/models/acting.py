@@ -78,17 +78,21 @@ class JointPolicy:
 
     @property
     def action_modes(self) -> tuple[str, ...]:
-        """The supported action modes. ``sampled`` is included only if the policy learns a distribution."""
+        """The ways of selecting actions that this policy supports.
+
+        ``most_likely`` is always supported. ``sampled`` is supported unless the policy was trained by an
+        algorithm that learns no action distribution.
+        """
         if self.config is not None and self.config.learns in ALGORITHMS.keys() - STOCHASTIC:
             return (MOST_LIKELY,)
         return ACTION_MODES
 
     @property
     def action_mode(self) -> str:
-        """Either ``most_likely`` (the mean, for continuous actions) or ``sampled``.
+        """The way in which the policy selects actions: ``most_likely`` or ``sampled``.
 
-        A loaded policy starts in its checkpoint's mode. Setting a value that is not in `action_modes` raises
-        ``ConfigurationError``.
+        For continuous actions, the most likely action is the mean. A loaded policy starts in the mode stored
+        in its checkpoint. Setting a value that is not in `action_modes` raises ``ConfigurationError``.
         """
         return self._action_mode
 
@@ -106,7 +110,10 @@ class JointPolicy:
         return mode
 
     def seed(self, seed: int) -> None:
-        """Make sampled actions reproducible. Without a seed, each process is seeded randomly."""
+        """Seed the generator that samples actions, so that the actions are reproducible.
+
+        If this method is never called, each process uses a random seed.
+        """
         check_integer("seed", seed, 0, ConfigurationError)
         state = np.random.SeedSequence([seed, _ACTION_STREAM]).generate_state(1)
         self._generator = torch.Generator().manual_seed(int(state[0]))
@@ -276,8 +283,8 @@ class JointPolicy:
     def to_forget(self, present: np.ndarray) -> np.ndarray:
         """Return a mask (B, N) of the agents whose hidden state must be cleared after a step.
 
-        These are the agents for which ``present`` (B, N) is False. If ``team.resets_absent_agents`` is not
-        set, the mask selects no agent.
+        If ``team.resets_absent_agents`` is set, these are the absent agents, for which ``present`` (B, N) is
+        False. Otherwise the mask is False everywhere.
         """
         return ~present & (self.team is not None and self.team.resets_absent_agents)
 
@@ -336,7 +343,10 @@ class JointPolicy:
     def _to_network_input(
         self, observation: Any, agent_id: Hashable | None, index: int, spaces: AgentSpaces | None
     ) -> tuple[np.ndarray, np.ndarray | None]:
-        """Return the network input for an observation, and the agent's action mask if known."""
+        """Convert one agent's observation to a pair (network input, action mask).
+
+        The mask is None if the agent's own spaces are unknown or its actions are continuous.
+        """
         if spaces is None:
             return self._check_flat(observation, agent_id), None
         if agent_id is not None or spaces.same_observations:
@@ -418,7 +428,10 @@ class JointPolicy:
         return actions
 
     def requests(self, env: Any) -> np.ndarray:
-        """Return requests (B, N, R) in the resources' units for the environment's last observations."""
+        """Choose actions for the latest observations of ``env``, and return them as resource requests.
+
+        The requests have shape (B, N, R) and are in resource units.
+        """
         return env.requests_from_actions(self.actions_in(env))
 
 

@@ -69,7 +69,10 @@ class BaseModel(nn.Module, ABC):
         return {"input_size": self.input_size, "output_size": self.output_size, **self._options}
 
     def training_state(self) -> dict[str, Any]:
-        """Return the non-weight state needed to resume training, as tensors and plain values."""
+        """Return the state, apart from the weights, that is needed to resume training.
+
+        It must consist of tensors and plain values.
+        """
         return {}
 
     def load_training_state(self, state: dict[str, Any]) -> None:
@@ -149,9 +152,10 @@ class BaseModel(nn.Module, ABC):
 
 
 class EntityModel(BaseModel):
-    """A model that takes rows of entities as input (see `split_entities`).
+    """A model whose input has one row of features per entity, such as a neighbouring agent.
 
-    It outputs one score per action if ``output_size`` was passed to the constructor, and features otherwise.
+    `split_entities` describes the input format. If ``output_size`` was passed to the constructor, the model
+    outputs one score per action. Otherwise it outputs features.
     """
 
     def __init__(self, input_dim: int, num_features: int, output_size: int | None, **options: Any) -> None:
@@ -160,7 +164,7 @@ class EntityModel(BaseModel):
 
     @property
     def action_size(self) -> int | None:
-        """The ``output_size`` passed to the constructor, or None."""
+        """The number of actions, given to the constructor as ``output_size``; None if it was omitted."""
         return self._action_size
 
     def get_config(self) -> dict[str, Any]:
@@ -216,7 +220,10 @@ def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
 
 
 def has_own_forward(model: BaseModel, base: type[BaseModel]) -> bool:
-    """Return whether ``model`` overrides the ``forward`` or ``outputs`` of ``base``, or has forward hooks."""
+    """Return whether ``model`` customises the forward pass that it inherits from the class ``base``.
+
+    It does so if it overrides the method ``forward`` or ``outputs``, or if it has forward hooks.
+    """
     overridden = any(
         getattr(getattr(model, name), "__func__", None) is not getattr(base, name)
         for name in ("forward", "outputs")

@@ -61,9 +61,10 @@ def copy_to_cpu(network: Network) -> Network:
 
 
 class _CopyingToCpu(TorchFunctionMode):
-    """Makes ``deepcopy`` put all tensors on the CPU, regardless of which object holds them.
+    """A context in which ``deepcopy`` puts every copied tensor on the CPU, however deeply it is nested.
 
-    The tensors are detached, because torch refuses to copy an activation that still has its graph.
+    The copies are detached, because torch refuses to deep-copy a tensor that was computed by an autograd
+    graph and is still attached to it.
     """
 
     def __torch_function__(

@@ -48,7 +48,10 @@ class ActionDistribution(ABC):
 
 
 class ActionHead(ABC):
-    """Defines the network outputs for one kind of action space and turns them into distributions."""
+    """Base class for turning a network's outputs into action distributions.
+
+    Each subclass handles one kind of action space, and specifies how many outputs the network must have.
+    """
 
     num_outputs: int  # O of the policy network's last layer
     action_shape: tuple[int, ...]  # of one agent's action: () or (D,)
@@ -195,7 +198,11 @@ class GaussianDistribution(ActionDistribution):
         return self.mean.t()
 
     def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
-        """Return the log-density of actions that are normalised but not clipped."""
+        """Return the log-density of ``actions``.
+
+        The actions must be on the normalised scale, where -1 and 1 are the bounds. They must not have been
+        clipped to those bounds.
+        """
         deviation = (actions.t() - self.mean) * (-self.log_std).exp()
         return (-0.5 * deviation.square() - self.log_std - LOG_SQRT_2PI).sum(0)
 
@@ -254,7 +261,7 @@ class GaussianHead(ActionHead):
 
 
 class BidHead(GaussianHead):
-    """Gaussian head for bids. A monotonic function maps its unbounded samples into the action bounds."""
+    """A Gaussian action head for bids, which squashes samples into the action bounds with a sigmoid."""
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
         """Squash bids into the action bounds with a sigmoid."""
@@ -293,7 +300,10 @@ class DeterministicDistribution(ActionDistribution):
 
 
 class DeterministicHead(ActionHead):
-    """Deterministic head for bids (a 2-D ``Box`` in [0, 1]): the network's outputs are the action."""
+    """A deterministic action head that uses the network's outputs directly as an agent's bids.
+
+    The action space is a two-dimensional ``Box`` with bounds 0 and 1.
+    """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.action_shape = shape
@@ -377,7 +387,11 @@ def deterministic_head(space: spaces.Space) -> ActionHead:
 
 
 def bid_head(space: spaces.Space) -> ActionHead:
-    """Return a `BidHead` if ``space`` is a one-element ``Box``, or else the head from `make_action_head`."""
+    """Return the action head for a policy that bids.
+
+    This is a `BidHead` if ``space`` is a ``Box`` with one element. For any other space, it is the result of
+    `make_action_head`.
+    """
     if isinstance(space, spaces.Box) and space.shape == (1,):
         return BidHead(space.low, space.high)
     return make_action_head(space)
