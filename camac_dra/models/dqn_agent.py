@@ -115,7 +115,10 @@ class DQNAgent(BaseModel):
         return torch.optim.Adam(self.online.parameters(), lr=self.learning_rate, fused=True)
 
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> DQNAgent:
-        """Move or cast the optimiser state whenever torch moves or casts the weights."""
+        """Keep the optimiser state on the same device, and in the same dtype, as the weights.
+
+        Torch calls this method whenever the model is moved or cast, for example by ``to``.
+        """
         super()._apply(fn, recurse)
         if "_optimizer" in vars(self):
             # Loading puts the state of each parameter on that parameter's device.

@@ -105,7 +105,10 @@ def _describe_effect(layer: nn.Module) -> str | None:
 
 
 def _is_repeatable(forward: Forward, rows: torch.Tensor) -> bool:
-    """Return whether each row's output is deterministic and independent of the rest of the batch."""
+    """Return whether ``forward`` always gives the same output for the same input row.
+
+    The output must be the same on a second call, and also when the row is part of a larger batch.
+    """
     expected = forward(rows.clone())
     if _differ(expected, forward(rows.clone()), _TOLERANCE):
         return False

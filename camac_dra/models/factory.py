@@ -164,7 +164,10 @@ def _build_scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler |
 def _build_policy_layers(
     model: ModelConfig, team: PolicyMapping, head: ActionHead, generator: Generator
 ) -> tuple[Any, nn.Linear | None]:
-    """Return the torso and the output layer of a policy."""
+    """Build a policy network as two parts: the torso, which reads observations, and the output layer.
+
+    The output layer is None if the torso already produces the final outputs.
+    """
     shape = input_shape(model, team)
     if model.type == "market":
         resources = head.action_shape[1]
@@ -295,7 +298,10 @@ def _check_storable(model: nn.Module) -> None:
 
 
 def warn_unused_settings(config: Config) -> None:
-    """Warn if the user set ``model.hidden_sizes`` or ``model.activation`` but a custom network ignores it."""
+    """Warn the user about each layer setting that they changed but that their custom network ignores.
+
+    The settings checked are ``model.hidden_sizes`` and ``model.activation``.
+    """
     model = config.model
     layers = model.with_value("type", model.network)
     if (
@@ -371,7 +377,10 @@ class ModelTorso(nn.Module):
         return outputs
 
     def _load_from_state_dict(self, state_dict: dict[str, Any], prefix: str, *rest: Any) -> None:
-        """Load ``places`` explicitly, because torch skips buffers that are currently None."""
+        """Load the state dict, including the ``places`` buffer that reorders observation features.
+
+        This buffer must be assigned explicitly, because torch does not load a buffer whose value is None.
+        """
         self.places = state_dict.get(f"{prefix}places")
         super()._load_from_state_dict(state_dict, prefix, *rest)
 

@@ -139,10 +139,10 @@ def _check_size(size: int, max_bytes: int) -> None:
 
 
 def _check_expanded_size(value: Any, max_bytes: int) -> None:
-    """Raise ``ValueError`` if ``value`` would take more than ``max_bytes`` with its shared objects copied.
+    """Raise ``ValueError`` if a fully expanded copy of ``value`` would be larger than ``max_bytes``.
 
-    An object is counted again each time that it is referenced. This matters because a small file that refers
-    to the same objects many times can expand to terabytes.
+    In such a copy, an object is duplicated each time that it is referenced. This matters because a small file
+    that refers to the same objects many times can expand to terabytes.
     """
     size = 0
     stack = [value]
@@ -198,7 +198,10 @@ PARTS = ("class", "config", "weights", "training")
 
 
 def write_model_file(path: StrPath, content: dict[str, Any]) -> None:
-    """Atomically write the ``PARTS`` of a model to a file and sync it to disk.
+    """Atomically write a model file and sync it to disk.
+
+    ``content`` holds the parts named in ``PARTS``: the model's class, constructor arguments, weights and
+    training state.
 
     Raises:
         OutputError: the path is not writable, or the disk is full.

@@ -26,7 +26,10 @@ def make_activation(name: str) -> nn.Module:
 
 
 def make_generator(seed: Seed) -> torch.Generator | None:
-    """Return the random generator for weight initialisation."""
+    """Return a random generator for weight initialisation, seeded with ``seed`` if that is an integer.
+
+    If ``seed`` is already a generator, or is None, it is returned unchanged.
+    """
     return torch.Generator().manual_seed(seed) if isinstance(seed, int) else seed
 
 
@@ -120,7 +123,7 @@ class _LinearByResource(nn.Linear):
         self.resources = resources
 
     def forward(self, features: torch.Tensor) -> torch.Tensor:
-        """Map (..., R * H) to (..., R * outputs)."""
+        """Apply the layer to each of the R resources, mapping (..., R * H) to (..., R * outputs)."""
         return super().forward(features.unflatten(-1, (self.resources, -1))).flatten(-2)
 
 

@@ -1,4 +1,4 @@
-"""The demand, prices and capacities in the training data of a problem that replays recorded prices.
+"""The recorded demand, prices and capacities that a scenario with a price trace uses for training.
 
 The heuristic baselines use this data to tune their parameters and to initialise their forecasts.
 
@@ -62,16 +62,19 @@ class History:
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:
-    """Return the rounded number of steps per day, or None if days are undefined or shorter than two steps."""
+    """Return the number of steps in a day, rounded to an integer.
+
+    Returns None if the scenario has no daily cycle, or if a day is shorter than two steps.
+    """
     steps = getattr(dynamics, "steps_per_day", None)
     return None if steps is None or steps < 2.0 else round(steps)
 
 
 def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
-    """Return the position (B or 1,) of episode step ``time`` within its day, from 0 to ``day - 1``.
+    """Return the time of day (B or 1,) at episode step ``time``, as the number of steps since midnight.
 
-    ``day`` is the number of steps per day. If the scenario does not model the time of day, the episode is
-    assumed to begin at the start of a day.
+    ``day`` is the number of steps per day, so the result lies between 0 and ``day - 1``. If the scenario does
+    not model the time of day, the episode is assumed to begin at midnight.
     """
     if steps_per_day(dynamics) is None:
         return np.array([time % day])

@@ -140,8 +140,8 @@ class MarketPlanner(Heuristic):
     def _amount_served(self, queue: np.ndarray, gain: np.ndarray, price: np.ndarray) -> np.ndarray:
         """Return the amount of work that each agent would choose to serve at ``price`` (..., B, N, R).
 
-        ``queue`` (B, N, R) holds the queue lengths. ``gain`` (B, N, R, L) is the gain from serving one unit
-        at each possible queue length.
+        ``queue`` (B, N, R) holds the current queue lengths. ``gain`` (B, N, R, L) has one entry for each of
+        the L possible queue lengths: the benefit of serving one unit when the queue is that long.
         """
         fraction = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _TEMPERATURE, -50.0, 50.0)))
         between = np.concatenate(

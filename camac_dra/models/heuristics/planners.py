@@ -103,7 +103,7 @@ class RecedingHorizon(Heuristic):
         self._lengths = np.zeros(0, int)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return feasible requests (B, N, R)."""
+        """Plan the steps ahead, and return the plan's first step as requests (B, N, R) that fit capacity."""
         state = env.state
         self._update_periods(env)
         expected = self._demand.expect(env, int(self._lengths.sum()))  # (H, B, N, R)
@@ -165,7 +165,10 @@ class RecedingHorizon(Heuristic):
         leaving: np.ndarray | None,
         max_backlog: np.ndarray | None,
     ) -> Outlook:
-        """Build the input of ``planner``: the forecasts for its agents and resources in ``envs``."""
+        """Collect the forecasts that ``planner`` needs into an `Outlook`.
+
+        The result covers only that planner's agents and resources, in the environments listed in ``envs``.
+        """
         draw = env.state.draw
         periods = len(self._lengths)
         resources = len(planner.resources)
@@ -191,7 +194,7 @@ class RecedingHorizon(Heuristic):
         )
 
     def _max_backlog(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
-        """Return the most work (T, B, N, R) that can still wait after each period without missing a deadline.
+        """Return the largest backlog (T, B, N, R) that the deadlines allow at the end of each period.
 
         Returns None if the problem has no deadlines.
         """
@@ -238,7 +241,7 @@ class CentralMyopic(RecedingHorizon):
     periods = np.array([1])
 
     def _mean_prices(self, env: VectorEnvironment) -> np.ndarray:
-        """Return the price of this step (1, B, R)."""
+        """Return the current prices (1, B, R), since this planner looks only at the current step."""
         return np.broadcast_to(env.state.draw.price, (1, env.num_envs, env.num_resources))
 
     def _departures(self, env: VectorEnvironment) -> np.ndarray | None:

@@ -57,7 +57,7 @@ class PriceRule(Heuristic):
 
     @abstractmethod
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Decide how urgent work must be to get served at the current price, and return that threshold.
+        """Return the urgency threshold that decides which work is served at the current price.
 
         The threshold (G or B, R) is a slack, which is the number of steps left until a deadline. Work with at
         most this much slack is served now. ``settings`` (G or 1, ...) holds the rule's parameters. ``window``
@@ -112,7 +112,7 @@ class PriceRule(Heuristic):
         return (earned - objective.waiting * waited - objective.lost * lost).sum(axis=(1, 2))
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Initialize the price window with the most recent training prices.
+        """Start an episode by filling the window of recent prices with the last prices of the training data.
 
         Raises:
             ConfigurationError: the rule has not been tuned.
@@ -126,7 +126,7 @@ class PriceRule(Heuristic):
         self._window = np.repeat(self._last_prices[:, None], env.num_envs, axis=1)  # (W, B, R)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return feasible requests (B, N, R)."""
+        """Request the work (B, N, R) that is urgent enough to serve at the current price, up to capacity."""
         assert self.settings is not None  # see `begin`
         state = env.state
         price = np.broadcast_to(_price_signal(state.price[:, 0], env.config), self._window.shape[1:])

@@ -19,7 +19,7 @@ class RandomRequests(Heuristic):
     description = "requests a random fraction of the pending work"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R)."""
+        """Return requests (B, N, R) that are drawn uniformly between 0 and each agent's maximum request."""
         max_request = env.state.offer.most
         return max_request * self._rng.random(max_request.shape)
 
@@ -45,15 +45,15 @@ class FairShare(Heuristic):
     description = "requests at most an equal share of the capacity"
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R)."""
+        """Return each agent's maximum request (B, N, R), capped at an equal share of the capacity."""
         return np.minimum(env.state.offer.most, env.state.fair_share)
 
 
 class GreedyAgreed(Greedy):
-    """Every agent requests its maximum, and requests are scaled down proportionally to fit the capacity.
+    """A greedy baseline in which the agents' requests are scaled down proportionally to fit the capacity.
 
-    The scaled requests never overload a resource. This baseline therefore shows how the greedy policy would
-    perform if contention caused no losses.
+    Every agent first requests its maximum. The scaled requests never overload a resource. This baseline
+    therefore shows how the greedy policy would perform if contention caused no losses.
     """
 
     name = "greedy_agreed"
@@ -141,7 +141,7 @@ class CongestionPrice(Heuristic):
         self._unit = env.config.mean_weight
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R)."""
+        """Update the congestion prices from the previous step's load, and return requests (B, N, R)."""
         state = env.state
         if state.time > 0:
             change = self.step * self._unit * (state.last_load - 1.0)

@@ -32,10 +32,10 @@ _DELAY_PENALTY = 1e-5  # cost of waiting a period, relative to the largest gain:
 
 
 class DailyProfile:
-    """The mean of a quantity at each step of the day, over the last week."""
+    """A forecaster that predicts a quantity by its mean at the same time of day over the last week."""
 
     def __init__(self, day: int, num_envs: int, shape: tuple[int, ...]) -> None:
-        """Create an empty profile for a day of ``day`` steps."""
+        """Create a profile with no data yet; ``day`` is the number of steps per day."""
         self._values = np.zeros((num_envs, day, _DAYS, *shape))
         self._counts = np.zeros((num_envs, day), int)
         self._envs = np.arange(num_envs)
@@ -79,7 +79,7 @@ class TracePlanner(Heuristic):
         return None if problem.dynamics.has_price_trace else NEEDS_PRICE
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Store the training period's data. Its last week provides the initial forecast."""
+        """Store the data of the training period, whose last week is used to initialise the forecasts."""
         self._history = History.of(training)
 
     def begin(self, env: VectorEnvironment) -> None:
@@ -107,7 +107,7 @@ class TracePlanner(Heuristic):
         self._matrix = self._constraint_matrix(env)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return feasible requests (B, N, R)."""
+        """Plan the steps ahead, and return the plan's first step as requests (B, N, R) that fit capacity."""
         state = env.state
         classes = self._classes
         slots = slot_of_day(env.dynamics, state.time, self._day)
@@ -138,7 +138,10 @@ class TracePlanner(Heuristic):
         return sparse.csc_array(sparse.block_array([[identity, identity - previous], [loads, None]]))
 
     def _max_waiting(self, arrivals: np.ndarray, due: np.ndarray) -> np.ndarray:
-        """Return the maximum backlog (T, B, C, R) allowed after each period."""
+        """Return the largest backlog (T, B, C, R) that each class of agents may have after each period.
+
+        The backlog is limited by the deadlines and by the maximum queue length.
+        """
         classes = self._classes
         limit = self._service.backlog_limit[classes.members.argmax(axis=1)]  # (C, R) finite only if unpooled
         ends = self._starts + self._lengths.ravel() - 1  # (T,)
