@@ -81,7 +81,7 @@ class StateSyncError(CamacError, ValueError):
 
 
 class StatisticsError(CamacError, ValueError):
-    """Numbers given to a statistic are empty, not finite, or of the wrong shape."""
+    """The input of a statistical function is empty, has the wrong shape, or holds non-finite numbers."""
 
 
 class FleetError(CamacError, RuntimeError):
@@ -89,7 +89,10 @@ class FleetError(CamacError, RuntimeError):
 
 
 class ClusterError(CamacError, RuntimeError):
-    """A training run lost essential processes; its checkpoints are intact."""
+    """A training run cannot continue because its learner process or all its samplers became unreachable.
+
+    The run's checkpoints are intact.
+    """
 
     exit_code = 1
 
@@ -123,9 +126,9 @@ class CheckpointError(CamacError, RuntimeError):
 
 
 class EpisodesLostError(CheckpointError):
-    """The episodes that were in progress in a third-party environment cannot be restored from saved state.
+    """A third-party environment cannot resume its unfinished episodes from a checkpoint.
 
-    New episodes must be started instead.
+    The caller must start new episodes instead.
     """
 
 
@@ -154,7 +157,7 @@ class DuplicateAgentError(BusError, ValueError):
 
 
 class BusClosedError(BusError, RuntimeError):
-    """The bus was closed, or its actors are permanently lost."""
+    """The message bus was closed, or the Ray actors that run it have died and cannot be restarted."""
 
 
 class BusPlacementError(BusError, RuntimeError):
@@ -176,7 +179,10 @@ class TrainingDivergedError(CamacError, ArithmeticError):
 
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
-    """Return ``" Did you mean 'x'?"`` for the known name nearest to ``name``, or an empty string."""
+    """Return a spelling suggestion for ``name``, such as ``" Did you mean 'x'?"``.
+
+    The suggestion is the most similar name in ``known``. If none is similar, the result is an empty string.
+    """
     names = {choice.casefold(): choice for choice in reversed(list(known))}  # ignore case
     near = difflib.get_close_matches(name.casefold(), names, n=1, cutoff=0.5)
     return f" Did you mean {names[near[0]]!r}?" if near else ""

@@ -296,9 +296,10 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
 
 
 def recover_directory(path: StrPath) -> None:
-    """Clean up the backup folder that `atomic_directory` makes when it replaces ``path``.
+    """Finish or undo an interrupted replacement of the folder ``path`` by `atomic_directory`.
 
-    If ``path`` exists, the backup is deleted. If ``path`` is missing, the backup is renamed to ``path``.
+    `atomic_directory` keeps the old folder as a backup until the new one is in place. If ``path`` exists, any
+    leftover backup is deleted. If ``path`` is missing, the backup is renamed to ``path``.
     """
     target = Path(os.path.abspath(path))
     old = target.with_name(f".{target.name}{REPLACED}")

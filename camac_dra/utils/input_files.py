@@ -1,4 +1,7 @@
-"""Size-limited reading of regular files. Devices and pipes are rejected, since they may never end."""
+"""Read regular files, subject to a size limit.
+
+Devices and pipes are rejected, because they can supply an endless stream of data.
+"""
 
 from __future__ import annotations
 

@@ -67,7 +67,7 @@ def gpu_names() -> list[str]:
 
 
 def keep_freed_memory() -> None:
-    """Make the allocator reuse freed arrays of up to 32 MiB instead of requesting new pages.
+    """Tell the C allocator to keep freed memory blocks of up to 32 MiB for reuse.
 
     Sampling and learning allocate and free megabyte-sized arrays thousands of times per second. By default,
     glibc returns freed memory to the kernel, which must zero each page before it is used again. That
@@ -105,7 +105,10 @@ def _package_versions() -> dict[str, str]:
 
 @cache
 def package_commit() -> str | None:
-    """Return the git commit of this package's checkout or installed build, or None if it is unknown."""
+    """Return the git commit that this package's code comes from, or None if it is unknown.
+
+    For a git checkout, this is the current commit. For an installed package, it is the commit that was built.
+    """
     file = Path(__file__).resolve()
     if (commit := commit_of(file)) is not None:
         return commit
@@ -123,10 +126,11 @@ def made_by() -> str:
 
 
 def commit_of(file: Path) -> str | None:
-    """Return the HEAD commit of a file's repository, with ``-dirty`` appended if tracked files changed.
+    """Return the hash of the HEAD commit in the git repository that contains ``file``.
 
-    Returns None if git is unavailable or the file is untracked, as when the package is installed inside an
-    unrelated repository.
+    ``-dirty`` is appended if any tracked file has uncommitted changes. The result is None if git is
+    unavailable or does not track ``file``. For example, a package that is installed inside an unrelated
+    repository is untracked.
     """
     git = ["git", "-C", str(file.parent)]
     try:

@@ -19,10 +19,10 @@ class ProblemSizes:
     If agents have observations or actions of different sizes, the largest sizes are recorded.
 
     Attributes:
-        agents: number of possible agents.
+        agents: total number of agents, including any that take part in only some steps.
         groups: approximate number of policies if ``training.policies`` is ``by_group``.
         observation: length of a flattened observation.
-        row: length of one row of a two-dimensional observation, such as a graph with one row per agent.
+        row: row length of a two-dimensional observation. A graph observation has one row per agent.
         own: number of features that describe one agent. A centralised critic reads this many for each agent.
         action: number of choices of a discrete action, or number of components of a continuous action.
     """

@@ -58,10 +58,9 @@ class ResourceEstimate:
     seconds: float = 0.0
 
     def excess(self) -> float:
-        """Return the estimate as a multiple of its limit, so that a result above 1 means a limit is exceeded.
+        """Return the larger of two ratios: estimated memory to its limit, and estimated time to its limit.
 
-        Memory and time each have a limit. The result is the larger of ``memory / memory limit`` and
-        ``time / time limit``.
+        A result above 1 means that at least one limit is exceeded.
         """
         memory = memory_bytes()
         return max(
@@ -239,7 +238,8 @@ def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: 
 def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float:
     """Estimate the memory in bytes that the replay buffers will use.
 
-    A short run may never fill its buffers, so normally only the transitions that it will store are counted.
+    A short run may never fill its buffers. The estimate therefore normally counts only the transitions that
+    the run will store, rather than the buffers' full capacity.
     """
     training = config.training
     size = training.replay_buffer_size
@@ -255,7 +255,7 @@ def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float
 
 
 def _network_size(config: Config, problem: ProblemSizes) -> tuple[float, int]:
-    """Return the number of weights in a policy and its critic, and the number of units in their layers."""
+    """Estimate the size of a policy network and its critic, as (number of weights, number of neurons)."""
     model = config.model
     extra = [model.recurrent_size] * 2 if model.recurrent_size else []
     if model.type in ENTITY_MODELS:

@@ -121,7 +121,7 @@ def plain(value: Any) -> Any:
 
 
 def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> ConfigurationError:
-    """Return a single error that lists all the problems, each with the path of its setting.
+    """Return one error that lists every validation problem, along with the path of the setting concerned.
 
     A problem with an empty path applies to the whole configuration.
     """

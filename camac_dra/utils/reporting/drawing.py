@@ -95,7 +95,10 @@ def plot_panels(contents: Sequence[Panel]) -> Figure:
 
 
 def _draw(axes: Axes, panel: Panel) -> None:
-    """Draw each series as a line, or quantile bands if there are many series."""
+    """Draw each series of ``panel`` as a line.
+
+    If the panel has more than `MAX_LINES` series, they are summarised as quantile bands instead.
+    """
     if len(panel.lines) > MAX_LINES:
         _draw_bands(axes, panel.lines)
         return
@@ -250,7 +253,10 @@ def _compute_layout(topology: Any) -> np.ndarray:
 
 
 def _cap_infinite_distances(distances: np.ndarray) -> np.ndarray:
-    """Replace infinite path lengths with a value somewhat above the longest finite one."""
+    """Give unconnected pairs of agents a finite distance, so that the graph can be laid out.
+
+    Each infinite distance is replaced by a value somewhat above the largest finite distance.
+    """
     return np.where(
         np.isfinite(distances), distances, 1.3 * distances[np.isfinite(distances)].max(initial=1.0)
     )

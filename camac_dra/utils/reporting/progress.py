@@ -57,9 +57,10 @@ class Display:
         self.say(title)
 
     def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:
-        """Print the progress, the status text ``remark`` and the rate in agent steps per second.
+        """Print a line with the percentage done, the text ``remark``, the speed and the time left.
 
-        Output is throttled to one line per interval, but the final update is always printed.
+        ``rate`` is the speed in agent steps per second. A call prints nothing if it comes too soon after the
+        previous line. The final update is always printed.
         """
         now = time.monotonic()
         if now - self._last_printed_at < self._seconds and done < self._total:
@@ -262,9 +263,9 @@ class EventWriter:
 
 
 class ResultTable(Table):
-    """A table with optional shell commands printed below it.
+    """A table of results, optionally followed by shell commands for the user to run.
 
-    The commands are never wrapped, so that they can be pasted into a shell.
+    Each command is printed without line wrapping, so that it can be pasted into a shell.
     """
 
     commands: Sequence[str] = ()

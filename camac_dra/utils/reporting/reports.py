@@ -233,7 +233,7 @@ def collect_series(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
 
 
 def _make_metric_panels(metrics: Mapping[str, Any]) -> list[Panel]:
-    """Return a panel for each series, except for counters such as ``env_steps``."""
+    """Return one `Panel` (subplot) per series in ``metrics``, skipping counters such as ``env_steps``."""
     series = collect_series(metrics)
     curves = []
     for name, values in series.items():

@@ -117,7 +117,7 @@ def performance_profile(
 
 
 def _split_by_task(scores: ArrayLike) -> list[np.ndarray]:
-    """Validate the scores and split them into one array of runs per task."""
+    """Validate ``scores``, and return one array per task that holds every run's score on that task."""
     array = np.asarray(scores, np.float64)
     if array.ndim not in (1, 2) or array.size == 0 or not np.isfinite(array).all():
         raise StatisticsError(
@@ -128,7 +128,9 @@ def _split_by_task(scores: ArrayLike) -> list[np.ndarray]:
 
 
 def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random.Generator) -> Interval:
-    """Return a statistic with its bootstrap interval, given one array of shape (runs,) per task.
+    """Compute ``statistic`` and its bootstrap confidence interval.
+
+    ``tasks`` holds one array of scores per task, each of shape (runs,).
 
     The interval has zero width if any task has only one run.
     """

@@ -186,16 +186,16 @@ class Config(Section):
         return needed
 
     def _set_rllib_model_type(self) -> None:
-        """Set ``model.type`` to match RLlib's algorithm, unless the user chose a type."""
+        """Default ``model.type`` to ``dqn`` or ``sac`` if RLlib trains with the algorithm of that name."""
         replays = RLLIB_TYPES.get(self.training.algorithm) if self.training.trainer == "rllib" else None
         if replays is not None and self._is_default("model.type"):
             self._set("model.type", replays)
 
     def without_effect(self, path: str, governor: str) -> str:
-        """Return a message saying that the setting at ``path`` has no effect, given another setting's value.
+        """Return a message saying that the setting at ``path`` has no effect because of another setting.
 
-        ``governor`` is the dotted path of that other setting. The message has the form "VALUE has no effect
-        with OTHER_SETTING OTHER_VALUE".
+        ``governor`` is the dotted path of that other setting. An example of the message is
+        "'full' has no effect with model.type 'attention'".
         """
         if governor == "model.network":
             governor = "model.type" if self.model.body is None else "model.body"
@@ -205,7 +205,11 @@ class Config(Section):
         return f"{shown(self.value_at(path))} has no effect with {with_value}"
 
     def _apply_protocol_defaults(self) -> None:
-        """Apply the defaults that depend on the protocol."""
+        """Fill in the defaults related to the coordination protocol.
+
+        A ``market`` model needs a protocol, so it gets ``centralized`` if none is set. For any other model,
+        `_allow_full_requests` is applied if a protocol is set.
+        """
         if self.model.type == "market":
             if self.coordination.protocol == "none":  # a protocol must find the clearing price
                 self._set("coordination.protocol", "centralized")
@@ -232,13 +236,13 @@ class Config(Section):
             self._set("training.deferral_price", DEFERRAL_PRICE)
 
     def _factor_dqn_by_resource(self) -> None:
-        """Configure DQN to choose a separate request level for each resource.
+        """Configure DQN to choose the size of its request separately for each resource.
 
         This applies only if the reward is a sum of one term per resource.
 
-        Using one level for all resources works badly when their queues differ in length. If the level is low,
-        the long queues overflow. If it is high, the short queues are served even in expensive hours, when it
-        would be better to wait.
+        The alternative is a single request level for all resources, which works badly when their queues
+        differ in length. A low level lets the long queues overflow. A high level serves the short queues even
+        in expensive hours, when it would be better to wait.
         """
         environment = self.environment
         training = self.training

@@ -162,7 +162,10 @@ class PageSection:
 
     @property
     def is_wide(self) -> bool:
-        """Whether the section's table needs the full page width. If so, the text goes above the table."""
+        """Whether the section's table needs the full page width.
+
+        The section's paragraphs are then placed above the table instead of beside it.
+        """
         return (
             self.table is not None and self.curves is None and len(self.table.headings) >= _MIN_WIDE_COLUMNS
         )
@@ -218,9 +221,9 @@ class Page:
 def make_agent_table(
     caption: str, names: Sequence[str], columns: Mapping[str, Any], plotted: Sequence[str]
 ) -> PageTable:
-    """Build a table with one row per agent, in which each row has a dot plot of two of its values.
+    """Build a table with one row per agent, and a dot plot in each row that compares two of the columns.
 
-    Rows are sorted by the larger of those two values, in descending order.
+    Rows are sorted by the larger of their two plotted values, in descending order.
 
     Only the first `MAX_ROWS` rows are kept.
 
@@ -281,7 +284,7 @@ def _allow_line_breaks(name: str) -> Markup:
 
 
 def _keep_units_attached(text: str) -> Markup:
-    """Escape text and keep each number on the same line as its per cent sign."""
+    """Escape ``text`` for HTML, and prevent line breaks inside percentages such as ``12 %``."""
     return Markup(re.sub(r"-?[\d.,]*\d %", r'<span class="figure">\g<0></span>', str(escape(text))))
 
 
