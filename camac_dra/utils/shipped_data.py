@@ -1,4 +1,7 @@
-"""Find the data files that were shipped to this node with a run; `utils.shipping` sends them."""
+"""Find this node's copies of the data files that the driver sent to the cluster.
+
+The files are sent by `utils.shipping`.
+"""
 
 from __future__ import annotations
 
@@ -20,5 +23,8 @@ def local_copy(path: str) -> str:
 
 
 def shipped_name(path: str) -> str:
-    """Return the name under which a data file is shipped: a hash of its path, plus its suffix."""
+    """Return the file name to use for a data file's copy on the cluster's nodes.
+
+    The name is a hash of the original path, followed by the original file extension.
+    """
     return hashlib.sha256(os.fsencode(path)).hexdigest()[:16] + Path(path).suffix

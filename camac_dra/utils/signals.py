@@ -50,7 +50,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator
 
 @contextmanager
 def preserve_handlers(numbers: Iterable[int]) -> Iterator[None]:
-    """Restore the current handlers of these signals after the block."""
+    """Save the handlers of the signals in ``numbers``, and restore them when the block ends."""
     with ExitStack() as stack:
         for number in numbers if _in_main_thread() else ():
             before = signal.getsignal(number)  # None: it was set outside Python

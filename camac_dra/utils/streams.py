@@ -61,10 +61,10 @@ class TolerantStream:
         self._attempt("flush")
 
     def loss(self) -> Exception | None:
-        """Return the error from a failed write, such as a full disk, or None if there is none to report.
+        """Return a write error that should be reported to the user, or None if there is none.
 
-        A write also fails if the reader has gone away, as with ``| head`` or a closed terminal. Such errors
-        are not reported.
+        A full disk is one such error. Errors that only mean that the reader has gone away are ignored. These
+        occur with ``| head`` or a closed terminal, for example.
         """
         reader_closed = {errno.EPIPE, errno.ECONNRESET} | ({errno.EIO} if self._is_terminal else set())
         if sys.platform == "win32":
@@ -91,7 +91,10 @@ class TolerantStream:
 
 @contextmanager
 def tolerant_output() -> Iterator[TolerantStream]:
-    """Wrap ``sys.stdout`` and ``sys.stderr`` in `TolerantStream` during the block, and yield stdout."""
+    """Keep failed writes to ``sys.stdout`` and ``sys.stderr`` from raising errors during the block.
+
+    Both streams are wrapped in a `TolerantStream`. The wrapper of ``sys.stdout`` is yielded.
+    """
     with ExitStack() as stack:
         stdout = stack.enter_context(_tolerant("stdout"))
         stack.enter_context(_tolerant("stderr"))

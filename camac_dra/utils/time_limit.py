@@ -91,13 +91,14 @@ class StepBudget:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Run the block as one step of the series, under its own time limit.
+        """Run the block as the next step, with a time limit for that step alone.
 
-        That limit is `MAX_STEP_OVERRUN` times the time left, divided by the number of unfinished steps.
+        The time left is divided equally among the unfinished steps. This step may take up to
+        `MAX_STEP_OVERRUN` times its share.
 
         Raises:
-            OutOfTimeError: this step took too long, or the remaining steps are projected to exceed the time
-                limit.
+            OutOfTimeError: this step took too long, or the remaining steps are projected to exceed the
+                overall time limit.
         """
         with time_limit(MAX_STEP_OVERRUN * seconds_left() / (self._steps - self._done)):
             yield

@@ -73,9 +73,10 @@ def _check_dotted_path(path: str) -> str:
 
 
 def not_importable(path: str) -> str:
-    """Return the end of an error message saying that a function in a saved configuration cannot be imported.
+    """Return the error text for a saved setting whose function cannot be imported.
 
-    ``path`` is the ``unimportable:NAME`` marker that was saved in place of the function.
+    ``path`` is the ``unimportable:NAME`` marker that was saved in place of the function. The text starts
+    with "was NAME", so the caller must put a subject before it, such as "The function".
     """
     return (
         f"was {path.removeprefix(UNIMPORTABLE)}, which cannot be imported. Either pass the function again, "
@@ -158,10 +159,10 @@ def setting_metadata(section: type[Section], prefix: str = "") -> Iterator[tuple
 
 
 def _takes_null(field: FieldInfo) -> bool:
-    """Return whether a null in the configuration should reach this field as None.
+    """Return whether a ``null`` in a configuration file should be passed to ``field`` as None.
 
-    This is the case if the field is required or its type allows None. For any other field, a null means "use
-    the default".
+    This is the case if the field is required or its type allows None. For any other field, ``null`` selects
+    the default value.
     """
     return field.is_required() or type(None) in get_args(field.annotation)
 
@@ -212,7 +213,7 @@ class Section(BaseModel):
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: GetCoreSchemaHandler, /) -> CoreSchema:
-        """Return pydantic's schema, in which tuples and sets accept lists."""
+        """Return this section's pydantic schema, modified so that tuple and set fields also accept lists."""
         schema = handler(source)
         _accept_lists(schema)
         return schema

@@ -108,7 +108,10 @@ def section_of(node: Node) -> Node | None:
 
 
 def describe_values(node: Node) -> str:
-    """Describe the values that a node accepts, such as ``a whole number of at least 1 or null``."""
+    """Describe in words the values that a JSON schema node accepts.
+
+    An example is "a whole number of at least 1 or null".
+    """
     options = alternatives(node)
     if any(option.get("type") in ("array", "object") for option in options):
         options.sort(key=lambda option: option.get("type") != "null")  # "null or a list, each entry a or b"
@@ -218,10 +221,11 @@ def _tables(node: Node, path: str) -> Iterator[str]:
 
 
 def nearest(path: str, kind: type[Section] = Config) -> str:
-    """Return ``" Did you mean 'x'?"`` with the known path closest to an unknown one, or an empty string.
+    """Suggest a valid setting in place of the unknown ``path``, as text such as ``" Did you mean 'x'?"``.
 
     The order of preference is: the same name in another section (a misplaced setting), a similar name in
-    the same section (a typo), and a similar name anywhere.
+    the same section (a typo), and a similar name anywhere. If nothing matches, the text lists the section's
+    valid names, provided that there are only a few. Otherwise the result is an empty string.
     """
     parent, _, name = path.rpartition(".")
     paths = list(settings(kind))

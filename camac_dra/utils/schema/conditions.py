@@ -81,7 +81,7 @@ class If(Enum):
         self._values = values
 
     def holds(self, value: Any) -> bool:
-        """Return whether ``value``, the current value of the setting that this condition tests, meets it."""
+        """Return whether this condition is met when the setting that it tests has the given ``value``."""
         listed = "." in value if self._values == (_DOTTED,) else value in self._values
         return listed == (self._verb == "is")
 

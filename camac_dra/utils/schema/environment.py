@@ -385,18 +385,19 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def lent_groups(self) -> list[GroupConfig]:
-        """The capacity groups that have ``lent: true``.
+        """The capacity groups whose limits are not enforced, which are marked ``lent: true``.
 
-        The limits of such a group record the quota that its members have today. The environment does not
-        enforce these limits, but the quota baselines use them.
+        The limits of such a group record the quota that its members have in the existing system. The
+        baseline policies that allocate by quota use these limits.
         """
         return [group for group in self.constraints.groups or () if group.lent]
 
     def must_have(self, reason: str, **settings: Any) -> None:
         """Raise `ConfigurationError` unless the named settings have the required values.
 
-        Each keyword argument names a setting and gives its required value. ``reason`` explains the
-        requirement in the error message, which reads "must be REQUIRED REASON, got ACTUAL".
+        Each keyword argument names a setting and gives its required value. ``reason`` is a phrase that tells
+        the user why the value is required. The error message reads "must be <required value> <reason>, got
+        <actual value>".
         """
         for name, required in settings.items():
             if (actual := getattr(self, name)) != required:
@@ -427,7 +428,7 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def capacities(self) -> dict[str, float]:
-        """The pool's capacity per step, by resource."""
+        """The amount of each resource that all agents together can use in one step, keyed by name."""
         return {name: self.resource_limits.get(name, DEFAULT_CAPACITY) for name in self.resource_ids}
 
     def agent_index(self, agent: int | str) -> int:
@@ -454,6 +455,9 @@ class EnvironmentConfig(ForeignProblem):
 
 
 def _parse_index(prefix: str, name: str) -> int:
-    """Return the index in a name such as PREFIX_3, or -1 if the name has another form."""
+    """Return the number at the end of a generated name, such as 3 for ``agent_3``.
+
+    The result is -1 unless ``name`` consists of ``prefix``, an underscore and a number.
+    """
     before, _, number = name.rpartition("_")
     return int(number) if before == prefix and re.fullmatch("0|[1-9][0-9]{0,17}", number) else -1

@@ -45,7 +45,11 @@ class ForeignProblem(Section):
         return data if self.factory is None else {name: data[name] for name in ALL_FOREIGN if name in data}
 
     def foreign_contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check that baseline names are unique. If ``factory`` is set, require ``max_episode_length``."""
+        """Yield (path, message) for each problem with the settings of a third-party environment.
+
+        Each baseline policy must have a unique name. If ``factory`` is set, ``max_episode_length`` must be
+        set too.
+        """
         names = ["trained", "random", *(path.rpartition(".")[2] for path in self.baselines)]
         for i, name in enumerate(names[2:]):
             if name in names[: i + 2]:

@@ -202,7 +202,7 @@ class ReplayConfig(Section):
     )
 
     def held_out(self) -> ReplayConfig:
-        """Return the settings for evaluation."""
+        """Return these replay settings with the overrides from the ``evaluation`` subsection applied."""
         return _held_out(self, self.evaluation)
 
 
@@ -332,7 +332,7 @@ class SessionsConfig(Section):
         yield from _check_day_order(self.start, self.end)
 
     def held_out(self) -> SessionsConfig:
-        """Return the settings for evaluation."""
+        """Return these settings with the overrides from the ``evaluation`` subsection applied."""
         return _held_out(self.model_copy(update={"shuffle_prices": False}), self.evaluation)
 
 
@@ -399,16 +399,16 @@ class DynamicsConfig(Section):
 
     @property
     def training_options(self) -> dict[str, Any]:
-        """The scenario's ``options``, without the ``evaluation`` entry."""
+        """The scenario's ``options`` for training, which are all its entries except ``evaluation``."""
         return {name: value for name, value in self.options.items() if name != "evaluation"}
 
 
 def _held_out(training: _Traced, evaluation: ReplayEvaluation | SessionsEvaluation | None) -> _Traced:
-    """Return the replay or session settings to use for evaluation.
+    """Return the ``training`` settings of a replay or sessions scenario, overridden by ``evaluation``.
 
-    The result is ``training`` with its values replaced by those in ``evaluation``. A None in ``evaluation``
-    normally keeps the training value. The exceptions are ``start`` and ``end``, which are always taken from
-    ``evaluation``. If ``evaluation`` itself is None, ``training`` is returned unchanged.
+    A field that is None in ``evaluation`` normally keeps its training value. The exceptions are ``start`` and
+    ``end``, which are copied even if they are None. If there is no ``evaluation`` section, ``training`` is
+    returned unchanged.
     """
     if evaluation is None:
         return training

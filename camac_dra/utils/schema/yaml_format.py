@@ -56,7 +56,10 @@ class _Loader(yaml.SafeLoader):
             raise yaml.constructor.ConstructorError(None, None, reason, node.start_mark) from None
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        """Construct a mapping, and raise an error on a duplicate key. PyYAML would keep the last value."""
+        """Construct a mapping, and raise an error if it has a duplicate key.
+
+        By default, PyYAML accepts duplicate keys and keeps the last value.
+        """
         first: dict[str, int] = {}
         for key, _ in node.value:
             if key.tag != "tag:yaml.org,2002:merge" and key.value in first:
@@ -138,7 +141,10 @@ def parse_yaml(
 
 
 def plain_tag(text: str) -> str:
-    """Return the tag that YAML gives to an unquoted scalar, such as `TEXT` or the tag for null."""
+    """Return the YAML type tag that ``text`` would get if it were written without quotes.
+
+    For example, ``abc`` gets the string tag (`TEXT`), and ``null`` gets the null tag.
+    """
     return str(_Loader("").resolve(yaml.ScalarNode, text, (True, False)))
 
 

@@ -41,14 +41,14 @@ def detect_decimal_signs(cells: pd.Series, separator: str) -> set[str]:
 
 
 def decimal_signs(shown: Sequence[set[str]], separator: str) -> list[str]:
-    """Choose the decimal separator of each column, or ``""`` if it cannot be determined.
+    """Return the decimal separator of each column, with ``""`` where it cannot be determined.
 
-    ``shown`` holds one set per column: the decimal separators found in that column's numbers. If a column's
-    set is empty, the decimal separators found in the other columns are used. A column that is left with both
-    a point and a comma gets ``""``.
+    ``shown`` holds one set per column: the decimal separators found in that column's numbers. A column with
+    an empty set takes its candidates from all the other columns. If a column's candidates include both a
+    point and a comma, its result is ``""``.
 
-    ``separator`` is the character between the cells of a row. If it is a comma and no decimal separator was
-    found in any column, a decimal point is assumed.
+    ``separator`` is the delimiter between cells. If the delimiter is a comma and all the sets are empty, a
+    decimal point is assumed.
     """
     usual = set[str]().union(*shown) or ({"."} if separator == "," else set())
     candidates = [own or usual for own in shown]

@@ -24,9 +24,10 @@ class Header:
 
     @property
     def notes(self) -> list[str]:
-        """A list with one message telling the user that the lines above the header are skipped.
+        """The messages to show the user about the position of the header.
 
-        The list is empty if the header is on the first line.
+        If the header is on the first line, there are none. Otherwise, one message says that the lines above
+        the header are skipped.
         """
         return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
 
@@ -110,10 +111,10 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 
 
 def _find_header_below_title(head: str, first: Header) -> Header | None:
-    """Return a header row that lies below ``first``, if ``first`` turns out to be the table's title.
+    """Return the real header of a table whose first row, ``first``, is only a title.
 
-    The row ``first`` counts as a title if it has too few cells to be the header. The result is None if that
-    row is not a title, or if no header is found below it.
+    A row counts as a title if it has too few cells to be the header. The result is None if ``first`` is not a
+    title, or if no header is found below it.
     """
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:

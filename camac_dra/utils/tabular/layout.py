@@ -56,7 +56,10 @@ def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
 
 
 def _layout_for(separator: str, head: str) -> TextLayout | None:
-    """Return the layout under the assumption that ``separator`` separates the cells."""
+    """Detect a table's layout from ``head``, the start of its text, using ``separator`` as the delimiter.
+
+    The result is None if the text does not look like a table with that delimiter.
+    """
     rows, begins = first_rows(head, separator)
     width = Counter(len(row) for row in rows if any(row)).most_common(1)[0][0] if any(map(any, rows)) else 0
     if width < 2:
@@ -99,7 +102,10 @@ def _layout_for(separator: str, head: str) -> TextLayout | None:
 
 
 def kind_of(cell: str) -> str:
-    """Classify a cell as ``date``, ``clock`` or ``number``; return ``""`` for anything else."""
+    """Classify a cell's text as ``date``, ``clock`` (a time of day) or ``number``.
+
+    The result is ``""`` for any other text.
+    """
     kinds = {"date": _DATE, "clock": _CLOCK, "number": _NUMBER}
     return next((kind for kind, form in kinds.items() if form.fullmatch(cell)), "")
 

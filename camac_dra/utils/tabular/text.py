@@ -112,7 +112,7 @@ def with_line_feeds(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def head_of(text: bytes) -> str:
-    """Return the start of a text, cut at a line boundary, for layout detection."""
+    """Return the first lines of ``text`` as a string, for use in detecting the table's layout."""
     end = len(text) if len(text) <= _HEAD else text.rfind(b"\n", 0, _HEAD) + 1 or _HEAD
     return text[:end].decode("utf-8", "ignore")
 
@@ -145,9 +145,9 @@ def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:
 def _guess_encoding(head: bytes) -> str:
     """Guess the encoding of text that is not UTF-8.
 
-    Four or more non-ASCII bytes in a row suggest a non-Latin script. If the text has such a run, the best
-    matching encoding for those scripts is chosen. If it has none, or no encoding matches, the guess is
-    Windows-1252.
+    Four or more consecutive non-ASCII bytes suggest a non-Latin alphabet. If the text contains such a
+    sequence, the encodings for non-Latin alphabets are tried, and the best match is returned. In all other
+    cases, including when none of them matches, the guess is Windows-1252.
     """
     lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
     guess = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None

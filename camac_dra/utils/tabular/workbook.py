@@ -30,7 +30,7 @@ _MAX_CELLS = 30_000_000  # from A1 to the last row and column that have a value;
 
 
 def is_workbook(raw: bytes) -> bool:
-    """Whether a file begins like a workbook."""
+    """Return whether a file's contents, ``raw``, start with the magic bytes of an .xlsx or .xls file."""
     return raw[:4] in (_ZIP, _OLE)
 
 
