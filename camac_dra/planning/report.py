@@ -237,7 +237,7 @@ def _override_hint(source: Source) -> list[str]:
 
 
 def _as_running_text(line: str) -> str:
-    """Convert a line of space-aligned columns to the form "first: second, third"."""
+    """Convert a line of space-separated columns to prose: "a  b  c" becomes "a: b, c"."""
     first, *others = re.split(r" {2,}", line.strip())
     return f"{first}: {', '.join(others)}" if others else first
 
@@ -276,7 +276,10 @@ def _json_results(case: Case, result: ResourcePlan) -> dict[str, Any]:
 
 
 def _job_counts(result: ResourcePlan) -> dict[str, int] | None:
-    """Return the counts of all jobs and of oversized jobs, or None unless the table is a job log."""
+    """Count all jobs, those larger than the recommended pool, and those larger than their team's quota.
+
+    Returns None if the demand table is not a job log.
+    """
     if not isinstance(simulator := result.simulator, WholeJobs):
         return None
     return {

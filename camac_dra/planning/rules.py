@@ -1,4 +1,7 @@
-"""The sharing rules that a plan compares: the environment's queue disciplines, and learned bids."""
+"""The rules for sharing capacity that a plan compares.
+
+Each rule is either one of the environment's queue disciplines or an auction with learned bids.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ class RuleFactory:
 
 
 def _static_rule(discipline: type[LeastSlack], work: Work) -> Rule:
-    """Return the rule that applies a queue discipline to the workload."""
+    """Return a sharing rule that serves ``work`` in the priority order defined by ``discipline``."""
     classes = work.classes
     order = Order.of(classes.patience, [discipline.sort_keys(classes.patience, classes.worth)])
     return Rule(order, fixed=discipline is FixedQuotas, lent=discipline is QuotasLent)

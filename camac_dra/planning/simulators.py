@@ -21,7 +21,7 @@ JOBS_FIXED = "whole_jobs_fixed_quotas"
 
 @dataclass(frozen=True)
 class PausableWork:
-    """Work that can be split and paused, served step by step under the rules in `SHARING_RULES`."""
+    """Simulates work that can be split and paused, step by step, under each rule in `SHARING_RULES`."""
 
     work: Work
     step_seconds: float | None  # None: unknown
@@ -42,7 +42,7 @@ class PausableWork:
 
     @property
     def extra_wait(self) -> float:
-        """The number of steps by which a team's mean wait may exceed its mean wait under today's quotas."""
+        """The largest acceptable increase in a team's mean wait, in steps, compared with today's quotas."""
         return WAIT_TOLERANCE * max(1.0, HOUR / (self.step_seconds or HOUR))
 
     @cached_property
@@ -127,7 +127,7 @@ class WholeJobs:
 
     @property
     def extra_wait(self) -> float:
-        """The number of steps by which a team's mean wait may exceed its mean wait under today's quotas.
+        """The largest acceptable increase in a team's mean wait, in steps, compared with today's quotas.
 
         There is no limit if the user gave no quotas.
         """
@@ -185,7 +185,7 @@ class WholeJobs:
 
     @property
     def larger_than_quota(self) -> int:
-        """Number of jobs that are larger than their team's quota, and so could never start within it."""
+        """Number of jobs that exceed their team's quota, and so could never start under fixed quotas."""
         return int((self.jobs.size > self.jobs.quotas[self.jobs.team]).sum())
 
 

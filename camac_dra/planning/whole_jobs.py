@@ -91,7 +91,7 @@ class Jobs:
         return waits
 
     def _week_boundaries(self, end: float) -> np.ndarray:
-        """Return the times before ``end`` at which the second and later weeks begin."""
+        """Return the boundaries between consecutive weeks, for the period from time 0 to ``end``."""
         return self.week * np.arange(1, round(end / self.week))
 
     @cached_property

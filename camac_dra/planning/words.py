@@ -179,7 +179,7 @@ def cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
 
 
 def _trend_warning(case: Case, result: ResourcePlan, subject: str) -> list[str]:
-    """Return a warning if demand has a trend, or if the table is short."""
+    """Return a warning if demand is rising or falling, or if the table covers too short a period."""
     weeks = "week" if result.compared_weeks == 1 else f"{result.compared_weeks} weeks"
     change = f"by {100.0 * abs(result.trend):.0f} % from the first {weeks} to the last"
     if result.trend > _MIN_TREND:
@@ -235,7 +235,7 @@ def _capped_demand_warning(case: Case, result: ResourcePlan) -> list[str]:
 
 
 def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
-    """Return the sentence that tells the report's reader which targets a capacity must meet to be "enough".
+    """Return a sentence for the report that defines "enough" by the targets that a capacity must meet.
 
     If the recommended capacity is below peak demand, a second sentence describes the resulting delays.
     """

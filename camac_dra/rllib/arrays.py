@@ -64,7 +64,7 @@ class _Arrays(AlgorithmConfig):
 
     @property
     def learner_class(self) -> Any:
-        """Return the default or custom learner class, extended to synchronise with other learners."""
+        """Return the configured learner class, extended so that parallel learners stay synchronised."""
         return with_synchronization(super().learner_class)
 
     def validate(self) -> None:
@@ -153,7 +153,7 @@ def _find_ignored_override(env: Any) -> str | None:
 
 
 def _callback_class(callback: Any) -> Any:
-    """Return the callback class, given a class, a partial or a factory function."""
+    """Return the class of a callback, which may be given as a class, a ``partial`` or a factory."""
     target = callback.func if isinstance(callback, partial) else callback
     return target if isinstance(target, type) else type(callback())
 
@@ -176,7 +176,10 @@ class ArrayPPO(_StopsOnErrors, PPO):
 
 
 class PPOArrays(_Arrays, PPOConfig):
-    """Configuration of RLlib's PPO on arrays. Batch sizes are in agent steps."""
+    """Configuration for a variant of RLlib's PPO that stores its samples in arrays.
+
+    Batch sizes count agent steps: one environment step with three active agents counts as 3.
+    """
 
     algorithm = ArrayPPO
 
@@ -198,7 +201,10 @@ class ArrayAPPO(_StopsOnErrors, APPO):
 
 
 class APPOArrays(_Arrays, APPOConfig):
-    """Configuration of RLlib's APPO on arrays. Learning runs concurrently with sampling."""
+    """Configuration for a variant of RLlib's APPO that stores its samples in arrays.
+
+    Learning runs concurrently with sampling.
+    """
 
     algorithm = ArrayAPPO
 
@@ -213,7 +219,10 @@ class ArrayIMPALA(_StopsOnErrors, IMPALA):
 
 
 class IMPALAArrays(_Arrays, IMPALAConfig):
-    """Configuration of RLlib's IMPALA on arrays. Learning runs concurrently with sampling."""
+    """Configuration for a variant of RLlib's IMPALA that stores its samples in arrays.
+
+    Learning runs concurrently with sampling.
+    """
 
     algorithm = ArrayIMPALA
 

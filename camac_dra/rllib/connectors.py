@@ -1,4 +1,4 @@
-"""Builds the effect of RLlib's env runner connectors into the weights that are saved in a checkpoint.
+"""Converts RLlib's env runner connectors into equivalent actor weights for saving in a checkpoint.
 
 A checkpoint cannot store connectors, so the saved actor must reproduce their effect:
 
@@ -166,7 +166,7 @@ def check_filter_is_supported(actor: Actor, scales: bool) -> None:
 
 
 def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weights:
-    """Return weights with which the actor outputs actions in [-1, 1] instead of the range of ``space``.
+    """Rescale the actor's weights so that its actions lie in [-1, 1] instead of the range of ``space``.
 
     Raises:
         CapabilityError: the actor does not end in the built-in linear output layer.

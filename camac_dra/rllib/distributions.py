@@ -44,11 +44,11 @@ class Categorical(Distribution):
         return self._log_probabilities.gather(0, value.long()[None])[0]
 
     def entropy(self, **kwargs: Any) -> torch.Tensor:
-        """Return the entropy in nats, with the batch shape of the logits."""
+        """Return the entropy in nats, with shape (...) for logits of shape (..., A)."""
         return -(self._log_probabilities.exp() * self._log_probabilities).sum(0)
 
     def kl(self, other: Categorical, **kwargs: Any) -> torch.Tensor:
-        """Return the Kullback-Leibler divergence KL(self || other), with the batch shape of the logits."""
+        """Return the Kullback-Leibler divergence KL(self || other), with shape (...) for logits (..., A)."""
         return (self._log_probabilities.exp() * (self._log_probabilities - other._log_probabilities)).sum(0)
 
     def sample(self, *, sample_shape: tuple[int, ...] | None = None, **kwargs: Any) -> torch.Tensor:

@@ -187,7 +187,11 @@ class ArrayEnvRunner(ReportingEnvRunner):
         return [episodes]
 
     def _to_env_actions(self, actions: np.ndarray) -> np.ndarray:
-        """Unsquash or clip actions (B, N, ...) for the environment, following RLlib's settings."""
+        """Convert the policy's actions (B, N, ...) to the range that the environment accepts.
+
+        Continuous actions are rescaled from [-1, 1] if RLlib's ``normalize_actions`` is set. Otherwise,
+        actions are clipped if ``clip_actions`` is set.
+        """
         space = self.env.core.single_action_space
         if self.config.normalize_actions and isinstance(space, spaces.Box):
             # In float64, since RLlib's formula overflows for wide bounds.

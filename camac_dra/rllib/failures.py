@@ -45,7 +45,10 @@ def _result_or_error(func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any
 
 
 def raise_reported_errors(*, algorithm: Algorithm, **kwargs: Any) -> None:
-    """Make an algorithm raise the errors that its env runners return. Usable as ``on_algorithm_init``."""
+    """Make an algorithm raise any exception object that one of its env runners returns as a result.
+
+    This function can be passed to RLlib as the ``on_algorithm_init`` callback.
+    """
     for group in (algorithm.env_runner_group, algorithm.eval_env_runner_group):
         if group is not None:
             # All results of remote calls pass through this method, and RLlib has no public hook for them.

@@ -134,7 +134,10 @@ def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) 
 
 
 def _valid_rows(batch: Any) -> int:
-    """Return the total number of rows in a module's batch, or 0 if the loss mask excludes every row."""
+    """Return the number of rows in a module's batch, or 0 if the loss mask excludes all of them.
+
+    If the mask excludes only some rows, those rows are still counted.
+    """
     if Columns.LOSS_MASK in batch and not batch[Columns.LOSS_MASK].any():
         return 0
     return len(batch[Columns.OBS]) if Columns.OBS in batch else 0

@@ -123,7 +123,7 @@ def network_config(model: dict[str, Any]) -> Config:
 
 
 class NetworkSpec(RLModuleSpec):
-    """Spec that replaces the algorithm's default module class with the project's equivalent."""
+    """An `RLModuleSpec` that builds this project's RLModule in place of the algorithm's default one."""
 
     module_class: Any
 
@@ -259,7 +259,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         return self.critic(self._embeddings(self.actor, batch) if embeddings is None else embeddings)[..., 0]
 
     def get_non_inference_attributes(self) -> list[str]:
-        """Return the attributes that sampling does not need."""
+        """Return the names of the attributes that are needed only for learning, not for sampling."""
         return ["critic", "old_actor"]
 
     # APPO
@@ -273,7 +273,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         return [(self.actor, self.old_actor)]
 
     def forward_target(self, batch: dict[str, Any]) -> dict[str, Any]:
-        """Return the target network's action distribution inputs."""
+        """Return the parameters of the action distribution, as computed by the target network."""
         embeddings = self._embeddings(self.old_actor, batch)
         return {
             TARGET_NETWORK_ACTION_DIST_INPUTS: self._action_dist_inputs(self.old_actor, batch, embeddings)
@@ -288,7 +288,10 @@ class QNetworkModule(DefaultDQNTorchRLModule):
     """
 
     def setup(self) -> None:
-        """Build the network as RLlib's encoder, and add a state-value head if ``dueling`` is set."""
+        """Build the network and store it as ``encoder``, where RLlib's DQN expects to find it.
+
+        If ``dueling`` is set, a state-value head is added.
+        """
         config = network_config(self.model_config[NETWORK])
         self.uses_double_q = self.model_config["double_q"]
         self.uses_dueling = self.model_config["dueling"]
@@ -326,7 +329,10 @@ class QNetworkModule(DefaultDQNTorchRLModule):
 
 
 class SoftActorCriticModule(DefaultSACTorchRLModule):
-    """A fully connected squashed Gaussian policy and critics for SAC, as in the project's own SAC."""
+    """An RLModule for RLlib's SAC, with a squashed Gaussian policy and its critics.
+
+    The networks are fully connected, as in this project's own implementation of SAC.
+    """
 
     def setup(self) -> None:
         """Build the policy and critics."""

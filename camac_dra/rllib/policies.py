@@ -110,7 +110,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
 
 
 def _inspect_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors]:
-    """Return the environment settings and connectors of a sampling env runner."""
+    """Return the environment settings and connectors of one of the env runners that collect samples."""
     group = algorithm.env_runner_group
     if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner):
         raise CapabilityError(
@@ -132,7 +132,7 @@ def _inspect_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connec
 
 
 def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
-    """Return the module of each agent (N,), which must be the same in every episode."""
+    """Return the ID of each agent's RLModule (N,), after checking that it stays the same across episodes."""
     mapping = get_agent_modules(config, agents)
     for _ in range(MAPPING_TRIALS):
         episode = MultiAgentEpisode()

@@ -76,8 +76,8 @@ _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linear
 class RunEnvironment(RLlibEnvironment):
     """An `RLlibEnvironment` that is configured from the full `Config` of a training run.
 
-    Besides the ``environment`` section, it applies the run's protocol for agreement between agents, and its
-    ``training.deferral_price``.
+    It uses the ``environment`` section, and also two settings from other sections: the protocol by which
+    agents reach agreement, and ``training.deferral_price``.
     """
 
     def __init__(self, config: EnvContext) -> None:
@@ -220,7 +220,7 @@ class RLlibTraining:
         self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)
 
     def lost_on_resume(self) -> str | None:
-        """Return a message that names the training state that a checkpoint cannot restore.
+        """Return a message that tells the user which training state is lost when a run is resumed.
 
         An example is DQN's replay buffer. The result is None before the first iteration.
         """
