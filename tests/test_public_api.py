@@ -236,7 +236,9 @@ def test_basic_settings_load_unchanged_and_without_warnings(
     assert not caplog.messages
 
 
-def test_specification_file_has_the_basic_settings(root: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_specification_yaml_loads_with_the_expected_values(
+    root: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     config = ConfigLoader.load_config(root / "rllib_configs" / "specification.yaml")
     paths = """
         coordination.message_timeout coordination.protocol coordination.sync_interval
@@ -291,7 +293,7 @@ def test_basic_setting_can_be_overridden_in_python(tmp_path: Path, path: str, va
     assert len(trainer.train(num_episodes=1, num_steps=3)["episode_rewards"]) == 1
 
 
-def test_hand_written_episode_loop_earns_the_return_that_evaluate_reports(root: Path) -> None:
+def test_manual_episode_loop_and_evaluate_give_the_same_total_reward(root: Path) -> None:
     """An agent trained with a protocol requests its whole backlog, so the manual loop must run it too."""
     config = ConfigLoader.load_config(root / "rllib_configs" / "specification.yaml")
     config["environment"].update(max_episode_length=50)

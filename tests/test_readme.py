@@ -125,7 +125,7 @@ def test_documented_commands_have_valid_arguments(
 
 
 @pytest.mark.slow
-def test_readme_commands_run_from_data_to_deployment(
+def test_readme_commands_succeed_when_run_in_order(
     tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Run the README's commands in sequence, except for ``benchmark`` and ``scenarios``, tested elsewhere."""

@@ -157,7 +157,7 @@ def test_torch_is_pinned_without_a_build_suffix(root: Path) -> None:
     assert "torch==2.13.0" in (root / "requirements.txt").read_text().splitlines()
 
 
-def test_package_is_typed(root: Path) -> None:
+def test_package_includes_the_py_typed_marker(root: Path) -> None:
     assert (root / "camac_dra" / "py.typed").is_file()
 
 
@@ -237,7 +237,7 @@ def test_all_tools_use_the_same_line_length(root: Path) -> None:
     assert tools["pytest"]["ini_options"]["filterwarnings"][0] == "error"
 
 
-def test_text_files_have_unix_line_endings_and_do_not_contain_the_path_of_the_repository(root: Path) -> None:
+def test_text_files_have_portable_line_endings_and_paths(root: Path) -> None:
     suffixes = (".py", ".toml", ".txt", ".md", ".yaml", ".yml", ".json", "")
     carriage_returns = []
     absolute_paths = []

@@ -82,7 +82,7 @@ def test_command_without_arguments_uses_the_default_configuration(config_of: Cal
         "--model.action_size 5",
     ],
 )
-def test_overrides_from_the_specification_work_with_the_default_config(
+def test_command_line_flags_from_the_specification_override_the_default_config(
     root: Path, flags: str, config_of: Callable[..., Config]
 ) -> None:
     config = config_of("--config", str(root / "rllib_configs" / "default.yaml"), *flags.split())
@@ -248,7 +248,7 @@ def test_charging_heuristics_can_be_selected_by_name(
 
 
 @pytest.mark.slow
-def test_charging_heuristics_are_rejected_without_charging_sessions(
+def test_charging_heuristic_is_rejected_for_a_non_charging_environment(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "greedy,least_laxity"]) == 2
@@ -271,7 +271,7 @@ def test_resume_extends_a_finished_run(
     assert metrics_of(tmp_path / "r")["curves"]["iteration"] == [1, 2, 3, 4, 5, 6]
 
 
-def test_divergence_exits_with_code_1_and_names_the_last_good_checkpoint(
+def test_diverged_training_fails_with_an_error_that_names_the_last_good_checkpoint(
     tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = ["--config", small, "--training.output_dir", str(tmp_path), "--quiet"]
@@ -344,7 +344,7 @@ def test_evaluate_rejects_an_incompatible_environment(
 
 
 @pytest.mark.slow
-def test_episode_count_that_exceeds_memory_is_rejected(
+def test_evaluate_rejects_more_episodes_than_fit_in_memory(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--episodes", "1000000000"]) == 2
@@ -395,7 +395,7 @@ def test_help_and_version_are_printed(arguments: list[str], capsys: pytest.Captu
     assert re.search("usage: python -m camac_dra.run|camac-dra 0", capsys.readouterr().out)
 
 
-def test_printed_commands_are_quoted_and_use_a_relative_interpreter_path(
+def test_tensorboard_command_is_printed_with_shell_quoting_and_a_relative_python_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "executable", str(tmp_path / "venv" / "bin" / "python"))

@@ -61,7 +61,9 @@ def test_deployment_metrics_match_evaluation(trained: Path, tmp_path: Path, caps
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_learned_messages_are_sent_over_the_bus(tmp_path: Path, root: Path, capsys, monkeypatch) -> None:
+def test_deployed_communication_model_sends_its_messages_over_the_message_bus(
+    tmp_path: Path, root: Path, capsys, monkeypatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     changes = {
         **SETTINGS,
@@ -86,7 +88,9 @@ def test_learned_messages_are_sent_over_the_bus(tmp_path: Path, root: Path, caps
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_shadow_mode_does_not_write_to_the_plant(trained: Path, tmp_path: Path, capsys) -> None:
+def test_shadow_mode_proposes_allocations_without_applying_them(
+    trained: Path, tmp_path: Path, capsys
+) -> None:
     shadow = [
         "deploy",
         "--quiet",
@@ -109,7 +113,7 @@ def test_shadow_mode_does_not_write_to_the_plant(trained: Path, tmp_path: Path, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["greedy", "market_planner", "receding_horizon"])
-def test_heuristic_deploys_without_ray_and_matches_evaluation(
+def test_deployed_heuristic_reaches_the_same_efficiency_as_in_evaluation(
     trained: Path, tmp_path: Path, monkeypatch, name: str
 ) -> None:
     monkeypatch.setattr("ray.init", None)
@@ -137,7 +141,7 @@ def test_deployment_prints_progress(
     assert "2 of 2 decisions: " in captured.out + captured.err
 
 
-def test_failed_plant_cleanup_exits_with_code_1_but_still_prints_the_summary(tmp_path, capsys, monkeypatch):
+def test_deploy_still_prints_its_summary_when_closing_the_plant_fails(tmp_path, capsys, monkeypatch):
     def fail_to_close(plant):
         raise PlantError("the server is gone")
 

@@ -63,7 +63,7 @@ def run_in_a_process(folder: Path, process_env: dict[str, str], *arguments: str)
 
 
 @pytest.mark.slow
-def test_train_command_prints_a_comparison_and_result_paths_without_starting_ray(
+def test_training_prints_a_comparison_with_heuristics_and_the_paths_of_its_results(
     root: Path, tmp_path: Path
 ) -> None:
     """Runs in a folder without configuration files, like an installed package."""
@@ -172,9 +172,7 @@ def test_run_saves_a_checkpoint_and_exits_cleanly_on_a_signal(
 
 @pytest.mark.slow
 @pytest.mark.exclusive
-def test_default_command_runs_the_full_pipeline_unless_settings_are_passed(
-    root: Path, tmp_path: Path
-) -> None:
+def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path: Path) -> None:
     def out(*arguments: str) -> str:
         done = subprocess.run(
             [sys.executable, "-m", "camac_dra.run", *arguments],
@@ -263,7 +261,9 @@ def test_run_on_a_full_disk_reports_an_error_and_keeps_the_last_checkpoint(
 
 
 @pytest.mark.slow
-def test_num_workers_starts_a_private_ray_instance(root: Path, tmp_path: Path, small: str) -> None:
+def test_num_workers_option_starts_ray_without_writing_a_token_file(
+    root: Path, tmp_path: Path, small: str
+) -> None:
     others = {name: value for name, value in process_env(root).items() if not name.startswith("RAY_A")}
     few = ["--training.num_episodes", "8", "--training.evaluation_time_limit", "0", "--training.name", "r"]
     result = run_in_a_process(

@@ -51,7 +51,7 @@ def test_mixing_devices_is_rejected(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ALLOWED)
-def test_scalars_indices_and_copies_may_cross_devices(name: str) -> None:
+def test_scalar_operands_indexing_and_copying_may_mix_cpu_and_cuda_tensors(name: str) -> None:
     operation, device = ALLOWED[name]
     assert operation(torch.ones(3, device="cuda"), torch.ones(3)).device.type == device
 
@@ -66,5 +66,5 @@ def test_optimizer_state_on_the_wrong_device_is_rejected() -> None:
         optimizer.step()
 
 
-def test_device_tensors_are_found_in_any_object(cuda: SimulatedCuda) -> None:
+def test_cuda_tensors_are_counted_inside_nested_containers(cuda: SimulatedCuda) -> None:
     assert cuda.count_in(SimpleNamespace(kept=[torch.ones(1), {"deep": torch.ones(1).cuda()}])) == 1

@@ -132,7 +132,7 @@ def test_act_uses_the_action_mode_of_the_checkpoint_unless_overridden(run):
 
 
 @pytest.mark.slow
-def test_copies_of_a_seeded_policy_sample_the_same_actions_as_the_joint_policy(run):
+def test_seeded_policy_samples_the_same_actions_per_agent_as_for_all_agents_at_once(run):
     policy = load_policy(run)
     policy.seed(3)
     copies = {agent: pickle.loads(pickle.dumps(policy)) for agent in SENDERS}
@@ -162,7 +162,7 @@ def test_progress_line_shows_training_and_validation_scores_on_the_same_scale(tr
 
 
 @pytest.mark.slow
-def test_progress_line_shows_efficiency_rather_than_credited_reward(small):
+def test_progress_line_shows_efficiency_when_agents_are_trained_on_marginal_rewards(small):
     display = Remarks()
     _, run = train(small(environment__credit="marginal"), display)
     curves = metrics_of(run)["curves"]
@@ -171,7 +171,7 @@ def test_progress_line_shows_efficiency_rather_than_credited_reward(small):
 
 
 @pytest.mark.slow
-def test_the_latest_of_equally_good_checkpoints_is_the_best(small):
+def test_latest_checkpoint_is_chosen_as_the_best_when_scores_are_tied(small):
     constant = {"environment__reward_fn": f"{__name__}.constant_reward", "training__checkpoint_interval": 50}
     _, run = train(small(**constant, training__evaluation_interval=1))
     assert len({evaluation["score"] for evaluation in metrics_of(run)["evaluations"]}) == 1
@@ -184,7 +184,7 @@ def constant_reward(*_):
 
 
 @pytest.mark.slow
-def test_dqn_has_no_sampled_mode(small, capsys):
+def test_sampled_action_mode_is_rejected_for_a_dqn_checkpoint(small, capsys):
     _, run = train(small(model__type="dqn", training__num_episodes=8))
     assert "score_sampled" not in metrics_of(run)["evaluations"][-1]
     assert main(["evaluate", "--checkpoint", str(run), "--action_mode", "sampled"]) == 2
@@ -198,7 +198,7 @@ def test_trainer_evaluates_with_sampled_actions_on_request():
     assert trainer.evaluate(2, action_mode="sampled") == sampled != trainer.evaluate(2)
 
 
-def test_trainer_score_uses_the_higher_scoring_action_mode():
+def test_trainer_score_is_the_better_of_the_sampled_and_most_likely_action_scores():
     model = PolicyNetwork(64, 10, hidden_sizes=(8,), seed=0)
     with torch.no_grad():
         model.actor.output.bias[0] = 0.5  # the most likely action is to request nothing
@@ -239,7 +239,7 @@ def test_checkpoint_with_an_unknown_action_mode_is_reported_as_damaged(finished)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_deploy_uses_the_action_mode_of_the_checkpoint_and_matches_evaluate(finished, tmp_path):
+def test_deploy_and_evaluate_give_the_same_efficiency_in_each_action_mode(finished, tmp_path):
     set_mode(finished, "sampled")
     earned = {}
     for options in ([], ["--action_mode", "most_likely"]):

@@ -52,7 +52,7 @@ def reference_advantages(rewards, values, final_values, terminated, done, active
     gamma=st.floats(0, 1),
     gae_lambda=st.floats(0, 1),
 )
-def test_advantages_are_the_sum_of_discounted_residuals(seed, shape, masked, gamma, gae_lambda) -> None:
+def test_advantages_match_a_reference_implementation(seed, shape, masked, gamma, gae_lambda) -> None:
     rng = np.random.default_rng(seed)
     T, B, N = shape
     done = rng.random((T, B)) < 0.2
@@ -105,7 +105,7 @@ def test_advantages_skip_the_steps_in_which_the_agent_is_inactive() -> None:
     assert [away[0], *away[3:]] == there
 
 
-def test_agent_inactive_at_episode_end_bootstraps_from_the_final_observation() -> None:
+def test_advantage_uses_the_final_value_when_the_agent_is_inactive_at_episode_end() -> None:
     actual = one_agent([1, 0, 2], [0, 99, 0, 0], active=[1, 0, 1], done=[1], final_values=[6])
     assert actual[0] == 1 + 0.5 * 6
 
@@ -125,7 +125,7 @@ def test_inputs_are_not_modified(active: bool) -> None:
 
 
 @pytest.mark.slow
-def test_advantages_ignore_the_values_of_empty_charging_stations(root: Path) -> None:
+def test_advantages_are_independent_of_value_estimates_for_empty_charging_stations(root: Path) -> None:
     env = VectorEnvironment(build_config(root / "rllib_configs" / "smart_grid.yaml", {}).environment, 2, 0)
     env.reset()
     results = [env.step_requests(env.state.offer.most) for _ in range(env.episode_length)]

@@ -208,7 +208,7 @@ def record_minibatches(algorithm: Any) -> list[tuple[str, dict[str, torch.Tensor
     return seen
 
 
-def test_per_agent_policies_learn_from_their_own_rows_only(make: Make) -> None:
+def test_each_per_agent_policy_learns_only_from_the_transitions_of_its_agent(make: Make) -> None:
     algorithm = make({"absent": True, "length": 100}, policies="per_agent")
     before = weights(algorithm)
     seen = record_minibatches(algorithm)
@@ -270,7 +270,7 @@ def test_env_runners_follow_the_epsilon_schedule(make: Make) -> None:
     assert shares == [pytest.approx(1 / 3, abs=0.06), 1.0]  # of 768 uniform actions
 
 
-def test_epsilon_decays_once_per_vector_step(make: Make) -> None:
+def test_epsilon_decays_once_per_step_of_the_vectorized_environment(make: Make) -> None:
     algorithm = make(kind="dqn", epsilon_start=0.8, epsilon_end=0.1, epsilon_decay=0.5, fragment_length=1)
     epsilons = [algorithm.train()["learners"]["shared"]["epsilon"] for _ in range(5)]
     assert epsilons == pytest.approx([0.8, 0.4, 0.2, 0.1, 0.1])

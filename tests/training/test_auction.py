@@ -117,7 +117,7 @@ def test_agents_compete_only_within_their_group() -> None:
     assert (pairs[0] != 0.0).all()
 
 
-def test_very_high_bids_do_not_saturate() -> None:
+def test_bids_stay_distinct_and_below_the_maximum_when_network_outputs_are_large() -> None:
     policy = build(problem()).joint_policy()
     with torch.no_grad():
         policy.actors[0].output.bias.fill_(3.0)  # type: ignore[union-attr]
@@ -138,7 +138,7 @@ def test_always_inactive_agent_is_not_updated() -> None:
     assert set(metrics) == {"agent_1", "agent_2", "agent_3"}
 
 
-def test_auction_rejects_one_step_episodes_and_any_mechanism_other_than_highest_bid() -> None:
+def test_auction_requires_the_highest_bid_mechanism_and_multi_step_episodes() -> None:
     config = problem(mechanism="proportional")
     with pytest.raises(
         CapabilityError, match=r"requires environment\.mechanism to be 'highest_bid', got 'proportional'"

@@ -52,7 +52,7 @@ def test_incompatible_algorithm_is_logged_and_skipped(tmp_path: Path) -> None:
     )
 
 
-def test_other_algorithms_do_not_inherit_the_bid_action_type(tmp_path: Path) -> None:
+def test_actor_critic_uses_discrete_actions_in_a_scenario_written_for_market_agents(tmp_path: Path) -> None:
     """Only market agents use bid actions; `init` generates such configurations."""
     scenario = tmp_path / "mine.yaml"
     scenario.write_text("environment: {num_agents: 3}\nmodel: {type: market}\n")
@@ -61,7 +61,7 @@ def test_other_algorithms_do_not_inherit_the_bid_action_type(tmp_path: Path) -> 
     assert kinds == ["bids", "discrete"]
 
 
-def test_switching_the_algorithm_changes_its_settings_but_not_the_test_episodes(tmp_path: Path) -> None:
+def test_algorithms_with_different_settings_are_evaluated_on_the_same_episodes(tmp_path: Path) -> None:
     _, own, other = grid(["supply_chain"], [OWN, "actor_critic"], 1, tmp_path, {"model.gamma": 0.9})
     assert (own.config.model.type, own.config.model.learning_rate) == ("evolution", 0.03)
     assert (other.config.model.type, other.config.model.learning_rate) == ("actor_critic", 0.001)
@@ -284,7 +284,7 @@ def test_third_party_environment_can_be_benchmarked(
     assert "signals: no optimum is known, so 100 % is the best training run." in page
 
 
-def test_report_requires_a_scenario_with_both_baseline_results_and_a_finished_run(
+def test_report_requires_both_a_finished_training_run_and_finished_baselines(
     finished_runs: list[Run],
 ) -> None:
     for left in ([run for run in finished_runs if run.algorithm == RULES], finished_runs[1:2]):
