@@ -54,8 +54,8 @@ class _FromRaw(ObservationScaler):
     def record(self, observations: torch.Tensor) -> None:
         """Add a batch of observations (rows, *shape) to the statistics that `pop_moments` will return.
 
-        This does not change the current scaling. If the batch raises `TrainingDivergedError`, the error is
-        stored, and `pop_moments` returns it instead of the statistics.
+        This does not change the current scaling. If adding the batch fails with `TrainingDivergedError`, the
+        error is stored, and `pop_moments` returns it instead of the statistics.
         """
         if isinstance(self._sampled, RobustMoments):
             try:

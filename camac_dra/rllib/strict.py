@@ -73,7 +73,7 @@ def _check_finite(name: str, tensors: list[torch.Tensor]) -> None:
 
 
 class _StrictEnvRunner(ReportingEnvRunner):
-    """Env runner that reports every sampling error, not just `CamacError`."""
+    """Env runner that reports sampling errors of any type; its base class reports only `CamacError`."""
 
     def sample(self, **kwargs: Any) -> list[Any]:
         try:
@@ -113,7 +113,7 @@ class EnvRunnersDownError(Exception):
 
 
 def raise_without_env_runners(algorithm: Algorithm) -> None:
-    """Make an iteration raise `EnvRunnersDownError` if all remote env runners are down.
+    """Patch ``algorithm`` so that training raises `EnvRunnersDownError` if all remote env runners are down.
 
     Without this check, PPO, DQN and SAC would wait forever, and APPO and IMPALA would sample from a runner
     that has no environment.

@@ -30,7 +30,8 @@ def get_environment_config(runner: Any) -> EnvironmentConfig:
     """Return the settings of an env runner's environment, including its conflict resolution mechanism.
 
     Raises:
-        CapabilityError: the environment is not the allocation problem, or modifies observations or actions.
+        CapabilityError: the environment is not an `RLlibEnvironment`, or a custom wrapper or subclass
+            modifies its observations or actions.
     """
     arrays = isinstance(runner, ArrayEnvRunner)
     env = runner.env.core if arrays else runner.env.unwrapped.envs[0]

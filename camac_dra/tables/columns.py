@@ -57,7 +57,10 @@ class Kind(Enum):
 @keep_old_names(says="has_topic")
 @dataclass(eq=False)
 class Column:
-    """A dictionary-encoded column, in which each distinct cell is parsed once."""
+    """A table column, stored as a list of distinct cell texts and each row's index into that list.
+
+    With this dictionary encoding, each distinct text is parsed only once.
+    """
 
     name: str
     codes: np.ndarray  # (J,) each row's index into `texts`; -1 if the cell is empty
@@ -95,7 +98,7 @@ class Column:
         return np.append(self.values if values is None else values, np.nan)[self.codes]
 
     def only(self, selection: np.ndarray | slice) -> Column:
-        """Return the column restricted to the selected rows (J,), without unused dictionary entries."""
+        """Return a copy with only the selected rows (J,), dropping cell texts that no longer occur."""
         codes = self.codes[selection]
         used = np.bincount(codes + 1, minlength=self.distinct + 1)[1:] > 0  # (D,)
         place = np.append(np.where(used, np.cumsum(used) - 1, -1), -1).astype(np.int32)
@@ -110,7 +113,7 @@ class Column:
         return headings.has_topic(self.name, topic)
 
     def names(self) -> list[str]:
-        """Return the distinct cells as names, with 12.0 normalized to 12."""
+        """Return the distinct cell texts for use as names, shortening a text such as "12.0" to "12"."""
         return list(pc.replace_substring_regex(self.texts, r"^(\d+)\.0+$", r"\1").to_pylist())
 
 
@@ -148,7 +151,11 @@ def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str
 
 
 def parse_columns(cells: Cells, decimal: str | None = None, *, day_first: bool | None = None) -> list[Column]:
-    """Parse all columns. The ``decimal`` separator and ``day_first`` are inferred if they are None."""
+    """Detect the type of each column in a table, and parse its cells.
+
+    ``decimal`` is the decimal separator. ``day_first`` says whether 01/02/2024 means 1 February. If either
+    argument is None, its value is inferred from the cells.
+    """
     named = _blank_repeated_headers([_make_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_blank_out(column, _NO_VALUE) for column in named]
     numeric = [

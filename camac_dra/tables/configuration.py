@@ -75,7 +75,7 @@ def as_options(columns: Columns) -> list[str]:
 
 @dataclass(frozen=True)
 class Schedule:
-    """The length of training, and the size and learning rate of the network."""
+    """Training settings for a generated configuration: run length, network size and learning rate."""
 
     episode_length: int  # steps
     num_episodes: int

@@ -93,7 +93,10 @@ class Demand:
 
     @property
     def period(self) -> tuple[str, str]:
-        """The times of the first and the last step. A month number is converted to a date such as 2024-03."""
+        """The time labels of the first and the last step.
+
+        If the steps are months, each label gives the year and the month, as in 2024-03.
+        """
         first = self.times[0]
         last = self.times[-1]
         if self.first_month is None:
@@ -131,7 +134,7 @@ class Demand:
         return {name: float(f"{value:.2g}") for name, value in zip(self.resources, peak, strict=True)}
 
     def counted(self) -> list[str]:
-        """Return the resources that come only in whole units, judging by their names and amounts."""
+        """Return the indivisible resources, judging by their names and by all amounts being integers."""
         whole = (self.amounts == np.rint(self.amounts)).all(axis=(0, 1))  # (R,)
         return [
             name for name, one in zip(self.resources, whole, strict=True) if one and _INDIVISIBLE.search(name)

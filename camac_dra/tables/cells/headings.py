@@ -114,7 +114,7 @@ def is_calendar(name: str) -> bool:
 
 
 def quantities(name: str) -> frozenset[str]:
-    """Return the words of a heading that name a quantity."""
+    """Return the words in a heading that name a measurable quantity, such as "memory"."""
     return frozenset(word for word in words(name) if _has_topic(word, "quantity"))
 
 
@@ -153,7 +153,7 @@ def is_submission(name: str) -> bool:
 
 
 def rate(name: str) -> tuple[str, float] | None:
-    """Split a heading such as "requests per minute" into the quantity's name and the period in seconds.
+    """Split a heading such as "requests per minute" into a name ("requests") and a period in seconds (60).
 
     Return None if the heading does not name a rate.
     """

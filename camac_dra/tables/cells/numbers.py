@@ -33,7 +33,7 @@ _MIN_VOTES = 3  # texts needed as evidence for a decimal or thousands separator
 
 
 def numeric_share(texts: pa.Array) -> float:
-    """Return the share of texts that are numbers, perhaps with a unit."""
+    """Return the fraction of ``texts`` that are numbers, with or without a unit."""
     return share(texts, _NUMBER)
 
 
@@ -67,9 +67,9 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
 
 
 def own_decimal_sign(texts: pa.Array) -> str:
-    """Return the decimal separator that a column's own cells use.
+    """Infer the decimal separator of one column, without looking at the rest of the file.
 
-    Return "" if too few cells show unambiguously which separator is used.
+    Return "" if too few of the column's cells show unambiguously which separator is used.
     """
     votes = Counter(filter(None, map(detect_decimal_sign, sample_texts(texts).to_pylist())))
     return next((sign for sign, number in votes.most_common(1) if number >= _MIN_VOTES), "")

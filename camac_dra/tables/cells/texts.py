@@ -38,7 +38,10 @@ def share(texts: pa.Array, pattern: str) -> float:
 
 
 def parts(texts: pa.Array, pattern: str) -> pd.DataFrame:
-    """Extract a pattern's named groups from each text (D,). If a text does not match, its groups are ""."""
+    """Match each of the texts (D,) against a regular expression, and return the named groups.
+
+    If a text does not match, all of its groups are empty strings.
+    """
     found = pc.extract_regex(texts, pattern)
     names = re.findall(r"\?P<(\w+)>", pattern)
     return pd.DataFrame({name: pc.fill_null(pc.struct_field(found, name), "").to_pandas() for name in names})

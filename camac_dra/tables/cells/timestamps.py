@@ -131,17 +131,17 @@ def normalize_notation(texts: pa.Array) -> pa.Array:
 
 
 def timestamp_share(texts: pa.Array) -> float:
-    """Return the share of texts that are dates, perhaps with a time of day."""
+    """Return the fraction of ``texts`` that are dates, with or without a time of day."""
     return share(texts, _MOMENT)
 
 
 def is_timestamp_text(text: str) -> bool:
-    """Return whether a text is a date, perhaps with a time of day."""
+    """Return whether a text is a date, with or without a time of day."""
     return bool(re.search(_MOMENT, text) or re.search(_YEAR_LAST, text))
 
 
 def clock_share(texts: pa.Array) -> float:
-    """Return the share of texts that are a time of day, or a duration in the same notation."""
+    """Return the fraction of ``texts`` that are times of day or durations written like 09:30."""
     return share(texts, _LENGTH)
 
 
@@ -237,7 +237,7 @@ def _clock_seconds(found: pd.DataFrame) -> np.ndarray:
 
 
 def _longest_gap(days: np.ndarray) -> float:
-    """Return the longest gap between days (D,), as a multiple of the median gap."""
+    """Return the longest gap between consecutive dates in ``days`` (D,), divided by the median gap."""
     gaps = np.diff(np.unique(days[np.isfinite(days)]))
     return float(gaps.max() / np.median(gaps)) if len(gaps) else 1.0
 

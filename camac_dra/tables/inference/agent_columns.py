@@ -99,7 +99,7 @@ _UNITS = re.compile(r"(?i)[kmg]?wh?|m3|l|kg|[kmgt]i?b|therms?|hours?|hrs|%")
 
 
 class AgentColumns:
-    """Scores the columns of a sample as candidates for the agent and resource roles."""
+    """Finds the columns that most likely name the agents and the resources, using a sample of the rows."""
 
     def __init__(self, sample: Sample, overrides: RoleOverrides) -> None:
         self.sample = sample
@@ -182,7 +182,7 @@ class AgentColumns:
         return column.distinct <= _MAX_RANGE_LABELS and any(are_ranges(one, column) for one in numbers)
 
     def _resource_score(self, column: Column, agent: Column | None) -> float:
-        """Score a column as the resource column, given the agent column."""
+        """Score how likely ``column`` is to name the resources, given that ``agent`` names the agents."""
         name = column.name
         key = self.key or []
         if column.kind is not Kind.NAME or column.distinct > min(_MAX_RESOURCES, 0.5 * len(column.codes)):
@@ -216,7 +216,10 @@ class AgentColumns:
 
 
 def _agent_score(column: Column) -> float:
-    """Score a column as the agent column, by its heading and the number and distribution of its names."""
+    """Score how likely a column is to name the agents.
+
+    The score depends on the heading, on the number of distinct names, and on how often each name occurs.
+    """
     rows = len(column.codes)
     num_names = column.distinct
     name = column.name
@@ -313,7 +316,7 @@ def names_agents(column: Column) -> bool:
 
 
 def _is_resource_type_heading(name: str) -> bool:
-    """Return whether a "... type" heading refers to a resource, such as a GPU, a product or a room."""
+    """Return whether a heading such as "GPU type", "Product type" or "Room type" refers to a resource."""
     others = [word for word in words(name) if not has_topic(word, "type")]
     return any(
         has_topic(word, "core") or has_topic(f"{word}s", "held") or has_topic(word, "what") for word in others

@@ -80,13 +80,14 @@ _GRANTED = Rank(LIKELY, "granted, not requested")
 
 
 class Amounts:
-    """Ranks the numeric columns of a sample as candidates for the amount role.
+    """Ranks the numeric columns of a table by how likely they are to hold the amounts of demand.
 
     Args:
         sample: the sampled rows.
-        numbers: the numeric columns that have no other role.
+        numbers: the numeric columns that are not already used for something else, such as the time.
         agent: the agent column, if any.
-        readings: whether rows are readings rather than events.
+        readings: whether the rows are repeated measurements, such as hourly usage, rather than individual
+            events, such as job submissions.
     """
 
     def __init__(
@@ -296,7 +297,7 @@ class Amounts:
                 self.ranks |= dict.fromkeys(lesser, Rank(LIKELY, "a part of a total"))
 
     def _drop_named_totals(self) -> None:
-        """Drop columns that are labelled as totals and are at least the sum of the other columns."""
+        """Drop each column that is headed as a total, if its values are at least the sum of the others."""
         likely = self._at_least(UNKNOWN.points)
         totals = [one for one in likely if one.has_topic("total")]
         if not totals or len(likely) - len(totals) < max(2, len(totals)):
@@ -326,7 +327,10 @@ class Amounts:
                 self.ranks[mean] = Rank(0.0, "the mean of the others")
 
     def _drop_conversions(self) -> None:
-        """Drop a column with an unrecognized heading if it repeats a quantity column in another unit."""
+        """Drop columns that merely convert a known quantity, such as energy, to a different unit.
+
+        A column is dropped only if its own heading is not recognized.
+        """
         if len(self.ranks) <= MAX_COMPARED:
             for column, named in product(self._with_rank(UNKNOWN), self._with_rank(QUANTITY)):
                 if named not in self._confirmed and is_multiple(column.rows(), named.rows()):
@@ -410,7 +414,7 @@ def _has_only_topics(column: Column, *topics: str) -> bool:
 
 
 def _are_statistics(one: Column, other: Column) -> bool:
-    """Return whether headings name the same quantity, and only differ in a word such as average or sum."""
+    """Return whether two columns are different statistics of one quantity, such as cpu_avg and cpu_sum."""
     numbers = [re.findall(r"\d+", column.name) for column in (one, other)]
     named = words(one.name) != words(other.name) and one.has_topic("quantity") and numbers[0] == numbers[1]
     return named and _words_outside_topic(one, "statistic") == _words_outside_topic(other, "statistic")

@@ -98,7 +98,7 @@ def limits_in(column: Column, roles: Roles) -> np.ndarray:
 
 
 def are_held(roles: Roles) -> bool:
-    """Return whether the amounts are reusable resources, such as GPUs, rather than consumables (kWh)."""
+    """Return whether the table's amounts measure reusable resources (GPUs) rather than consumables (kWh)."""
     return roles.how == "held" or (not roles.how and all(map(_is_held, roles.amounts)))
 
 

@@ -44,7 +44,7 @@ def combined(*codes: np.ndarray) -> np.ndarray:
 
 
 def pairs(*codes: np.ndarray) -> int:
-    """Return the number of distinct row-wise combinations of values in several arrays of codes (J,)."""
+    """Count the distinct rows in the table whose columns are the given arrays of integer codes (J,)."""
     return int(combined(*codes).max(initial=-1)) + 1
 
 
@@ -59,7 +59,10 @@ def is_determined_by(codes: np.ndarray, key: np.ndarray) -> bool:
 
 
 def determines(one: Column, other: Column) -> bool:
-    """Return whether the first column determines the second, as a customer determines a postcode."""
+    """Return whether each value in column ``one`` always occurs with the same value in column ``other``.
+
+    For example, each customer always has the same postcode.
+    """
     if not 1 < other.distinct <= one.distinct < 0.5 * len(one.codes):
         return False
     return pairs(one.codes, other.codes) <= one.distinct + (one.filled < 1)
@@ -263,7 +266,10 @@ class Sample:
         return any((column.rows() == part).mean() > _NEARLY_ALL for part in parts)
 
     def is_daily(self, column: Column) -> bool:
-        """Return whether the timestamps include a time of day and a column is constant within each day."""
+        """Return whether a column stays constant within each day.
+
+        The result is false if the timestamps have no time of day.
+        """
         return self.dates and bool((self.times % DAY).any()) and is_determined_by(column.codes, self._days)
 
     @cached_property
