@@ -9,7 +9,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.environment.problems import EVENTFUL, problem
 
 
-def test_requests_reduced_by_perfect_agreement_are_granted_in_full() -> None:
+def test_perfect_agreement_protocol_lowers_requests_until_they_fit_the_capacity() -> None:
     groups = [{"name": "cell", "agents": [0, 1], "limits": {"cpu": 4.0}}]
     config = problem(EVENTFUL, constraints={"groups": groups})
     env = VectorEnvironment(config, 3, agreement=PerfectAgreement())
@@ -35,7 +35,7 @@ class Greedy:
         return requests * 2.0 + 1.0
 
 
-def test_an_agreement_cannot_raise_requests() -> None:
+def test_agreement_protocol_can_only_lower_requests() -> None:
     config = problem(EVENTFUL)
     env = VectorEnvironment(config, 2, agreement=Greedy())
     env.reset()
@@ -44,7 +44,7 @@ def test_an_agreement_cannot_raise_requests() -> None:
         np.testing.assert_array_equal(env.step(np.full((2, 4), 5)).info["requests"], intended)
 
 
-def test_agreement_context_holds_the_current_state() -> None:
+def test_agreement_protocol_receives_the_current_weights_capacities_and_queues() -> None:
     agreement = Greedy()
     env = VectorEnvironment(problem(EVENTFUL), 2, agreement=agreement)
     env.reset()

@@ -70,12 +70,12 @@ class TestHandComputed:
         requests = np.array([[10.0, 40.0], [30.0, 10.0]])  # (N, R)
         np.testing.assert_allclose(allocate(requests, [9, 18], "drf"), [[3, 12], [6, 2]])
 
-    def test_drf_keeps_serving_agents_that_do_not_need_an_exhausted_resource(self) -> None:
+    def test_drf_keeps_serving_other_agents_after_one_agent_runs_out_of_a_resource(self) -> None:
         requests = np.array([[4.0, 0.0], [4.0, 4.0], [0.0, 4.0]])  # (N, R)
         # Levels rise to 1 / 2, where resource 0 is full; agent 2 uses only resource 1 and keeps growing.
         np.testing.assert_allclose(allocate(requests, [4, 8], "drf"), [[2, 0], [2, 2], [0, 4]], rtol=1e-12)
 
-    def test_drf_computes_an_agents_dominant_share_from_its_scarcest_group(self) -> None:
+    def test_drf_measures_an_agents_dominant_share_against_its_smallest_group_capacity(self) -> None:
         # Agent 1's dominant share is of the small group: both reach 1 / 2 there, agent 2 takes the rest.
         grants = granted("drf", [9, 9, 9], [[2], [10]], membership=CHAIN)
         assert grants == pytest.approx([1, 1, 9])
@@ -90,7 +90,7 @@ class TestHandComputed:
         assert granted("first_come", [3, 3, 3], [5], order=[2, 1, 0]) == pytest.approx([0, 2, 3])
         assert granted("first_come", [3, 3, 3], [5], order=[1, 1, 0]) == pytest.approx([1, 1, 3])
 
-    def test_mechanism_named_whole_grants_each_request_fully_or_not_at_all(self) -> None:
+    def test_all_or_nothing_mechanism_grants_only_complete_requests(self) -> None:
         assert granted("whole", [3, 3, 2], [5]) == pytest.approx([3, 0, 2])
         assert granted("whole", [3, 3, 2], [5], order=[2, 1, 0]) == pytest.approx([0, 3, 2])
         both = allocate([[1, 9], [1, 1], [1, 1]], [2, 2], "whole")  # agent 0's second request does not fit
@@ -256,7 +256,7 @@ class TestEdgeCases:
         assert grants[0, 1] == grants[1, 0] == 0.0
         assert (grants.sum(axis=0) > 5.9).all() or strategy == "drf"
 
-    def test_duplicating_a_group_does_not_change_the_total_granted(self, strategy: str) -> None:
+    def test_total_granted_stays_the_same_when_a_group_is_listed_twice(self, strategy: str) -> None:
         grants = self.allocated(strategy, np.full((2, 1), 4.0), [[3], [3]], membership=np.ones((2, 2)))
         assert grants.sum() == pytest.approx(3.0)
 

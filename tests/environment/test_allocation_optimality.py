@@ -209,7 +209,7 @@ LARGE = [random_membership(700, 30, 3, 0), random_membership(700, 30, 1, 1), np.
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
 @pytest.mark.parametrize("strategy", ["max_min", "weighted_max_min"])
-def test_max_min_leaves_an_agent_unsatisfied_only_at_a_bottleneck_on_large_problems(
+def test_max_min_limits_agents_only_at_bottlenecks_in_large_problems(
     strategy: str, membership: np.ndarray
 ) -> None:
     # Bertsekas and Gallager: fair iff each unsatisfied agent has the highest level in some full group.
@@ -226,7 +226,7 @@ def test_max_min_leaves_an_agent_unsatisfied_only_at_a_bottleneck_on_large_probl
 
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
-def test_drf_leaves_an_agent_unsatisfied_only_at_a_bottleneck_on_large_problems(
+def test_drf_limits_agents_only_at_bottlenecks_in_large_problems(
     membership: np.ndarray,
 ) -> None:
     rng = np.random.default_rng(2)

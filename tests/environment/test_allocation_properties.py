@@ -325,7 +325,7 @@ COUNTEREXAMPLES: dict[tuple[str, str], Problem] = {
 
 
 @pytest.mark.parametrize(("strategy", "name"), COUNTEREXAMPLES)
-def test_each_counterexample_violates_the_mechanism_property_it_is_listed_for(
+def test_each_counterexample_shows_its_mechanism_violating_the_listed_property(
     strategy: str, name: str
 ) -> None:
     problem = COUNTEREXAMPLES[strategy, name]
@@ -334,7 +334,7 @@ def test_each_counterexample_violates_the_mechanism_property_it_is_listed_for(
     assert one_group == (PROPERTIES[strategy][name] is Holds.NEVER)
 
 
-def test_property_table_is_fully_covered_by_checks_and_counterexamples() -> None:
+def test_every_entry_in_the_mechanism_property_table_has_a_check_or_counterexample() -> None:
     assert all(set(row) == set(CHECKS) for row in PROPERTIES.values())
     refuted = {
         (strategy, name) for name in CHECKS for strategy in strategies_with(name, Holds.DISJOINT, Holds.NEVER)
@@ -348,7 +348,7 @@ def test_property_table_is_fully_covered_by_checks_and_counterexamples() -> None
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
-def test_drf_leaves_an_agent_unsatisfied_only_if_a_resource_it_needs_is_exhausted(problem: Problem) -> None:
+def test_drf_serves_each_agent_until_it_is_satisfied_or_a_needed_resource_runs_out(problem: Problem) -> None:
     grants = problem.grants("drf")
     asked = problem.requests * problem.access  # (N, R)
     room = problem.capacity - problem.membership @ grants  # (K, R)
@@ -364,7 +364,7 @@ def test_drf_leaves_an_agent_unsatisfied_only_if_a_resource_it_needs_is_exhauste
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
-def test_priority_and_first_come_mechanisms_are_work_conserving_if_there_are_no_ties(
+def test_priority_and_first_come_are_work_conserving_when_agents_have_distinct_ranks(
     problem: Problem,
 ) -> None:
     ranks = np.arange(1.0, len(problem.order) + 1)[list(problem.permutation)]  # (N,)

@@ -57,7 +57,7 @@ def test_constraints_reflect_the_configured_agent_limits_and_resource_access() -
     np.testing.assert_array_equal(constraints.fair_share, [[20.0, 2.0]] * 4)  # among agents with access
 
 
-def test_zero_capacity_group_removes_its_members_access() -> None:
+def test_agents_lose_access_to_a_resource_when_their_group_has_zero_capacity_for_it() -> None:
     constraints = build_constraints(groups=[{"name": "cell", "agents": [0, 1], "limits": {"cpu": 0.0}}])
     np.testing.assert_array_equal(constraints.access, [[0, 1], [0, 1], [1, 1], [1, 1]])
     np.testing.assert_array_equal(constraints.fair_share[2:], [[20.0, 2.0]] * 2)

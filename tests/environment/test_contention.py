@@ -53,7 +53,7 @@ def test_fast_path_gives_the_same_grants_as_the_general_allocation_mechanism(
 
 
 @pytest.mark.parametrize("membership", MEMBERSHIPS.values(), ids=MEMBERSHIPS)
-def test_granted_fraction_of_each_group_matches_the_proportional_mechanism(membership: Any) -> None:
+def test_fraction_of_requests_granted_in_each_group_matches_proportional_allocation(membership: Any) -> None:
     capacity = np.outer(
         np.arange(1, len(membership) + 1), [1.0, 20.0]
     )  # the first overloaded, not the second

@@ -108,7 +108,7 @@ def test_sort_based_credit_matches_the_pairwise_computation(
     assert calls
 
 
-def test_credit_does_not_depend_on_resource_units_even_during_outages() -> None:
+def test_credit_is_independent_of_the_units_of_the_resources() -> None:
     outages = EVENTFUL | {"outage_fraction": 1.0}
 
     def rewards(unit: float) -> list[np.ndarray]:
@@ -159,14 +159,16 @@ def test_auction_winner_is_credited_with_its_margin_over_the_runner_up() -> None
     np.testing.assert_allclose(rewards, [0.0, 0.8 * (3.0 - 2.0), 0.0], atol=1e-9)
 
 
-def test_chunking_counterfactual_steps_does_not_change_rewards(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rewards_stay_the_same_when_counterfactuals_are_computed_in_chunks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     config = problem(EVENTFUL, num_agents=7, mechanism="max_min", **MARGINAL)
     at_once = closed_form_rewards(config, seed=6)
     monkeypatch.setattr(credit, "_CHUNK_CELLS", 3 * 7 * 2 * 2)  # two of seven agents at a time
     np.testing.assert_allclose(closed_form_rewards(config, seed=6), at_once, rtol=1e-12, atol=1e-14)
 
 
-def test_marginal_credit_of_an_agent_that_requests_nothing_equals_its_individual_reward() -> None:
+def test_marginal_credit_of_an_idle_agent_equals_its_individual_reward() -> None:
     env = VectorEnvironment(problem(CONSTANT | {"load": 4.0}, **MARGINAL), 3)
     env.reset()
     actions = np.array([[0, 9, 9, 0]] * 3)  # six fair shares are requested, four are available
@@ -200,7 +202,7 @@ class PartialAgreement:
         return np.where(HEARD[:, None], requests / np.maximum(excess, 1.0), requests)
 
 
-def test_counterfactual_steps_reapply_the_agreement() -> None:
+def test_counterfactual_steps_rerun_the_agreement_protocol() -> None:
     config = problem({"load": 2.0}, **MARGINAL)
     env = VectorEnvironment(config, 1, agreement=PartialAgreement())
     env.reset()
@@ -233,7 +235,7 @@ def values_under(
     return values
 
 
-def test_credit_does_not_affect_the_message_random_stream() -> None:
+def test_same_messages_are_lost_under_individual_and_marginal_credit() -> None:
     def observations(credit_kind: str) -> list[np.ndarray]:
         config = problem(topology="ring", message_loss=0.5, credit=credit_kind)
         env = VectorEnvironment(config, 2, agreement=PartialAgreement())
@@ -274,7 +276,7 @@ def test_marginal_credit_is_computed_from_a_custom_reward_function() -> None:
     np.testing.assert_allclose(collect_rewards("marginal", 2), [[3.0 - (2.0 - 1.0), 1.0 - (6.0 - 3.0)]])
 
 
-def test_sampled_credit_for_a_custom_reward_averages_to_the_exact_credit_over_steps(
+def test_sampled_credit_equals_the_exact_credit_on_average(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[str] = []

@@ -167,7 +167,7 @@ def test_heuristics_respect_nested_capacity_limits(
     assert served_by(policy, tree)[:3] == [pytest.approx(row) for row in expected]
 
 
-def test_plans_use_the_full_capacity_under_nested_limits(tree: dict[str, Any]) -> None:
+def test_rolling_plan_uses_the_full_capacity_under_nested_limits(tree: dict[str, Any]) -> None:
     served = np.array(served_by(RollingPlan(stay=1.0), tree))
     assert served.sum(axis=0) == pytest.approx([2.0, 2.0, 5.0])  # the full capacity for three hours
     assert served[:, :2].sum(axis=1).max() <= 2.0 + 1e-9
@@ -199,7 +199,7 @@ def test_rolling_plan_accounts_for_the_risk_of_early_departure(tmp_path: Path) -
     assert served_by(RollingPlan(), config)[0] == [0]
 
 
-def test_rolling_plan_immediately_charges_sessions_that_are_overdue_or_have_no_announced_departure(
+def test_rolling_plan_charges_at_once_when_the_departure_time_is_past_or_unknown(
     tmp_path: Path,
 ) -> None:
     rows = [session("a", 0, 5, 2.0, announced=0), session("b", 0, 5, 1.0)]
@@ -272,7 +272,7 @@ def test_only_applicable_heuristics_are_listed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_energy_delivered_in_july_2019_under_a_20_kw_limit_matches_the_reference(tmp_path: Path) -> None:
+def test_energy_delivered_on_caltech_data_matches_an_independent_computation(tmp_path: Path) -> None:
     """Energy delivered at Caltech's stations matches an independent computation with true departures."""
     data = Path(camac_dra.environment.__file__).parent / "data" / "ev_acn" / "sessions_2019.csv.gz"
     known = pd.read_csv(data)

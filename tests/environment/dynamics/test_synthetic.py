@@ -91,7 +91,7 @@ def test_phase_of_the_daily_demand_cycle_varies_by_environment_and_agent() -> No
     assert apart.std() == pytest.approx(0.3 * math.sqrt(2.0), rel=0.05)
 
 
-def test_base_demands_differ_between_resources_and_their_mean_equals_the_load() -> None:
+def test_mean_of_the_agents_base_demands_equals_the_configured_load() -> None:
     settings = CONSTANT | {"load": 0.5, "base_concentration": 3.0}
     demand = arrivals(dynamics(1000, 1, **settings))[0]  # (B, N, R)
     np.testing.assert_allclose(demand.mean(axis=1), 0.5)
@@ -118,7 +118,7 @@ def test_agents_have_no_demand_for_inaccessible_resources() -> None:
 
 
 @pytest.mark.parametrize("cells", [1, 3 * 4 * 7, 10**9])
-def test_demand_has_no_artefacts_at_sampling_chunk_boundaries(
+def test_demand_stays_the_same_when_it_is_generated_in_smaller_chunks(
     cells: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     smooth = CONSTANT | {"day_amplitude": 0.6, "base_concentration": 3.0}
@@ -161,7 +161,7 @@ def test_outage_reduces_one_capacity_for_the_configured_duration() -> None:
     assert not np.array_equal(out[..., 0], out[..., 1])
 
 
-def test_total_outage_leaves_infinite_capacities_unchanged() -> None:
+def test_unlimited_capacity_stays_unlimited_during_a_total_outage() -> None:
     groups = {"constraints": {"groups": [{"name": "cell", "agents": [0], "limits": {"cpu": 5.0}}]}}
     events = dynamics(outage_probability=1.0, outage_fraction=1.0, section=groups)
     for draw in episode(events):

@@ -130,7 +130,7 @@ def test_baselines_include_the_standard_schedulers() -> None:
 # Worked examples --------------------------------------------------------------------------------------
 
 
-def test_pod_is_placed_unsplit_on_the_fullest_gpu_that_has_room(files: Any) -> None:
+def test_pod_is_placed_on_the_fullest_gpu_that_can_hold_all_of_it(files: Any) -> None:
     options = files("4000,8192,2,T4\n", f"{PODS}\n1000,1024,1,600\n1000,1024,1,600\n1000,1024,1,400\n")
     env = VectorEnvironment(problem(options, num_agents=1, max_episode_length=4), seed=0)
     env.reset()
@@ -216,7 +216,7 @@ def test_demand_and_host_resources_are_conserved(options: dict[str, Any]) -> Non
 
 
 @pytest.mark.slow
-def test_packing_bound_matches_a_manual_calculation_and_fgd_comes_within_ten_percent_of_it() -> None:
+def test_fgd_scheduler_comes_within_ten_percent_of_the_upper_bound_on_gpu_use() -> None:
     pods = np.array([[1, 1, 1, part, 1] for part in (81, 81, 30, 30, 30)])
     assert max_usable_gpus(2, pods) == pytest.approx(1.71)  # 0.81, and 0.3 three times
     comparison = compare([heuristics_of(problem())["fgd"]()], problem(), 3, seed=0)

@@ -28,7 +28,7 @@ def problem(options: dict[str, Any] | None = None, **settings: Any) -> Environme
     return build_config("rllib_configs/edge.yaml", overrides).environment
 
 
-def test_slot_rewards_match_a_manual_calculation() -> None:
+def test_rewards_in_each_time_slot_match_a_manual_calculation() -> None:
     env = VectorEnvironment(problem(credit="individual", loss_cost=0.5), num_envs=3, seed=1)
     env.reset()
     rng = np.random.default_rng(0)
@@ -166,7 +166,7 @@ def test_inconsistent_settings_and_maps_are_rejected(tmp_path: Path) -> None:
         VectorEnvironment(problem({"sites": str(tmp_path / "plane.csv")}))
 
 
-def test_least_loaded_heuristic_keeps_users_on_their_servers_while_no_server_is_overloaded() -> None:
+def test_least_loaded_heuristic_moves_users_only_when_a_server_is_overloaded() -> None:
     env = VectorEnvironment(problem({"load": 0.2, "speed": 0.0}), num_envs=4, seed=5)
     env.reset()
     rule = heuristics_of(env.config)["least_loaded"]()

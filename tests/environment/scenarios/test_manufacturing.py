@@ -166,7 +166,7 @@ def optimal_makespan(times: np.ndarray, route: np.ndarray) -> float:
 
 
 @pytest.mark.slow
-def test_schedules_produced_by_bidding_can_reach_but_not_beat_the_optimal_makespan() -> None:
+def test_best_schedule_found_by_random_bidding_has_the_optimal_makespan() -> None:
     config = problem(3, 3)
     needed_to_wait = 0
     for seed in (0, 7, 13):
@@ -207,7 +207,7 @@ class Fixed(Manufacturing):
         return self.initial_floor(times, route)
 
 
-def test_every_ready_operation_either_starts_or_waits() -> None:
+def test_every_operation_is_counted_as_demand_exactly_once() -> None:
     env = VectorEnvironment(problem(6, 4, 40, time_between_failures=300.0), 8, seed=3, autoreset=False)
     env.reset()
     rng = np.random.default_rng(0)
@@ -229,7 +229,7 @@ def test_every_ready_operation_either_starts_or_waits() -> None:
         assert episode["lost_share"] == pytest.approx(episode["gap"])
 
 
-def test_lost_share_metric_equals_relative_tardiness() -> None:
+def test_lost_share_metric_measures_tardiness_when_the_goal_is_to_minimise_tardiness() -> None:
     config = problem(6, 4, minimise="tardiness", due=1.0)
     for rule in heuristics_of(config).values():
         if rule in Manufacturing.heuristics:
@@ -255,7 +255,7 @@ def test_invalid_order_files_are_rejected(tmp_path: Path) -> None:
             shop(tmp_path, rows, **options)
 
 
-def test_machine_capacity_other_than_one_is_rejected() -> None:
+def test_every_machine_must_have_a_capacity_of_one() -> None:
     limits = {"environment.resource_limits.machine_3": 2}
     with pytest.raises(ConfigurationError, match=r"must be 1 for every machine.* machine_3: 2,"):
         VectorEnvironment(build_config("rllib_configs/manufacturing.yaml", limits))
