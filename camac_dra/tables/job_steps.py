@@ -32,10 +32,11 @@ _ADVICE = "Run sacct with --allocations or --parsable2"
 
 
 def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
-    """Return a mask (J,) of the rows that are job steps.
+    """Return a mask (J,) of the rows that are Slurm job steps, such as 4000.batch, rather than jobs.
 
     Raises:
-        TraceError: the jobs themselves are missing, or ids are too short to tell jobs from steps.
+        TraceError: the log lists job steps without their parent jobs, or its ids are so truncated that job
+            steps cannot be told from jobs.
     """
     steps = np.zeros(len(columns[0].codes), bool)
     ids = [column for column in columns if _holds_slurm_ids(column)]
@@ -65,7 +66,10 @@ def _holds_slurm_ids(column: Column) -> bool:
 
 
 def _steps_of_listed_jobs(column: Column) -> np.ndarray:
-    """Return a mask (J,) of ids such as 4000.1 whose parent job, 4000, is also listed."""
+    """Return a mask (J,) of the job steps whose parent job also appears in ``column``.
+
+    For example, the id 4000.1 is marked if the column also contains the id 4000.
+    """
     jobs = pc.replace_substring_regex(column.texts, r"\.[^.]*$", "")
     listed = pc.is_in(jobs, column.texts).to_numpy(zero_copy_only=False)
     return _matches(column, _STEP) & np.append(listed, False)[column.codes]

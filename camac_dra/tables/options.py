@@ -1,4 +1,4 @@
-"""The user's options for reading a table, and their resolution to column names."""
+"""The user's options for reading a table, and the code that finds the columns they refer to."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class RoleOverrides:
 
     @classmethod
     def of(cls, table: Table, columns: Columns) -> RoleOverrides:
-        """Resolve the options against the columns of a table.
+        """Look up the table columns that the user's options refer to.
 
         Raises:
             TraceError: an option names an unknown column, or --amount names a non-numeric one.
@@ -123,7 +123,10 @@ def _resolve_column(table: Table, text: str | None, option: str) -> str | None:
 
 
 def _resolve_columns(table: Table, text: str, option: str) -> list[str]:
-    """Resolve a comma-separated list of columns, whose names may themselves contain commas."""
+    """Return the names of the columns that the user listed, separated by commas, in ``text``.
+
+    A column name may itself contain commas.
+    """
     names = _names(table)
     parts = text.split(",") if text else []
     resolved = []

@@ -169,7 +169,7 @@ def _rank_if_excluded(column: Column, sample: Sample, agent: Column | None, *, r
 
 
 def _is_row_number(column: Column) -> bool:
-    """Return whether each row has a distinct integer, with hardly any gaps in the sequence."""
+    """Return whether a column merely numbers the rows, using distinct and mostly consecutive integers."""
     if not column.whole or column.distinct < max(2, len(column.codes)):
         return False
     return bool((np.diff(np.sort(column.values)) == 1).mean() >= (1.0 if column.distinct < 100 else 0.9))
@@ -188,7 +188,10 @@ def _is_serial_number(column: Column) -> bool:
 
 
 def _are_durations(values: np.ndarray, durations: np.ndarray | None) -> bool:
-    """Return whether values (J,) equal the rows' durations (J,) in seconds, minutes, hours or days."""
+    """Return whether ``values`` (J,) repeat the rows' ``durations`` (J,), possibly in another unit.
+
+    The units tried are seconds, minutes, hours and days.
+    """
     if durations is None:
         return False
     known = np.isfinite(durations) & (durations > 0) & (values > 0)

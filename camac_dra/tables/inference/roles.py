@@ -67,7 +67,7 @@ _UNSURE_MARGIN = 0.2  # a confidence this close to 0.5 leaves it ambiguous wheth
 
 @dataclass(eq=False)
 class Roles:
-    """The role of each column, and the reasons why other columns are not used."""
+    """The columns chosen for the time, agent, resource and amount, and why each other column is unused."""
 
     when: TimeCandidate
     agent: Column | None = None  # None: each column of amounts is an agent, or there is only one
@@ -132,9 +132,9 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
 def _apply_to_table(
     roles: Roles, table: Table, overrides: RoleOverrides, names: Sequence[str], amounts: Amounts
 ) -> Roles:
-    """Replace the sampled columns in ``roles`` with the full columns of the table.
+    """Extend the column choices in ``roles``, which were made on a sample of rows, to the whole table.
 
-    Also record, for each column without a role, why it is not used.
+    Also record the reason why each remaining column is not used.
     """
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
     roles.agent = roles.agent and table.column(roles.agent.name)
@@ -219,7 +219,10 @@ def _apply_time_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandid
 
 
 def _has_unparsed_times(column: Column) -> bool:
-    """Return whether a column's heading suggests times, and its cells have digits but could not be parsed."""
+    """Return whether a column appears to hold times in a format that could not be parsed.
+
+    Such a column has a heading that suggests times, and cells that contain digits.
+    """
     named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
     return (
         column.kind is Kind.NAME
@@ -230,7 +233,10 @@ def _has_unparsed_times(column: Column) -> bool:
 
 
 def _choose_agent_and_resource(roles: Roles, candidates: AgentColumns, overrides: RoleOverrides) -> None:
-    """Set the agent and resource columns, and record any close runners-up."""
+    """Choose the agent column and the resource column, and store them in ``roles``.
+
+    If a second column scores nearly as well as a chosen one, it is stored as an alternative.
+    """
     by_name = {column.name: column for column in candidates.sample.columns}
     roles.agent, other = (
         candidates.agent() if overrides.agent is None else (by_name.get(overrides.agent), None)

@@ -89,7 +89,7 @@ class Grid:
         self.seconds = None if self.seconds is None else self.seconds / parts
 
     def places(self, times: np.ndarray) -> np.ndarray:
-        """Convert times (J,) to fractional step indices."""
+        """Convert times (J,) to positions on the grid; for example, 2.5 is halfway through step 2."""
         return (times - self.start) / self.step + _ROUNDING * (self.form is Form.STEPS)
 
     def times(self, count: int) -> list[str]:
@@ -126,7 +126,9 @@ class Grid:
 
 
 def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
-    """Convert dates (J,) to months since 1970, or return None if the rows are not whole months apart.
+    """Convert dates (J,) to months since 1970, provided that they are roughly whole months apart.
+
+    Return None for all other dates.
 
     ``series`` (J,) identifies the time series that each row belongs to, such as one per agent. Each date is
     compared only with the previous date in its own series. The intervals need not be exact, because monthly

@@ -143,7 +143,10 @@ def find_time(
 def _candidates(
     columns: Sequence[Column], selection: Sequence[str], *, plain: bool
 ) -> Iterator[TimeCandidate]:
-    """Yield every candidate for the rows' time, combining dates with time-of-day columns if there are any."""
+    """Yield each column, or combination of columns, that could hold the rows' timestamps.
+
+    A date column is combined with a time-of-day column if the table has a suitable one.
+    """
     whole = [
         *filter(
             None, (_time_in_column(one, selected=one.name in selection[:1], plain=plain) for one in columns)
@@ -389,7 +392,10 @@ def _start_to_end(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
 
 
 def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Return whether the times in ``one`` are the times in ``other`` truncated to the start of the month."""
+    """Return whether each time in ``one`` is the start of the month of the matching time in ``other``.
+
+    For example, ``one`` holds 2024-03-01 in a row where ``other`` holds 2024-03-17.
+    """
     both = np.isfinite(one.times + other.times)
     coarse = one.times[both][:_SAMPLE]
     fine = other.times[both][:_SAMPLE]

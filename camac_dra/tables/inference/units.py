@@ -60,7 +60,7 @@ class Unit:
 
     @property
     def is_consumed(self) -> bool:
-        """Whether the amounts are totals over a period, such as kWh or money.
+        """Whether each amount is a total consumed during a period, such as the kWh used or the money spent.
 
         The period is one step, unless the heading names another period, as in "kWh per day".
         """
@@ -98,7 +98,7 @@ def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: boo
 
 
 def adds_up(heading: str) -> bool:
-    """Return whether a heading names a consumable amount or money, which can be summed over time."""
+    """Return whether a heading names an amount that can be summed over time, such as energy or money."""
     return _unit_from_heading(heading, heading).adds_up
 
 
@@ -133,9 +133,10 @@ def _infer_unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
 
 
 def _unit_from_heading(name: str, heading: str) -> Unit:
-    """Return the unit that a heading names.
+    """Return the unit that a column heading names.
 
-    A throughput, such as tokens per second, is treated as a level (like GPUs in use), not as a consumable.
+    A throughput, such as tokens per second, is treated like the number of GPUs in use. It measures usage at
+    one moment, rather than a total that is consumed.
     """
     if (per := rate(heading)) is None:
         return _unit_from_quantity(name, heading)

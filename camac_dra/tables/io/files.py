@@ -33,11 +33,13 @@ class Cells:
 
     Attributes:
         names: the unique column names.
-        columns: the dictionary-encoded texts (J,) of each column.
+        columns: one dictionary-encoded array per column, holding the text (J,) of each row.
         separator: the cell delimiter; set to a comma for formats without a delimiter, such as Parquet.
         notes: messages for the user about how the file was read.
-        roles: column names by role (time, agent, resource, amount, length), if the format defines them.
-        place_of: maps a zero-based row index to its location in the file, for messages.
+        roles: maps a role (time, agent, resource, amount or length) to the name of the column with that
+            role. It is empty unless the file format prescribes the roles.
+        place_of: a function that turns a zero-based row index into a location to show the user, such as
+            "row 5".
     """
 
     names: list[str]
@@ -98,7 +100,7 @@ def _cells_from_arrow(table: pa.Table, roles: Mapping[str, str] | None = None) -
 
 
 def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
-    """Remove an unclosed quotation mark, which would otherwise swallow all later rows."""
+    """Remove an unclosed quotation mark, so that the CSV parser does not read all later rows as one cell."""
     if text.count(b'"') % 2 == 0:
         return text
     last = text.replace(b'""', b"  ").rfind(b'"')

@@ -71,7 +71,7 @@ def _as_texts(table: pa.Table) -> pa.Table:
 
 
 def _to_strings(values: pa.Array) -> pa.Array:
-    """Return values of any type as texts."""
+    """Convert an Arrow array of any type to an array of strings."""
     kind = values.type
     if pa.types.is_timestamp(kind):
         return _iso_texts(values)
@@ -165,7 +165,11 @@ def _text(value: Any) -> str:
 
 
 def from_workload(name: str, text: bytes) -> pa.Table | None:
-    """Return the jobs in a Standard Workload Format, Grid Engine or PBS log, or None for other files."""
+    """Parse a cluster's job log into a table of jobs.
+
+    The supported formats are the Standard Workload Format, Grid Engine and PBS. Return None for a file in any
+    other format.
+    """
     if re.match(_PBS_RECORD, text):
         return _from_pbs(name, text)
     commented = re.match(rb"\s*;", text) and re.search(_SWF_LINE, text[: 2**20], re.MULTILINE)
@@ -175,7 +179,7 @@ def from_workload(name: str, text: bytes) -> pa.Table | None:
 
 
 def _from_swf(text: bytes) -> pa.Table:
-    """Return the jobs in a file of the Standard Workload Format, one row each, as texts."""
+    """Parse a Standard Workload Format log into a table of strings, with one row per job."""
     used = _SWF_USED.split()
     frame = pd.read_csv(
         io.BytesIO(text),

@@ -50,7 +50,7 @@ class Prices:
 
 @dataclass(frozen=True)
 class _Steps:
-    """The steps of the demand, in the time zone of the prices."""
+    """The start times and the length of the demand's time steps, in the time zone of the price table."""
 
     starts: np.ndarray  # (T,)
     length: float
@@ -134,7 +134,7 @@ def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps
 def _to_common_zone(
     table: PriceTable, steps: _Steps, offset: float | None, zone: str | None, notes: list[str]
 ) -> tuple[PriceTable, _Steps]:
-    """Convert prices and steps to the same time zone.
+    """Express the price table and the demand's time steps in the same time zone.
 
     ``offset`` is the UTC offset of the steps, or None if the steps are in local time.
     """
@@ -262,7 +262,10 @@ def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
 
 
 def _shift_to_priced_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _Steps:
-    """Shift the demand's steps to the nearest year that has prices for those dates, if there is one."""
+    """Move the demand's time steps to the nearest year in which ``series`` has prices for the same dates.
+
+    If there is no such year, the steps are returned unchanged.
+    """
     dates = dates_of(steps.starts)
     year = dates[0].year
     first, last = dates_of(series.starts[[0, -1]]).year

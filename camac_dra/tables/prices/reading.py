@@ -184,7 +184,7 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
 
 
 def _price_rank(column: Column) -> int:
-    """Score how clearly a heading names a price, from 0 (not at all) to 4 (it is just "price")."""
+    """Score from 0 to 4 how strongly a column's heading suggests a price; the heading "price" scores 4."""
     own = words(column.name)
     if any(map(_FORECAST.fullmatch, own)):
         return 0
@@ -219,10 +219,10 @@ def _choose_price_column(table: Table, numbers: Sequence[Column]) -> Column:
 def _assign_price_columns(
     table: Table, numbers: Sequence[Column], resources: Sequence[str]
 ) -> list[tuple[Column, list[str], np.ndarray]]:
-    """Match the price columns to the resources.
+    """Decide which column holds the price of each resource.
 
-    Return a list of tuples, each with a price column, the resources that the column prices, and a mask (J,)
-    of the rows to use.
+    Return a list of tuples. Each has a column, the resources whose price is in that column, and a mask (J,)
+    of the rows that apply to those resources.
     """
     for column in (one for one in table.columns if one.kind is Kind.NAME):
         codes = {name.casefold(): code for code, name in enumerate(column.names())}
@@ -250,7 +250,10 @@ def _mentions(heading: str, resource: str) -> bool:
 def _build_series(
     table: Table, times: _Times, column: Column, resources: list[str], own: np.ndarray
 ) -> PriceSeries:
-    """Build a price series from the selected rows (J,) of a column. An empty cell leaves a gap."""
+    """Build a price series from the rows of ``column`` that the mask ``own`` (J,) selects.
+
+    If a cell is empty, the series has no price for that row's time interval.
+    """
     order = np.flatnonzero(own[times.rows])
     order = order[np.argsort(times.starts[order], kind="stable")]
     starts = times.starts[order]
