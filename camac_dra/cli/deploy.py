@@ -171,7 +171,10 @@ def format_learned_line(deployed: Deployed) -> str:
 
 
 def deployment_exit_code(deployed: Deployed) -> int:
-    """Return a deployment's exit code, or re-raise the error that ended the deployment."""
+    """Return the process exit code for a finished deployment.
+
+    If the deployment ended with an error, that error is raised again instead.
+    """
     if deployed.failure is not None:
         raise deployed.failure
     return EXIT_SIGNAL_BASE + deployed.signal_number if deployed.signal_number else 0

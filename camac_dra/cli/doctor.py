@@ -115,7 +115,10 @@ def check_packages() -> Check:
 
 
 def check_cores(workers: int, torch_threads: int) -> Check:
-    """Check that the total thread count does not exceed the core count; oversubscription is very slow."""
+    """Check that the learner and the sampling processes have enough CPU cores for their torch threads.
+
+    Training is very slow when there are more threads than cores.
+    """
     cores = available_cores()
     found = (
         f"{cores} available for the learner and {workers} sampling processes, with {torch_threads} torch "
@@ -150,7 +153,7 @@ def check_gpu(needed: float) -> Check:
 
 
 def check_shared_memory() -> Check:
-    """Check that enough shared memory is free.
+    """Check that enough shared memory is free for Ray's object store.
 
     If too little is free, Ray stores objects on disk, which is slow.
     """

@@ -1,4 +1,8 @@
-"""Generate a configuration and its traces from demand and price tables, for the ``init`` command."""
+"""The file generation behind the ``init`` command.
+
+It turns tables of demand and prices into a configuration file and the trace files that the configuration
+refers to. A trace file holds a time series that the environment replays.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Output that several commands share: result locations, and commands to copy and paste."""
+"""Helpers that tell the user where results are stored, and that format shell commands for the user to run."""
 
 from __future__ import annotations
 

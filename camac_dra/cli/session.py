@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 
 
 def prepare_session(*, quiet: bool) -> Display:
-    """Import torch, and return the display that shows a command's progress."""
+    """Prepare this process to run a command, and return a progress display.
+
+    The preparation includes importing torch.
+    """
     os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # Ray must only start explicitly
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # idle threads sleep instead of spinning
     if not quiet:
@@ -34,7 +37,11 @@ def prepare_session(*, quiet: bool) -> Display:
 
 
 def cluster_address(args: argparse.Namespace) -> str | None:
-    """Return the value of ``--address``. Inside a Ray job, it defaults to the job's cluster address."""
+    """Return the address of the Ray cluster to connect to, or None if there is none.
+
+    The ``--address`` option takes precedence. Without it, a process that runs inside a Ray job uses the
+    address of that job's cluster.
+    """
     return args.address or job_address()
 
 
@@ -95,7 +102,7 @@ def resolve_checkpoint_and_config(
 
 
 def _check_no_training_settings(overrides: dict[str, Any]) -> None:
-    """Raise `ConfigurationError` if an override changes a setting that only applies during training."""
+    """Raise `ConfigurationError` if the command line overrides a setting that only affects training."""
     for name in overrides:
         if re.match(r"(model|training)\.(?!evaluation_|report$)", name):
             raise ConfigurationError(

@@ -215,7 +215,8 @@ class Agent:
     def read_states(self, agent_ids: Sequence[str]) -> None:
         """Load the latest published states of the given agents into `neighbor_states`.
 
-        A published state does not replace a newer one that arrived in a message.
+        An agent can also send its state directly, in a message. If such a message was received after the
+        state was published, the state from the message is kept.
 
         Raises:
             BusClosedError: the bus is closed.

@@ -48,7 +48,10 @@ _RETRY_SECONDS = 0.005  # enough for an available value to arrive; a lost one is
 
 
 class MessageFaults(Section):
-    """Settings for injecting message loss and delay, drawn at random from ``seed``."""
+    """Settings for simulating an unreliable network, in which messages are lost or delayed at random.
+
+    ``seed`` seeds the random draws.
+    """
 
     drop: Probability = 0.0  # fraction of the messages that are lost
     delay: NonNegative = 0.0  # mean of the exponentially distributed delay, in seconds
@@ -117,7 +120,7 @@ class Channel:
         )
 
     def members(self, party: int) -> np.ndarray:
-        """Return the indices of a party's agents."""
+        """Return the indices of the agents hosted by the given party (process)."""
         return np.flatnonzero(self.party_of == party)
 
     def begin(self, step: int, deadline: float, cut: Collection[str] = ()) -> float:
@@ -142,7 +145,10 @@ class Channel:
         return now + _WAIT_FRACTION * (deadline - now)
 
     def tell(self, version: int, message: dict[str, Any]) -> None:
-        """Publish a message with the given version, replacing this party's previous message."""
+        """Publish ``message`` for the other processes to read, replacing this process's previous message.
+
+        ``version`` is a number that lets readers tell newer messages from older ones.
+        """
         self._bus.publish(self.names[self.party], self._topic, message, version=version)
 
     def hear(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
@@ -162,7 +168,10 @@ class Channel:
         return received
 
     def look(self, parties: Collection[int]) -> dict[int, VersionedMessage]:
-        """Return the latest available (version, message) of each given party, without waiting for updates."""
+        """Return the latest message of each given party (process), without waiting for a newer one.
+
+        The result maps each party's index to a (version, message) pair.
+        """
         return self._read(parties, 0, self.clock() + _RETRY_SECONDS)
 
     def _read(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
@@ -303,7 +312,10 @@ class Exchange:
         )
 
     def _publish(self, version: int) -> None:
-        """Publish the demand of every party (process) for which this process has up-to-date data."""
+        """Publish all the demand data that this process has for the current time step.
+
+        The data includes this process's own demand, and any demand that it has received from other processes.
+        """
         step = self._step
         known = self._channel.steps >= step  # (P,)
         message = {"step": step, "parties": np.flatnonzero(known), "demand": self._demand[known]}

@@ -83,9 +83,10 @@ def make_agreement(config: Config | Mapping[str, Any]) -> Agreement | None:
 
 
 def agreement_for(coordination: CoordinationConfig, environment: EnvironmentConfig) -> Agreement | None:
-    """Build an agreement from the ``coordination`` and ``environment`` configuration sections.
+    """Build an agreement, which is a callable that reduces the agents' requests to fit the capacity.
 
-    The result is the same as that of `make_agreement`, which takes a full configuration.
+    This function is equivalent to `make_agreement`, but takes only the ``coordination`` and ``environment``
+    sections of the configuration.
     """
     if coordination.protocol == "none":
         return None
@@ -133,7 +134,7 @@ def agreement_among(
 
 
 def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
-    """Return the number of communication rounds and of agent pairs that consensus among ``agents`` needs.
+    """Return the cost of the consensus protocol among ``agents``, as a tuple (rounds, pairs).
 
     In each round, every agent exchanges data with its neighbours. The first number is the count of rounds
     until every agent's data has reached all the others. The second is the count of pairs of agents that
@@ -205,7 +206,7 @@ class Partners:
 
     @property
     def is_single_round(self) -> bool:
-        """Whether one round is enough, because every party reads from all the others in the first round."""
+        """Whether all processes read directly from each other, so that one exchange of data is enough."""
         return self.protocol != "gossip" and all(
             len(neighbors_of_party) == len(self.neighbors) - 1 for neighbors_of_party in self.neighbors
         )

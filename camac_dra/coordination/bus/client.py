@@ -50,7 +50,7 @@ CLEANUP_SECONDS = 5.0
 class Envelope(NamedTuple):
     """A received message, with its sender and recipient.
 
-    The ``delivery`` field identifies the message if the envelope is later passed to ``reject``.
+    If the recipient rejects the message, the bus uses the ``delivery`` field to identify it.
     """
 
     sender: str
@@ -61,9 +61,9 @@ class Envelope(NamedTuple):
 
 @dataclass(slots=True)
 class Link:
-    """The state of the connection to one shard.
+    """The state of this process's connection to one shard (a message router of the bus).
 
-    The state includes the acknowledgements and published values that have yet to be uploaded to the shard.
+    The state records which acknowledgements and published values still have to be sent to the shard.
     """
 
     lock: threading.RLock = field(default_factory=threading.RLock)
@@ -158,7 +158,10 @@ class BusClient:
         return self.inboxes[agent_id]
 
     def drop_inbox(self, inbox: Inbox, reason: str) -> Offsets:
-        """Close and remove an inbox. Return its final offsets, which record how far the agent has read."""
+        """Close and remove an agent's inbox.
+
+        Returns the inbox's offsets, which record how far the agent has read in each sender's messages.
+        """
         with inbox.lock:
             offsets = inbox.close(reason)
         with self._lock:
@@ -188,9 +191,9 @@ class BusClient:
     # -- receiving ----
 
     def take(self, inbox: Inbox, max_count: int) -> list[tuple[Delivery, dict[str, Any]]]:
-        """Return up to ``max_count`` unpickled messages from an inbox.
+        """Remove up to ``max_count`` messages from an inbox, and return them as (delivery, message) pairs.
 
-        Messages that cannot be unpickled are rejected.
+        Each message is unpickled first. If unpickling fails, the message is rejected instead of returned.
         """
         while True:
             with inbox.lock:
@@ -243,16 +246,20 @@ class BusClient:
         self.schedule_acks(inbox)
 
     def schedule_acks(self, inbox: Inbox) -> None:
-        """Schedule an inbox's acknowledgements to be sent with the next upload to its shard."""
+        """Schedule the sending of acknowledgements for the messages that an agent has read from ``inbox``.
+
+        They go out with the next upload to the shard that routes the agent's messages.
+        """
         self.links[inbox.shard].inboxes.append(inbox)
         self._wake(inbox.shard)
 
     # -- latest values ----
 
     def publish(self, sender: str, topic: str, payload: bytes, version: int | None) -> None:
-        """Store ``payload`` as the latest value of ``sender`` on ``topic``, and queue it for upload.
+        """Publish ``payload`` on ``topic``, replacing the value that ``sender`` last published there.
 
-        The call is ignored if ``version`` is lower than the version of the value already stored.
+        The value is stored locally and queued for upload. The call is ignored if the stored value has a
+        higher version number than ``version``.
         """
         self.outbox.announce(sender)
         shard = shard_of(sender, len(self.links))
@@ -271,7 +278,10 @@ class BusClient:
     # -- uploads and downloads ----
 
     def has_upload(self, shard: int) -> bool:
-        """Return whether there may be data to upload to a shard."""
+        """Return whether data appears to be ready for upload to a shard.
+
+        A result of True is only a hint: `collect` may still find nothing to send.
+        """
         link = self.links[shard]
         outbox = self.outbox
         return link.ready and bool(

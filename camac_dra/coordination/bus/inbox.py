@@ -59,7 +59,10 @@ class _ArrivedRun:
 
     @property
     def envelopes(self) -> list[RawEnvelope]:
-        """The envelopes in the batch. To save memory, they stay pickled until they are first accessed."""
+        """The messages in this batch, as (sender, payload) pairs.
+
+        To save memory, the list stays pickled until it is first accessed.
+        """
         if self.decoded is None:
             self.decoded = pickle.loads(self.run.block)
         return self.decoded
@@ -199,7 +202,11 @@ class Inbox:
                 self.unreported.add(sender_session)
 
     def offsets(self) -> Offsets:
-        """Return, as plain data, how far the agent has read in each stream and which messages it rejected."""
+        """Return a record of the agent's reading progress, as plain data.
+
+        The record holds the sequence number of the last message read from each sending process. It also lists
+        the messages that the agent rejected.
+        """
         delivered = {sender_session: stream.delivered for sender_session, stream in self._streams.items()}
         returned = [
             [sender_session, number, rejection.reason]
@@ -227,7 +234,7 @@ class Inbox:
         return acks
 
     def peek(self) -> list[bytes]:
-        """Return the undelivered messages, still pickled, without removing them from the inbox."""
+        """Return the pickled messages that the agent has not read yet, leaving them in the inbox."""
         return [payload for arrived in self._arrived for _, payload in arrived.envelopes[arrived.index :]]
 
     def accepted(self, sender_session: str) -> int:

@@ -166,7 +166,10 @@ class Journal:
 
     @staticmethod
     def check_data(message: dict[str, Any], payload: bytes) -> None:
-        """Raise `MessageError` unless ``message``, pickled as ``payload``, is plain data."""
+        """Raise `MessageError` if ``message`` contains anything other than plain data.
+
+        Plain data means numbers, text, containers, arrays and tensors. ``payload`` is the pickled message.
+        """
         if type(message) is dict and _SCALAR_TYPES.issuperset(map(type, (*message, *message.values()))):
             return
         try:
@@ -233,9 +236,10 @@ class Journal:
                 _remove(self._path)
 
     def abandon(self) -> None:
-        """Keep a forked child process from ever closing the database connection that it inherited.
+        """Leak the database connection on purpose, so that this process never closes it.
 
-        The connection is leaked on purpose, because closing it in the child would damage the database file.
+        Call this method in a forked child process. The child inherits its parent's connection, and closing
+        that connection would damage the database file.
         """
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._database))
 
@@ -331,7 +335,7 @@ def _remove(path: Path) -> None:
 
 
 def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dict[Path, sqlite3.Connection]:
-    """Lock and return the journal databases left by dead processes. The contents are not modified."""
+    """Lock and return the journal databases left by dead processes, without changing their contents."""
     databases = {}
     for path in sorted(folder.glob(f"*{SUFFIX}")):
         try:
