@@ -102,7 +102,7 @@ def _read_long_table(path: str | Path, columns: Columns) -> Table:
 
 
 def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
-    """Return the roles of the columns.
+    """Choose the time, agent, resource and amount columns, and check that the choice is usable.
 
     Raises:
         TraceError: there are too many agents, or Slurm's ``sacct`` truncated the only amount column.
@@ -326,7 +326,10 @@ def _count_steps(grid: Grid, rows: Rows) -> int:
 def _aggregate(
     grid: Grid, rows: Rows, cells: Sequence[tuple[Any, Any]], shape: tuple[int, int, int]
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return the demand (T, N, R), and the number of rows that contribute to each cell (T, N, R)."""
+    """Aggregate the table's rows into the demand per step, agent and resource.
+
+    Return two arrays (T, N, R): the demand, and the number of rows that contributed to each entry.
+    """
     amounts = np.zeros(shape)
     number = np.zeros(shape, np.int32)
     place = grid.places(rows.times)
@@ -363,7 +366,10 @@ def _aggregate(
 
 
 def _mean_readings(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.ndarray:
-    """Return the mean reading in each step (T, N, R), forward-filling gaps of up to ``steps`` steps."""
+    """Return the mean of the measurements for each step, agent and resource (T, N, R).
+
+    A step without a measurement gets the previous mean, provided that the gap is at most ``steps`` long.
+    """
     place = np.arange(len(amounts), dtype=np.int32).reshape(-1, 1, 1)
     last = np.maximum.accumulate(np.where(number > 0, place, -1), axis=0)
     following = np.minimum.accumulate(np.where(number > 0, place, len(amounts))[::-1], axis=0)[::-1]
@@ -440,7 +446,10 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
 
 
 def _row_count_notes(grid: Grid, number: np.ndarray) -> list[str]:
-    """Return notes about missing and duplicate rows, given the number of rows per cell (T, N, R)."""
+    """Return messages for the user about missing and duplicate rows.
+
+    ``number`` (T, N, R) is the number of table rows for each step, agent and resource.
+    """
     notes = []
     missing = int((~number.any(axis=(1, 2))).sum())
     if (grid.form is Form.STEPS and missing) or (grid.form is Form.LEVELS and missing > len(number) / 2):

@@ -37,10 +37,12 @@ _ONE_STEP = 0.1  # relative tolerance for a period of one step, such as 00:00 to
 
 
 def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> Grid:
-    """Return a table's grid of time steps. The grid also records the kind of rows, such as jobs.
+    """Choose the grid of time steps for a table.
+
+    The returned grid also records whether the rows represent jobs, events or another kind of record.
 
     Raises:
-        TraceError: the chosen step does not suit the rows.
+        TraceError: the requested step length does not suit the rows.
     """
     grid = _infer_grid(rows, roles, notes)
     _set_form(grid, rows, roles, choice, notes)
@@ -92,7 +94,10 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
 
 
 def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
-    """Return whether evenly spaced rows are jobs rather than readings, judging by their durations."""
+    """Return whether evenly spaced rows are jobs rather than periodic measurements.
+
+    The decision is based on the rows' durations.
+    """
     if rows.durations is None or not np.isfinite(rows.durations).any():
         return False
     gaps = gaps_within(rows.times, rows.series())
@@ -163,7 +168,10 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
 
 
 def _divide_by_runtime(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
-    """Convert amounts such as GPU-hours to GPUs, by dividing by the runtime in ``seconds`` (J,)."""
+    """Convert amounts such as GPU-hours to a number of GPUs, by dividing them by each job's runtime.
+
+    ``seconds`` (J,) holds the runtimes.
+    """
     for place, column in enumerate(roles.amounts):
         if (held := unit_time(column.name)) is not None:
             rows.amounts[:, place] *= held[1] / np.where(seconds > 0.0, seconds, np.inf)
@@ -184,7 +192,7 @@ def _are_spread(grid: Grid, rows: Rows) -> bool:
 
 
 def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
-    """Spread each row's consumption evenly from its start to its end."""
+    """Spread the amount in each row, such as kWh, evenly over the time between the row's start and end."""
     steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
     if unknown := int((~np.isfinite(steps)).sum()):
         end = abridge(map(repr, rows.end), " and ")

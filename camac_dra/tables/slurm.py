@@ -56,7 +56,10 @@ def truncation_warning(heading: str) -> str:
 
 
 def memory_of_jobs(column: Column, columns: Sequence[Column], notes: list[str]) -> Column:
-    """Convert memory per node or per core to memory per job; return other columns unchanged."""
+    """Convert a column of memory per node or per core to each job's total memory.
+
+    Any other column is returned unchanged.
+    """
     if column.kind is not Kind.NUMBER or not SLURM_MEMORY.search(column.name):
         return column
     factor = np.ones(len(column.codes))  # (J,)

@@ -33,7 +33,10 @@ _SHORT = 0.1  # quantile of the sessions' lengths that spans two steps, so that 
 
 @dataclass(frozen=True)
 class StepChoice:
-    """The requested step length. By default, the step is inferred from the rows alone."""
+    """The step length that the user requested with ``--step``, if any.
+
+    Without that option, the step length is inferred from the table's rows alone.
+    """
 
     seconds: float | None = None  # as the user gave it
     automatic: bool = False

@@ -66,7 +66,7 @@ class Trace:
             raise TraceError(f"{path}: has no rows below its header")
 
     def parts(self) -> Iterator[Trace]:
-        """Yield the rows in chunks of a few thousand, each as a separate trace."""
+        """Yield the table in chunks of a few thousand rows, each wrapped in its own `Trace` object."""
         for cells in self._read_chunks(range(len(self.columns))):
             part = copy.copy(self)
             part._part = cells
@@ -261,7 +261,7 @@ class Trace:
     def _reject_cells(
         self, cells: pd.Series, wrong: Any, column: str, rule: str, known: Sequence[str] = ()
     ) -> None:
-        """Raise ``TraceError`` for the first cell in the mask ``wrong``."""
+        """Raise ``TraceError`` if the mask ``wrong`` marks any of ``cells``, reporting the first one."""
         rows = np.flatnonzero(wrong)
         if len(rows):
             line = cells.index[rows[0]]
@@ -276,14 +276,17 @@ class Trace:
         return (cells[index] for cells in self._read_chunks([index]))
 
     def _read_chunks(self, columns: Sequence[int]) -> Iterator[pd.DataFrame]:
-        """Yield the rows as chunks of text cells, indexed by line number, with at least the given columns."""
+        """Yield the table in chunks, each a data frame of unparsed text that is indexed by line number.
+
+        Each chunk includes the requested ``columns``, and may include others.
+        """
         if self._part is not None:
             return iter([self._part])
         return read_rows(self._path, with_line_feeds(self._file.chunks()), self._header, columns)
 
 
 def parse_utc_offsets(times: pd.Series) -> np.ndarray:
-    """Return the UTC offset (J,), in seconds, with which each timestamp ends, such as Z or -07:00.
+    """Parse the UTC offset at the end of each timestamp, such as Z or -07:00, into seconds (J,).
 
     The result is NaN for a timestamp without an offset.
     """

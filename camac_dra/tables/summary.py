@@ -47,7 +47,11 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
 
 
 def _describe_time(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
-    """Describe the time range, the number and length of the steps, and the end or duration columns."""
+    """Return the text that summarizes a table's times for the user.
+
+    It gives the time range, the number of steps and the step length. It also names any columns that hold
+    the rows' end times or durations.
+    """
     length = format_step(demand.step_seconds)
     midnight = "T00:00:00" if length.endswith(("day", "days")) else ":00"
     first, last = (time.removesuffix(midnight).replace("T", " ") for time in demand.period)
@@ -82,7 +86,7 @@ def _describe_agents(demand: Demand) -> str:
 
 
 def _format_name(agent: str) -> str:
-    """Quote a numeric agent name, so that it is not mistaken for part of the percentage after it."""
+    """Put quotes around a numeric agent name, to set it apart from the percentage printed after it."""
     return repr(agent) if agent.isdecimal() else agent
 
 

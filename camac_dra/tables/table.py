@@ -88,7 +88,7 @@ class Table:
         return next(column for column in self.columns if column.name == name)
 
     def check_unambiguous(self, column: Column) -> None:
-        """Raise `TraceError` if a column has an ambiguous date or number."""
+        """Raise `TraceError` if a cell of ``column`` can be read in two ways, as 01/02/2024 or 1,234 can."""
         if column.unclear:
             dmy, mdy = (shell.quote(f"{order}:{column.name}") for order in ("dmy", "mdy"))
             doubt = {

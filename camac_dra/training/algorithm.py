@@ -64,7 +64,10 @@ class TrainingAlgorithm(Protocol):
         ...
 
     def get_training_state(self) -> dict[str, Any]:
-        """Return the state needed to resume. Its ``learner`` entry holds ``weights`` and ``optimizers``."""
+        """Return the state needed to resume training, as a dict.
+
+        The dict's ``learner`` entry is itself a dict, with the keys ``weights`` and ``optimizers``.
+        """
         ...
 
     def set_training_state(self, state: dict[str, Any]) -> None:
@@ -338,7 +341,7 @@ def build_algorithm(
 def make_algorithm(config: Config, team: PolicyMapping | None = None) -> TrainingAlgorithm:
     """Return the algorithm that ``training.trainer`` selects, ready to train.
 
-    When resuming, pass the checkpoint's ``team``.
+    ``team`` maps agents to policies. When resuming a run, pass the mapping stored in its checkpoint.
 
     Raises:
         ConfigurationError: no sampling process started.
@@ -355,7 +358,7 @@ def make_algorithm(config: Config, team: PolicyMapping | None = None) -> Trainin
 
 
 def _probe_team(config: Config, factory: EnvironmentFactory) -> PolicyMapping:
-    """Read the agents and spaces from a temporary environment."""
+    """Build the mapping from agents to policies, using a temporary environment's agents and spaces."""
     with closing(factory(1, config.training.seed)) as env:
         return PolicyMapping.of(env, config.training.policies)
 

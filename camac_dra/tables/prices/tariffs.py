@@ -1,4 +1,4 @@
-"""Parse the undated times of tariffs: hours, times of day and days of the week.
+"""Parse the recurring times in a tariff table: hours, times of day and days of the week.
 
 Shapes: J rows, D distinct cells in a column, P prices in a cycle.
 """
@@ -38,7 +38,7 @@ _SLOTS = {24: HOUR, 48: 1800.0, 96: 900.0}  # seconds of the numbered parts of a
 
 @dataclass(frozen=True)
 class Cycle:
-    """The times within a repeating day or week at which the prices of a tariff take effect."""
+    """The daily or weekly schedule of a tariff, giving the time at which each price takes effect."""
 
     names: list[str]  # of the columns that give them
     length: float  # seconds: a day or a week
@@ -61,7 +61,10 @@ def weekdays_of(text: str) -> list[int]:
 
 
 def with_weekdays_in_rows(table: Table) -> Table:
-    """Unpivot a table whose headings are weekdays into one row per day; return other tables unchanged."""
+    """Unpivot a table that has one price column per weekday, so that each weekday gets its own rows.
+
+    Other tables are returned unchanged.
+    """
     daily = [one for one in table.columns if one.kind is Kind.NUMBER and weekdays_of(one.name)]
     if len(daily) < 2 or sorted(day for one in daily for day in weekdays_of(one.name)) != list(range(7)):
         return table
@@ -75,7 +78,7 @@ def with_weekdays_in_rows(table: Table) -> Table:
 
 
 def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
-    """Return the daily or weekly cycle that the time ``columns`` describe, or None if there is none.
+    """Read a tariff's daily or weekly schedule from ``columns``; return None if they do not hold one.
 
     Raises:
         TraceError: a day of the week has no row, or a row has a price but no readable time.

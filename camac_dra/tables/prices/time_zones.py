@@ -40,7 +40,7 @@ def wall_clock(utc: np.ndarray, zone: str) -> np.ndarray:
 
 
 def offset_name(offset: float) -> str:
-    """Format a UTC offset in seconds as UTC or UTC+01:00."""
+    """Format a UTC offset, given in seconds, as a label such as "UTC" or "UTC+01:00"."""
     hours, minutes = divmod(round(abs(offset) / 60), 60)
     return f"UTC{'-' if offset < 0 else '+'}{hours:02}:{minutes:02}" if offset else "UTC"
 

@@ -24,10 +24,10 @@ _MAX_MISSING_AT_EDGE = 2  # missing readings at either end; a longer run means t
 
 
 def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[str]:
-    """Estimate the missing readings in ``amounts`` (T, N, R) in place, and return notes for the user.
+    """Replace the missing readings in ``amounts`` (T, N, R) with estimates, and return notes for the user.
 
-    ``number`` (T, N, R) is the number of readings in each cell. Steps in which no agent has a reading are
-    left unchanged.
+    ``amounts`` is modified in place. ``number`` (T, N, R) is the number of readings for each step, agent and
+    resource. Steps in which no agent has a reading are left unchanged.
     """
     read = number.sum(axis=(1, 2)) > 0  # (T,)
     empty = (number == 0) & (amounts == 0) & read[:, None, None]

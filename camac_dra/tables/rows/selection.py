@@ -1,4 +1,4 @@
-"""Select the usable rows of a table, and report the others.
+"""Select the usable rows of a table, and tell the user about the rows that are left out.
 
 Shapes: J rows, A amount columns.
 """
@@ -260,7 +260,9 @@ def _summary_rows(when: TimeCandidate, usable: np.ndarray) -> np.ndarray:
 
 
 def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, float]]:
-    """Return each agent's quota for each resource, which is the largest value in its rows of ``column``.
+    """Read each agent's quota for each resource from ``column``.
+
+    If the rows of one agent and resource give different values, the largest value is the quota.
 
     Raises:
         TraceError: the column is not numeric, or the table does not identify its agents or resources.

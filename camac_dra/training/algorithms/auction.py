@@ -159,7 +159,11 @@ class Auction(PPO):
         return labels.reshape(fragment.rewards.shape)
 
     def _auctions(self, fragment: Fragment) -> tuple[np.ndarray, np.ndarray]:
-        """Return each agent's auction index (-1 if it does not bid) and whether it won, both (T, B, N)."""
+        """Return the auction that each agent bids in, and whether the agent wins it.
+
+        Both arrays have the shape (T, B, N). The first holds an auction index, or -1 if the agent does not
+        bid.
+        """
         resource, won = (np.stack(column) for column in zip(*fragment.seen, strict=True))
         won = np.append(won[1:], np.zeros_like(won[:1]), axis=0)
         resource[-1] = -1  # the winners of the last step are unknown
@@ -170,7 +174,10 @@ class Auction(PPO):
         return np.where(resource < 0, -1, group_index * self.config.environment.num_resources + resource), won
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the mean squared error of the predicted returns after winning and after losing."""
+        """Return the mean squared error between the predicted and the observed returns.
+
+        The prediction accounts for whether the agent won or lost its auction.
+        """
         distribution, values = self.policies[name].evaluate(batch)
         win_value = distribution.mode()[:, 0]
         error = values + batch["won"] * win_value - batch["targets"]
