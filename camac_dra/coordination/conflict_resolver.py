@@ -102,7 +102,11 @@ class ConflictResolver:
         return {name: self.resolve([claim for claim in claims if claim[1] == name]) for name in resources}
 
     def _capacity_of(self, resource: str, largest: float) -> float:
-        """Return a resource's capacity, or the ``largest`` claim if no capacity was set."""
+        """Return a resource's capacity.
+
+        If the resolver was created without a capacity, the result is ``largest``, the largest amount that any
+        one agent requests.
+        """
         if not isinstance(self._capacity, Mapping):
             return largest if self._capacity is None else float(self._capacity)
         return float(self._capacity[check_one_of("resource", resource, self._capacity, ResourceError)])
@@ -115,7 +119,10 @@ def _parse_claims(conflicts: Sequence[Conflict]) -> list[Conflict]:
 
 
 def _parse_claim(conflict: Conflict) -> Conflict:
-    """Validate a claim and return it with its amount and weight as floats."""
+    """Validate a claim, which is a tuple (agent ID, resource ID, requested amount, agent weight).
+
+    Returns the same tuple, with the amount and the weight converted to floats.
+    """
     try:
         agent, resource, requested, weight = conflict
         requested = float(requested)

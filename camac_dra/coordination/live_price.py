@@ -22,7 +22,10 @@ _log = logging.getLogger(__name__)
 
 
 class Fault(Enum):
-    """The ways in which a price reading can fail. The values are keys of `Plant.incidents`."""
+    """The ways in which a price reading can fail.
+
+    Each member's value is a description, under which `Plant.incidents` reports the count of such failures.
+    """
 
     MISSING = "the price was missing"
     UNREADABLE = "the price was unreadable"
@@ -48,10 +51,9 @@ _NOT_REPORTED = NoPrice(
 
 
 def base_price(problem: EnvironmentConfig) -> float:
-    """Return the default price of a resource, as it was set in training.
+    """Return the constant price that training used for resources without recorded prices.
 
-    In training, a resource's price could come from a recorded time series. Any resource without such a
-    series had this constant price.
+    The result is the replay setting ``price_base``, or 0 if the configuration has no replay section.
     """
     replay = problem.dynamics.replay
     return 0.0 if replay is None else replay.price_base

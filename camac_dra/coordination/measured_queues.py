@@ -77,16 +77,19 @@ class MeasuredQueues(Queues):
         self._time = 0
 
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
-        """Return the last measurement."""
+        """Return the latest measurement of the real system, in place of randomly drawn events."""
         self._time = time
         return self.measured
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Return the step's request limits: each agent may request up to its measured demand."""
+        """Return the most that each agent may request in this step, which is based on its measured demand."""
         return super().offer(*_reconcile(world, draw))
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Serve the measured demand, oldest work first. Return the new queue state and the outcome."""
+        """Remove the work done in this step from the queues, oldest work first.
+
+        Returns the new state of the queues and the outcome of the step.
+        """
         pending = draw.arrivals
         world, draw = _reconcile(world, draw)
         if self.patience is None:

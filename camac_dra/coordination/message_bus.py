@@ -301,7 +301,7 @@ class MessageBus(OpenBus):
         return payload
 
     def _admit(self, sender: str, items: Sequence[tuple[str, bytes]], seconds: float) -> list[bool]:
-        """Append messages to the sender's log in order, waiting for room if a queue is full.
+        """Queue messages for sending, in order, and wait for room whenever a recipient's queue is full.
 
         Returns, for each message, whether it was appended before the timeout.
         """
@@ -319,7 +319,10 @@ class MessageBus(OpenBus):
         return admitted
 
     def _send_until(self, deadline: float, sender: str, recipient: str, payloads: list[bytes]) -> int:
-        """Append messages for one recipient to the log; return how many fit before the deadline."""
+        """Queue messages for one recipient, waiting until ``deadline`` for room if its queue is full.
+
+        Returns the number of messages that were queued.
+        """
         outbox = self._client.outbox
         count = outbox.send(sender, recipient, payloads)
         while count < len(payloads):

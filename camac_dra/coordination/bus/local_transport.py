@@ -31,7 +31,7 @@ class LocalTransport:
         self.client = client
 
     def wake(self, index: int) -> None:
-        """Transfer pending data immediately if a thread is blocked on the bus.
+        """Move pending data between the client and the shard now, if any thread is waiting in a bus call.
 
         If no thread is blocked, the data is transferred by the next call to ``pump``.
         """
@@ -94,7 +94,11 @@ class LocalTransport:
         return status, link.session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
-        """Return the given topics' latest values. On a local bus, they are all stored in this process."""
+        """Wait until all given topics have reached version ``at_least``, then return their latest values.
+
+        If the wait exceeds ``timeout`` seconds, the current values are returned anyway. No shard is queried,
+        because a local bus stores all published values in this process.
+        """
         topics = self.client.topics
         with self._lock:
             self._lock.wait_for(lambda: topics.have_version(slots, at_least), timeout)

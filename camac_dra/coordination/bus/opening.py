@@ -259,7 +259,10 @@ class OpenBus:
             self._journal.close()
 
     def _disable_after_fork(self) -> None:
-        """Disable the bus in a forked child, because its transport belongs to the parent."""
+        """Disable the copy of the bus that a forked child process has inherited.
+
+        Only the parent process may use the bus's connections.
+        """
         self._client.closed = "it was opened by the parent of this forked process. Open a new bus here"
         if self._journal is not None:
             self._journal.abandon()

@@ -38,7 +38,9 @@ MAX_DEAD_LETTER_BYTES = 64 * 2**20  # total over all dead letters
 
 
 def encode(message: dict[str, Any], portable: bool = False) -> bytes:
-    """Pickle a message. If ``portable`` is true, other processes can also unpickle the result.
+    """Pickle a message.
+
+    If ``portable`` is true, the result can also be loaded by a process that runs a different script.
 
     Raises:
         MessageError: the message is not a dict, cannot be pickled, or is too large.
@@ -66,7 +68,10 @@ def _describe_unpicklable(message: dict[str, Any], portable: bool) -> str:
 
 
 def pack(envelopes: Sequence[RawEnvelope]) -> Block:
-    """Pickle a batch of envelopes into one block of bytes, which shards forward without unpickling."""
+    """Pickle a batch of (sender, payload) pairs into one block of bytes.
+
+    The bus's shards forward the block to the recipient without unpickling it.
+    """
     block = pickle.dumps(envelopes, 5)
     return block if len(block) < LARGE_BYTES else np.frombuffer(block, np.uint8)
 
@@ -167,7 +172,10 @@ class SendQueue:
         self._sent = 0
 
     def settle(self, ack: Ack) -> bool:
-        """Drop the messages that ``ack`` acknowledges. Return whether any message was newly acknowledged."""
+        """Remove the messages that ``ack`` acknowledges from this queue.
+
+        Returns False if all of those messages had already been acknowledged, and True otherwise.
+        """
         sender_session = ack.sender_session
         offset = ack.offset
         before = self.settled.get(sender_session, offset)
@@ -255,9 +263,10 @@ class Outbox:
         self._dead_letter_bytes = 0
 
     def announce(self, name: str) -> None:
-        """Queue a sending agent's name for upload, so that the agent's shard learns that the agent exists.
+        """Tell the bus that the sending agent ``name`` exists.
 
-        Each name is queued only once.
+        The name is queued for upload to the shard that is responsible for the agent. Later calls with the
+        same name do nothing.
         """
         if name not in self.names:
             self.unannounced[shard_of(name, len(self.unannounced))].append(name)
@@ -299,10 +308,9 @@ class Outbox:
             return count
 
     def _has_room(self) -> bool:
-        """Return whether all send queues together hold less than `MAX_PROCESS_BYTES`.
+        """Return whether the total size of this process's queued messages is below `MAX_PROCESS_BYTES`.
 
-        If they do not, `send` refuses messages larger than `LARGE_BYTES`. Smaller messages are exempt from
-        this limit.
+        Once that limit is reached, `send` accepts only messages of at most `LARGE_BYTES`.
         """
         return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 
@@ -316,7 +324,11 @@ class Outbox:
         self.unsent[queue.shard].append(queue)
 
     def settle(self, ack: Ack) -> None:
-        """Drop the acknowledged messages, and store the rejected ones as dead letters."""
+        """Process a recipient's acknowledgement of messages that this process sent.
+
+        The acknowledged messages are removed from the send queue. Any that the recipient rejected are stored
+        as dead letters.
+        """
         queue = self.queue_for(ack.recipient)
         with queue.lock:
             rejected = list(queue.rejected(ack))

@@ -87,7 +87,10 @@ def _is_tensor(value: Any) -> bool:
 
 
 def _reduce_tensor(tensor: torch.Tensor) -> Any:
-    """Return a ``__reduce__`` value that pickles only a tensor's own elements, not its whole storage."""
+    """Return a ``__reduce__`` value that pickles a tensor without the unused parts of its storage.
+
+    For example, a slice of a large tensor is pickled without the elements outside the slice.
+    """
     import torch
 
     if not _pickles_its_storage(tensor) or tensor.untyped_storage().nbytes() <= _element_bytes(tensor):

@@ -136,9 +136,10 @@ class RayTransport:
     """Connects one process to the shard actors."""
 
     def __init__(self, actors: Sequence[Any], *, owner: bool = False, started_ray: bool = False) -> None:
-        """Create a transport to the given actors.
+        """Create a transport that connects this process to the given shard actors.
 
-        `close` kills the actors if ``owner`` is set, and shuts Ray down if ``started_ray`` is set.
+        Two flags control `close`. If ``owner`` is true, `close` kills the actors. If ``started_ray`` is true,
+        it shuts Ray down.
         """
         self.client: BusClient
         self._actors = list(actors)
@@ -166,7 +167,7 @@ class RayTransport:
                 self._threads.append(thread)
 
     def wake(self, index: int) -> None:
-        """Wake a shard's push thread."""
+        """Wake the thread that uploads data to the shard with the given index."""
         event = self._events[index]
         if not event.is_set():
             event.set()
@@ -342,7 +343,10 @@ class RayTransport:
         return replies
 
     def _wait_for(self, replies: list[Any], deadline: float) -> None:
-        """Wait for all replies. The wait is split into short intervals, so closing the bus can end it."""
+        """Wait until all the Ray object references in ``replies`` are ready, or until ``deadline``.
+
+        The wait ends early if the bus is closed. This is checked at short intervals.
+        """
         while True:
             remaining = max(deadline - time.monotonic(), 0.0)
             _, pending = ray.wait(replies, num_returns=len(replies), timeout=min(remaining, CHECK_SECONDS))

@@ -75,8 +75,8 @@ class Shard:
         """Create an empty shard.
 
         The shard may be replacing one that crashed, so it gives the existing clients ``grace`` seconds to
-        reconnect. During that time, new registrations of agents are told to wait. Messages to agents that
-        were unregistered are not rejected until that time has passed.
+        reconnect. Two actions are postponed until then: accepting new registrations of agents, and rejecting
+        messages addressed to unregistered agents.
         """
         self.woken: set[str] = set()
         self.topics = TopicStore()
@@ -142,7 +142,11 @@ class Shard:
         return download
 
     def tick(self, now: float) -> None:
-        """Drop the clients that have timed out and the agents that were unregistered."""
+        """Do the shard's periodic cleanup.
+
+        Clients that have been silent for too long are removed. So are the routing entries of agents that have
+        left the bus.
+        """
         if now < self._next_tick:
             return
         self._next_tick = now + TICK_SECONDS
@@ -210,7 +214,10 @@ class Shard:
         return "wait"
 
     def _assign_host(self, client: str, name: str) -> None:
-        """Route an agent's messages to ``client``, and ask senders to resend the unacknowledged messages."""
+        """Route future messages for the agent ``name`` to ``client``.
+
+        The clients that have sent messages to the agent are asked to resend any that are unacknowledged.
+        """
         recipient = self._recipient(name)
         self._drop_queued(name)
         recipient.host = client
@@ -229,7 +236,7 @@ class Shard:
             session.segments = deque(segment for segment in session.segments if segment.recipient != name)
 
     def _request_resend(self, name: str) -> None:
-        """Ask an agent's senders to resend all messages that the agent has not acknowledged."""
+        """Ask the clients that have sent messages to an agent to resend any that are unacknowledged."""
         senders = self._recipients[name].senders
         for client in senders:
             senders[client] = False

@@ -42,7 +42,7 @@ class EnvelopeRun(NamedTuple):
 
     @property
     def last(self) -> int:
-        """The sequence number of the last envelope."""
+        """The sequence number of the last message in this batch."""
         return self.first + self.length - 1
 
 
@@ -68,7 +68,10 @@ class Rejection(NamedTuple):
 
 
 class Ack(NamedTuple):
-    """An acknowledgement that all messages up to sequence number ``offset`` were handled or rejected."""
+    """A recipient's acknowledgement of one sending process's messages, up to sequence number ``offset``.
+
+    Each of those messages was either handled or rejected. ``rejections`` lists the rejected ones.
+    """
 
     recipient: str
     sender_session: str
@@ -96,7 +99,7 @@ class TopicStore:
         return sum(map(len, self._senders.values()))
 
     def put(self, value: TopicValue) -> None:
-        """Store a value as the latest of its topic."""
+        """Store a published value, replacing the sender's previous value on the same topic."""
         topics = self._senders.setdefault(value.sender, OrderedDict())
         topics[value.topic] = value
         topics.move_to_end(value.topic)
@@ -122,7 +125,10 @@ class TopicStore:
         return all((value := self.get(slot)) is not None and value.version >= at_least for slot in slots)
 
     def slots(self) -> list[Slot]:
-        """Return all (sender, topic) pairs. Each sender's topics are listed from oldest to newest."""
+        """Return all stored (sender, topic) pairs.
+
+        For each sender, the least recently updated topic comes first.
+        """
         return [(sender, topic) for sender, topics in list(self._senders.items()) for topic in list(topics)]
 
     def forget_sender(self, sender: str, keep_client: str = "") -> None:
