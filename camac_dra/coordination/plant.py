@@ -83,7 +83,7 @@ class Effect:
 
     @property
     def conflict(self) -> bool:
-        """Whether any group of agents requested more in total than the capacity that the group shares."""
+        """Whether the total request of any group of agents exceeded that group's shared capacity."""
         return bool((self.load > 1.0 + _ROUNDING).any())
 
 
@@ -269,7 +269,10 @@ class SimulatedPlant(Plant):
         return self._advance(grants)
 
     def watch(self) -> Effect:
-        """Step the environment with the default allocation, which is each agent's fair share."""
+        """Advance the simulated environment by one step, giving each agent at most its fair share.
+
+        This is the default allocation, which applies when the agents' decisions are not used.
+        """
         self._last_grants = None
         effect = self._advance(np.minimum(self.env.state.offer.most[0], self.env.state.fair_share[0]))
         return replace(effect, used=effect.grants)
@@ -362,7 +365,10 @@ class MeasuredPlant(Plant):
         return self._measurement.price is not None
 
     def set_price_source(self, source: PriceSource) -> None:
-        """Take prices from ``source`` instead of the measurements. Call this before the first step."""
+        """Read prices from ``source``, instead of using the prices in the plant's own measurements.
+
+        Call this method before the first step.
+        """
         self._price_source = source
         self._reset_model()
 
@@ -380,7 +386,7 @@ class MeasuredPlant(Plant):
         return replace(super().observe(), price_known=self._live_price.known)
 
     def incidents(self) -> dict[str, int]:
-        """Return the number of measurements without a usable price, by kind of fault."""
+        """Return how often each kind of price fault, such as a missing or outdated price, has occurred."""
         return dict(self._live_price.incidents)
 
     @abstractmethod
@@ -443,8 +449,9 @@ class MeasuredPlant(Plant):
     def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
         """Estimate the amount of work (1, N, R) that the plant completed in the last measured step.
 
-        A grant alone does not prove that work was done. Work that the plant still reports as pending does not
-        count as done, so its waiting time keeps growing.
+        An agent may have done less work than its grant allowed. The estimate therefore starts from the grant
+        and subtracts the work that the plant still reports as waiting. It is then raised to at least the
+        measured usage, and finally capped at the work that was pending when the step began.
 
         Returns None if the measurement does not include the usage.
         """
@@ -457,7 +464,7 @@ class MeasuredPlant(Plant):
         return np.minimum(np.maximum(used, grants - waiting), self.env.state.pending)
 
     def _reset_model(self) -> None:
-        """Reset the plant's model, using the last measurement as its initial state."""
+        """Reset the simulation of the plant (``env``), so that it starts from the last measurement."""
         self._live_price = LivePrice(self.env.config)
         self._publish_measurement(first=True)
         self.env.reset(0)

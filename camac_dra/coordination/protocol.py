@@ -200,7 +200,10 @@ class Protocol:
         return all(agent.env.agents.get(agent.id) is agent for agent in self._team)
 
     def _poll_messages(self, until: float) -> None:
-        """Let the agents read their messages until time ``until``. Unread messages stay queued."""
+        """Let each agent read its pending messages, stopping early if the monotonic clock reaches ``until``.
+
+        Unread messages stay queued.
+        """
         for agent in self._team:
             while time.monotonic() < until and agent.poll():
                 pass
@@ -250,7 +253,10 @@ class Protocol:
         return intended, faults, late
 
     def _agree(self, env: Environment, intended: np.ndarray) -> np.ndarray:
-        """Apply the agreement protocol to the intended requests, and return the agreed requests (N, R)."""
+        """Reduce the agents' requests so that they fit the capacity, using the agreement protocol.
+
+        ``intended`` holds the original requests. Both it and the result have shape (N, R).
+        """
         core = env.core
         state = env.core.state
         context = AgreementContext.build(core.constraints, state.capacity, state.weights, state.offer.most)

@@ -30,7 +30,11 @@ class TrainingClock:
 
     @classmethod
     def of(cls, problem: EnvironmentConfig) -> TrainingClock:
-        """Derive the clock from the training data, or from the configuration if the data is unavailable."""
+        """Return the time settings (step length, steps per day and time zone) that were used in training.
+
+        They are derived from the training data. If that data is unavailable, the configuration is used
+        instead.
+        """
         try:
             kind = dynamics_class(problem)
             if not issubclass(kind, Queues):
@@ -46,7 +50,7 @@ class TrainingClock:
 
     @property
     def zone_name(self) -> str:
-        """The name of the time zone, for use in messages."""
+        """The name of the time zone, as it should be shown to the user."""
         if self.timezone is None:
             return f"this machine's time zone ({datetime.now().astimezone().tzname()})"
         return str(self.timezone)

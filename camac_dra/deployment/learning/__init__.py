@@ -1,1 +1,4 @@
-"""Online learning: updates inside the agent actors, and checkpoints of the results."""
+"""Online learning, in which deployed agents keep training inside their Ray actors.
+
+The updated policies are saved as checkpoints.
+"""

@@ -1,4 +1,7 @@
-"""Online learning inside an actor: updates run in a background thread and pause during decisions."""
+"""Online learning inside a Ray actor.
+
+Training updates run in a background thread. They pause while the actor chooses its agents' actions.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,10 @@ from camac_dra.training.online_learning import LearnerState, OnlineLearner, Upda
 
 @dataclass(frozen=True)
 class LearningProgress:
-    """An actor's report on its online learning.
+    """A Ray actor's report to the driver on the progress of its online learning.
 
-    The report includes the learner's state. The driver keeps that state in case the actor dies.
+    The report includes the learner's state. The driver keeps a copy, so that the state is not lost if the
+    actor dies.
     """
 
     state: LearnerState | None = None  # None if the update failed
@@ -72,7 +76,10 @@ class BackgroundLearner:
         return self._learner.act(observations)
 
     def collect(self, seconds: float = 0.0) -> LearningProgress | None:
-        """Return the running update's result, or None if no update finishes within ``seconds``."""
+        """Wait up to ``seconds`` for the background training update to finish, and return its result.
+
+        Returns None if there is no such update, or if it does not finish in time.
+        """
         if self._running is None or not wait([self._running], seconds).done:
             return None
         finished = self._running

@@ -147,11 +147,17 @@ class LearningStore:
                 learner.set_state(tensors_to_arrays(stored.state["online"]))
 
     def get_agent_state(self, agents: np.ndarray) -> LearnerState:
-        """Return a copy of the latest learner state of the agents with the indices ``agents`` (n,)."""
+        """Return a copy of the latest learner state of the given agents.
+
+        ``agents`` is an array of agent indices, with shape (n,).
+        """
         return {name: values[agents] for name, values in self._state.items()}
 
     def add(self, agents: np.ndarray, progress: LearningProgress) -> None:
-        """Record the learning progress of the agents with the indices ``agents`` (n,)."""
+        """Record an actor's report on the online learning of its agents.
+
+        ``agents`` is an array of those agents' indices, with shape (n,).
+        """
         if progress.error is not None:
             self._record_problem(progress.error)
         if progress.state is None:
@@ -170,7 +176,7 @@ class LearningStore:
                 self._metrics[f"agent_loss/{name}"] = loss
 
     def pop_metrics(self) -> dict[str, float]:
-        """Return the TensorBoard metrics of the updates since the last call."""
+        """Return and clear the TensorBoard metrics recorded since this method was last called."""
         metrics = self._metrics
         self._metrics = {}
         if losses := [value for tag, value in metrics.items() if tag.startswith("agent_loss/")]:
@@ -192,7 +198,7 @@ class LearningStore:
             )
 
     def close(self) -> None:
-        """Write the last checkpoint, and release the folder.
+        """Save any unsaved progress as a final checkpoint, and unlock the checkpoint folder.
 
         Raises:
             OutputError: the checkpoint cannot be written; the previous one is kept.

@@ -1,4 +1,6 @@
-"""Plants for real systems, selected by ``--plant http://HOST/PATH``, ``cgroups:FOLDER`` or
+"""Adapters (*plants*) through which a deployment measures and controls a real system.
+
+The ``--plant`` option selects one. Its value is ``http://HOST/PATH``, ``cgroups:FOLDER`` or
 ``kubernetes:CONTEXT``.
 """
 

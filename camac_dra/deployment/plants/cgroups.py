@@ -55,9 +55,10 @@ class _Counters(NamedTuple):
 
 
 class CgroupPlant(MeasuredPlant):
-    """A plant whose agents are control groups.
+    """A plant that enforces each agent's grants by setting the limits of a Linux control group (cgroup).
 
-    No group is given more than its original limits. `close` restores the original limits.
+    A limit is never raised above the value that it had before the deployment. `close` restores those
+    original values.
     """
 
     demand_includes_usage = True
@@ -85,7 +86,10 @@ class CgroupPlant(MeasuredPlant):
         super().__init__(config, interval)
 
     def measure(self) -> Measurement:
-        """Return each group's usage and demand since the last call. Both are 0 for a missing group."""
+        """Return each control group's usage and demand since the previous measurement.
+
+        If a control group no longer exists, its usage and demand are 0.
+        """
         now = time.monotonic()
         counters = np.array([self._read_counters(group) for group in self._groups])
         rates = np.maximum(counters - self._counters, 0.0) / max(now - self._measured_at, 1e-3)  # (N, 5)
@@ -108,7 +112,7 @@ class CgroupPlant(MeasuredPlant):
         )
 
     def check_writable(self) -> None:
-        """Raise `PlantError` if this user may not set a limit."""
+        """Raise `PlantError` if the current user lacks permission to change a control group's limits."""
         for path in (group / file for group in self._groups for file in self._files):
             if path.exists() and not os.access(path, os.W_OK):
                 raise PlantError(
@@ -117,7 +121,11 @@ class CgroupPlant(MeasuredPlant):
                 )
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Apply the grants: lower the limits that must shrink, then raise the rest as capacity allows."""
+        """Enforce the grants by setting the control groups' limits.
+
+        Limits that exceed their grants are lowered first. The other limits are then raised towards their
+        grants, as far as the shared capacity allows.
+        """
         with self._lock:
             if self._closed:
                 raise PlantError("cannot set control group limits, because the plant is closed")
@@ -199,7 +207,10 @@ class CgroupPlant(MeasuredPlant):
         return capacity.raise_limits(safe, targets, np.maximum(safe, held), range(len(limits)))
 
     def _write_limits(self, limits: np.ndarray, before: np.ndarray) -> None:
-        """Write each entry of ``limits`` (N, R) that differs from its previous value in ``before``."""
+        """Write the changed limits to the control groups' files.
+
+        ``limits`` (N, R) holds the new values, and ``before`` holds the previous ones.
+        """
         for row, column in np.argwhere(limits != before):
             amount = limits[row, column]
             file = self._files[column]
@@ -247,7 +258,10 @@ def restore(before: Mapping[str, Mapping[str, str]], run: str = "") -> None:
 
 
 def clean(folder: str) -> list[str]:
-    """Restore every group below ``folder`` that a `deploy` has changed, and return those groups."""
+    """Restore the original limits of all control groups below ``folder`` that a deployment has changed.
+
+    Returns the paths of those groups.
+    """
     _check_linux()
     if not folder or not Path(folder).is_dir():
         raise PlantError(f"the control group folder {folder!r} does not exist")

@@ -32,7 +32,11 @@ def main() -> None:
 
 
 def _outlive_parent() -> None:
-    """Ignore termination signals. On Linux, also rename the process to survive ``killall -9 python``."""
+    """Protect this watchdog process from being terminated together with its parent.
+
+    The process ignores termination signals. On Linux, it also changes its own name, so that
+    ``killall -9 python`` does not match it.
+    """
     for name in _IGNORED:
         if hasattr(signal, name):
             signal.signal(getattr(signal, name), signal.SIG_IGN)

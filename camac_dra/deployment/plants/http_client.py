@@ -162,7 +162,10 @@ class HttpClient:
             pool.close()
 
     def _send(self, request: _Request) -> HttpResponse:
-        """Send a request, and repeat it once if its pooled connection turns out to be stale."""
+        """Send a request and return its response.
+
+        If the request fails because a reused keep-alive connection is broken, it is sent once more.
+        """
         attempt = _Attempt(request.deadline)
         try:
             try:
@@ -261,7 +264,7 @@ class _Attempt:
         self._timer: threading.Timer | None = None
 
     def watch(self, connection: _Connection) -> None:
-        """Start enforcing the deadline on an open connection."""
+        """Start a timer that shuts down the socket of ``connection`` when this attempt's deadline passes."""
         remaining = self._deadline - time.monotonic()
         self._timer = threading.Timer(remaining, self._expire, (connection, connection.sock))
         self._timer.daemon = True
@@ -305,7 +308,10 @@ class _Connection(HTTPConnection):
 
 
 class _TlsConnection(_Connection, HTTPSConnection):
-    """A `_Connection` over TLS. The caller's SSL context alone determines how the server is verified."""
+    """A `_Connection` that uses TLS.
+
+    The server's certificate is checked only as far as the caller's SSL context requires.
+    """
 
     def connect(self) -> None:
         super().connect()
