@@ -36,9 +36,8 @@ OPTIONS = {
     ),
     "--interval": option(
         "SECONDS",
-        "Start decisions at least this many seconds apart. The default is 0. However, if the plant is real "
-        "and the agents were trained with model.bidding=slack, the interval defaults to the step length used "
-        "in training.",
+        "Start decisions at least this many seconds apart. For a real plant with agents trained with "
+        "model.bidding=slack, the default is the step length used in training. Otherwise, the default is 0.",
         type=float,
         default=0.0,
     ),

@@ -118,8 +118,8 @@ DEMAND_TABLE = {
     ),
     "--kind": option(
         "COLUMN",
-        "Split each team's demand by the kind of work in this column, given by name or number. Each kind "
-        "becomes a separate agent.",
+        "Read the kind of work from this column (a name or a number), and split each team's demand by kind. "
+        "Each kind becomes a separate agent.",
     ),
     "--decimal": option(
         "SIGN",

@@ -29,8 +29,8 @@ OPTIONS = {
     ),
     "--late_cost": option(
         "MONEY",
-        "Set the cost of late work, in the same unit as --cost. The plan then also finds the capacity "
-        "with the lowest total cost.",
+        "Set the cost of each unit-hour of work (such as a GPU-hour) that is done late. For consumables, "
+        "this is the cost per late unit. The plan then also finds the capacity with the lowest total cost.",
         type=float,
     ),
     "--growth": option("PERCENT", "Assume that demand grows by this percentage per year.", type=float),
