@@ -173,7 +173,7 @@ def test_equivalent_log_formats_give_the_same_runtime_and_size(tmp_path, columns
     assert plan_results(path)["enough"] == 16
 
 
-def test_log_without_end_or_duration_gets_a_warning(tmp_path):
+def test_job_log_with_no_end_time_or_duration_triggers_a_warning(tmp_path):
     demand = read_demand(write(tmp_path, random_log().drop(columns="run_time")))
     assert demand.jobs is None
     assert any("No end or duration was found" in note for note in demand.notes)

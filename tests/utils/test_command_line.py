@@ -158,7 +158,7 @@ def test_override_of_a_key_nested_under_a_scalar_is_rejected() -> None:
 @pytest.mark.parametrize(
     "base", [None, ConfigLoader.get_default_config(), {"environment": {"mechanism": "equal"}}]
 )
-def test_latest_override_wins_between_mechanism_and_its_alias_conflict_resolver(
+def test_last_override_wins_when_both_mechanism_and_its_alias_are_set(
     base: dict[str, Any] | None,
 ) -> None:
     config = build_config(base, {"coordination.conflict_resolver": "drf"})
