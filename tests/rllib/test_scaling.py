@@ -38,12 +38,14 @@ def test_array_runner_scales_observations_per_module() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays", "per_agent").callbacks([]))
     (episodes,) = runner.sample(num_timesteps=40)
     observations = episodes.columns[Columns.OBS]
+    observations[:] = np.random.default_rng(0).normal(size=observations.shape)  # real demand has outliers
     observations *= np.array([1e-9, 1.0, 1e6, 1e20], np.float32)[:, None]
-    expected = observations[:-1, :, :, 0].astype(np.float64).std((0, 1))
     observations[0, 0, 1, 0] = 1e30
+    first_feature = observations[:-1, :, :, 0].astype(np.float64)
+    expected = first_feature.std((0, 1), where=first_feature < 1e29)
     scale(runner, [episodes])
     deviations = [1.0 / runner.module[name].actor.observation_scaler.scale[0] for name in episodes.modules]
-    np.testing.assert_allclose(deviations, expected, rtol=0.2)
+    np.testing.assert_allclose(deviations, expected, rtol=1e-3)
 
 
 @pytest.mark.slow
