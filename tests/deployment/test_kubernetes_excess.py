@@ -324,7 +324,7 @@ def test_plant_checks_its_eviction_permission_before_setting_any_quota(
     kubernetes, teams, start: Start
 ) -> None:
     teams.append(Team(kubernetes, "lab"))
-    with pytest.raises(PlantError, match=rf"kubernetes-eviction\.yaml lists .* off in '{teams[2].name}'"):
+    with pytest.raises(PlantError, match=rf"kubernetes-eviction\.yaml lists .* exempt '{teams[2].name}'"):
         start(cpu=3.0, evict=True).actuate(np.ones((3, 1)))
     assert not any(team.limits() for team in teams)
     kubernetes.kubectl("label", "namespace", teams[2].name, "camac-dra/evict=false")
