@@ -372,7 +372,8 @@ def test_eviction_keeps_working_after_the_pod_watch_expires_or_breaks(
         eventually(lambda: not broken)
         eventually(lambda: team.reset_quota_usage() and team.try_pod("extra", 1))
         eventually(lambda: team.held() == 1.0)
-    assert seen.count("/api/v1/pods?limit=1") == 2, "only an expired version causes a relist"
+    # The pods' version is read when the first quota takes effect, for the first list, and for each relist.
+    assert seen.count("/api/v1/pods?limit=1") == 3, "only an expired version causes a relist"
     assert caplog.text.count("Cannot watch for pods above a quota") == 1
 
 

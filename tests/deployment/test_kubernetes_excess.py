@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import re
+import threading
 from typing import Any
 
 import numpy as np
@@ -15,6 +16,7 @@ from camac_dra import run
 from camac_dra.deployment.plants import KubernetesPlant
 from camac_dra.deployment.plants.kubernetes import api, eviction, quotas
 from camac_dra.deployment.plants.kubernetes import plant as plant_module
+from camac_dra.deployment.plants.kubernetes.excess import ExcessMonitor
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.utils.errors import PlantError
@@ -201,7 +203,6 @@ def test_pods_created_before_the_quota_took_effect_are_not_evicted(teams, start:
 
     search = teams[0]
     numbers = itertools.count()
-    monkeypatch.setattr(api, "WATCH_SECONDS", 1)
     for team in teams:
         team.run("replicasets", "web", 1, replicas=1)
     eventually(lambda: all(team.held() for team in teams))
@@ -214,6 +215,52 @@ def test_pods_created_before_the_quota_took_effect_are_not_evicted(teams, start:
     plant.measure()
     eventually(lambda: loses_a_pod(search))
     assert search.get("pods/early")
+
+
+def set_cpu_quota(team: Team, cpu: int) -> None:
+    """Write a team's managed quota, and wait until it has taken effect."""
+    team.patch("resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": str(cpu)}}})
+    eventually(lambda: cpu_quota(team) == cpu)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["lowered", "lowered by hand", "recreated"])
+def test_pod_is_checked_against_the_quota_that_admitted_it(teams, start: Start, monkeypatch, change) -> None:
+    def delayed_check(monitor: ExcessMonitor, row: int, pod: dict[str, Any]) -> None:
+        assert quota_changed.wait(60.0)
+        check(monitor, row, pod)
+        checked.append(pod["metadata"]["name"])
+
+    search = teams[0]
+    plant = fill_cluster(teams, start)
+    check = ExcessMonitor._check
+    checked: list[str] = []
+    quota_changed = threading.Event()
+    monkeypatch.setattr(ExcessMonitor, "_check", delayed_check)
+    monkeypatch.setattr(eviction, "MAX_POD_AGE", 600.0)
+    if change == "recreated":
+        search.plane.request("DELETE", search.path("resourcequotas/camac-dra"))
+    else:
+        set_cpu_quota(search, 2)
+    plant.measure()
+    eventually(lambda: search.try_pod("lawful", 1))
+    if change == "lowered by hand":
+        set_cpu_quota(search, 1)
+    else:
+        plant.actuate(np.ones((2, 1)))
+        eventually(lambda: cpu_quota(search) == 1.0)
+    if change != "lowered":  # otherwise the check runs before the plant has seen the new quota take effect
+        plant.measure()
+    quota_changed.set()
+    eventually(lambda: "lawful" in checked)
+    assert search.get("pods/lawful")
+
+    search.plane.request("DELETE", search.path("pods/lawful"))
+    plant.measure()
+    create_excess_pod(search, "extra")  # within the old quota, but created under the new one
+    eventually(lambda: "extra" in checked)
+    assert search.get("pods/extra") is None
+    assert plant.incidents()[f"a pod above its quota was evicted in {search.name}"] == 1
 
 
 @pytest.mark.slow

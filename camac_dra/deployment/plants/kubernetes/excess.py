@@ -24,6 +24,7 @@ import numpy as np
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
 from camac_dra.deployment.plants.kubernetes.api import Api, ExpiredError, Object
 from camac_dra.deployment.plants.kubernetes.eviction import Evictor
+from camac_dra.deployment.plants.kubernetes.quota_history import QuotaHistory
 from camac_dra.deployment.plants.kubernetes.quotas import read_managed_quotas
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
@@ -38,9 +39,9 @@ class ExcessMonitor:
     """Watches for pods admitted above their quota, in a background thread, from `start` until `close`.
 
     A new pod is an "excess pod" if two conditions hold. First, the pod pushes its namespace's usage above
-    the managed quota. Second, the pod needs capacity that other namespaces use or are allowed to use.
-    Each excess pod is logged, counted, and passed to the `Evictor`. A pod is not checked if it was created
-    before its namespace's first quota took effect.
+    every managed quota that has been in effect since the pod was created. Second, the pod needs capacity
+    that other namespaces use or are allowed to use. Each excess pod is logged, counted, and passed to the
+    `Evictor`.
 
     Attributes:
         incidents: by namespace, how many excess pods were evicted and how many were left running.
@@ -56,6 +57,7 @@ class ExcessMonitor:
         capacity: Capacity,
         run: str,
         namespaces: Callable[[], Sequence[Namespace]],
+        history: QuotaHistory,
         *,
         evict: bool,
     ) -> None:
@@ -65,6 +67,7 @@ class ExcessMonitor:
             target: the cluster's URL or kubeconfig context.
             run: the run id. Only quotas owned by this run are enforced.
             namespaces: a function that returns the namespaces, with their quotas as last read or written.
+            history: the namespaces' past limits, which the caller keeps up to date.
             evict: whether excess pods may be evicted.
         """
         # Not the plant's client: a disruption budget's Retry-After would hold up all its requests.
@@ -74,12 +77,12 @@ class ExcessMonitor:
         self._capacity = capacity
         self._run = run
         self._namespaces = namespaces
+        self._history = history
         self._rows = {namespace.name: row for row, namespace in enumerate(namespaces())}
         self._version = ""  # the last resource version seen; empty if pods must be listed first
         self._sizes: dict[str, np.ndarray] = {}  # (R,) of each pod, by uid
         self._held = np.zeros((len(self._rows), len(resources.names)))  # (N, R) total pod sizes
         self._evicted: set[str] = set()  # uids, until those pods are gone
-        self._limited: set[int] = set()  # rows whose quota had taken effect before pods were listed
         self.incidents: Counter[str] = Counter()
         self._closed = threading.Event()
         self.started = False
@@ -102,21 +105,9 @@ class ExcessMonitor:
         self._closed.set()
 
     def _resync(self) -> None:
-        limited = self._limited | self._enforced_rows()
         version = self._api.version("pods")  # before the list: a change may be seen twice, but not missed
         self._sizes, self._held = self._list_pods()
         self._version = version
-        self._limited = limited
-
-    def _enforced_rows(self) -> set[int]:
-        """Return the indices of the namespaces whose quota is known to have taken effect."""
-        hard = self._resources.hard
-        quotas = [namespace.quota for namespace in self._namespaces()]
-        return {
-            row
-            for row, quota in enumerate(quotas)
-            if quota and (hard(quota, "spec") == hard(quota, "status")).all()
-        }
 
     def _watch_loop(self) -> None:
         pause = PAUSE[0]
@@ -137,7 +128,7 @@ class ExcessMonitor:
 
     def _watch(self) -> None:
         with self._api.parsing_responses():
-            if not self._version or not self._enforced_rows() <= self._limited:
+            if not self._version:
                 self._resync()
             try:
                 self._api.watch("pods", UNFINISHED, self._version, self._handle_event)
@@ -151,7 +142,7 @@ class ExcessMonitor:
         """
         meta = pod["metadata"]
         if (row := self._rows.get(meta.get("namespace"))) is not None:  # skip bookmarks and non-agents
-            if change == "ADDED" and row in self._limited and meta["uid"] not in self._sizes:
+            if change == "ADDED" and meta["uid"] not in self._sizes:
                 self._check(row, pod)
             self._held[row] -= self._sizes.pop(meta["uid"], 0.0)
             if change == "DELETED":
@@ -193,7 +184,7 @@ class ExcessMonitor:
             return
         with self.raise_lock:  # wait for a raise in progress; any later one will count this pod
             pass
-        if not self._is_excess(row, meta["uid"], held) or self._closed.is_set():
+        if not self._is_excess(row, meta, held) or self._closed.is_set():
             return
         event = f"Kubernetes admitted the pod {namespace.name}/{meta['name']} above its quota"
         try:
@@ -212,7 +203,7 @@ class ExcessMonitor:
             f"{event}. The pod keeps running because {reason}" if reason else f"{event}, so it was evicted",
         )
 
-    def _is_excess(self, row: int, uid: str, with_pod: np.ndarray) -> bool:
+    def _is_excess(self, row: int, meta: Object, with_pod: np.ndarray) -> bool:
         """Return whether a new pod exceeds its namespace's quota and takes capacity from other namespaces.
 
         The pod takes capacity from other namespaces if it would not fit once they had all filled their
@@ -222,13 +213,13 @@ class ExcessMonitor:
         events, which can arrive late. The method therefore lists the pods again to confirm the excess.
         """
         by_namespace = read_managed_quotas(self._api)
-        hard = self._resources.hard
         quotas = [by_namespace[name] for name in self._rows]
-        # (N, R) the larger of the requested and the enforced limit
-        limits = np.array([np.maximum(hard(quota, "spec"), hard(quota, "status")) for quota in quotas])
+        limits = np.array([self._resources.highest_hard(quota) for quota in quotas])  # (N, R)
+        # The history is read second, so it includes every limit that was lowered before the quotas were read.
+        limits[row] = np.maximum(limits[row], self._history.highest_limit(row, int(meta["resourceVersion"])))
         if quotas[row].run != self._run or (with_pod <= limits[row]).all():
             return False
         sizes, held = self._list_pods()
         max_usage = np.where(limits < UNLIMITED, np.maximum(held, limits), held)
         allowed = np.maximum(limits[row], self._capacity.ceiling(row, max_usage))
-        return uid in sizes and bool((np.minimum(with_pod, held[row] / ROUNDING) > allowed).any())
+        return meta["uid"] in sizes and bool((np.minimum(with_pod, held[row] / ROUNDING) > allowed).any())

@@ -23,6 +23,7 @@ from camac_dra.deployment.plants.kubernetes import checks
 from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Item, in_parallel
 from camac_dra.deployment.plants.kubernetes.excess import ExcessMonitor
 from camac_dra.deployment.plants.kubernetes.limits import QuotaWriter, clean, wake
+from camac_dra.deployment.plants.kubernetes.quota_history import QuotaHistory
 from camac_dra.deployment.plants.kubernetes.quotas import read_managed_quotas
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot, WaitingPods
 from camac_dra.deployment.plants.kubernetes.whole_pods import compute_quotas, rotate
@@ -69,6 +70,7 @@ class KubernetesPlant(MeasuredPlant):
         self._api = Api(url)
         self._writer = QuotaWriter(self._api, self._resources)
         self._warnings = checks.ClusterWarnings(self._api.url, self._resources, config.capacities)
+        self._history = QuotaHistory((len(self._names), len(self._resources.names)), self._pod_version)
         self._guard: Guard | None = None
         self._lock = threading.Lock()  # `close` may be called from another thread
         self._closed = threading.Event()
@@ -94,6 +96,7 @@ class KubernetesPlant(MeasuredPlant):
             self._capacity,
             self._writer.run,
             lambda: self._snapshot.namespaces,
+            self._history,
             evict=evict,
         )
 
@@ -181,6 +184,7 @@ class KubernetesPlant(MeasuredPlant):
     def _take_snapshot(self) -> None:
         """Take a snapshot of the cluster, and log any warnings about it."""
         self._snapshot = Snapshot(self._api, self._names, self._resources)
+        self._record_limits()
         now = time.monotonic()
         namespaces = self._snapshot.namespaces
         if self._turn == 0:
@@ -386,7 +390,16 @@ class KubernetesPlant(MeasuredPlant):
         quotas = read_managed_quotas(self._api)
         for namespace in namespaces:
             namespace.quota = quotas[namespace.name]
+        self._record_limits()
         self._check_ownership(namespaces)
+
+    def _record_limits(self) -> None:
+        quotas = [namespace.quota for namespace in self._snapshot.namespaces]
+        with self._api.parsing_responses():
+            self._history.record(np.array([self._resources.highest_hard(quota) for quota in quotas]))
+
+    def _pod_version(self) -> int:
+        return int(self._api.version("pods"))
 
     def _count_pods(self, namespaces: list[Namespace]) -> None:
         held = {namespace.name: np.zeros_like(namespace.held) for namespace in namespaces}
@@ -412,7 +425,7 @@ class KubernetesPlant(MeasuredPlant):
         """Return the largest usage (R,) that a namespace can reach under its current quota."""
         if not namespace.active or namespace.is_forbidden:
             return namespace.held
-        hard = np.maximum(self._hard(namespace, "spec"), self._hard(namespace, "status"))
+        hard = self._resources.highest_hard(namespace.quota)
         used = self._recorded_usage(namespace)
         return np.minimum(np.maximum(namespace.held, used) + (hard - used).clip(0.0), UNLIMITED)
 

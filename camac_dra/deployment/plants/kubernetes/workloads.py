@@ -93,6 +93,10 @@ class Resources:
         """
         return self.in_quota(quota.hard(part))
 
+    def highest_hard(self, quota: Quota) -> np.ndarray:
+        """Return the larger of a quota's requested and enforced limits (R,)."""
+        return np.maximum(self.hard(quota, "spec"), self.hard(quota, "status"))
+
     def as_quota(self, amounts: np.ndarray) -> dict[str, str]:
         """Format amounts (R,) as the ``hard`` field of a quota."""
         pairs = zip(self.names, amounts, strict=True)
