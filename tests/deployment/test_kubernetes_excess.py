@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import math
 import re
 import threading
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
@@ -223,44 +225,67 @@ def set_cpu_quota(team: Team, cpu: int) -> None:
     eventually(lambda: cpu_quota(team) == cpu)
 
 
+@contextlib.contextmanager
+def delayed_check(name: str) -> Iterator[None]:
+    """Hold the monitor's checks back during the block, then wait until the pod ``name`` has been checked."""
+
+    def check_later(monitor: ExcessMonitor, row: int, pod: dict[str, Any]) -> None:
+        assert released.wait(120.0)
+        check(monitor, row, pod)
+        checked.add(pod["metadata"]["name"])
+
+    check = ExcessMonitor._check
+    checked: set[str] = set()
+    released = threading.Event()
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(ExcessMonitor, "_check", check_later)
+        patched.setattr(eviction, "MAX_POD_AGE", math.inf)
+        yield
+        released.set()
+        eventually(lambda: name in checked)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["lowered", "lowered by hand", "recreated"])
 def test_pod_is_checked_against_the_quota_that_admitted_it(teams, start: Start, monkeypatch, change) -> None:
-    def delayed_check(monitor: ExcessMonitor, row: int, pod: dict[str, Any]) -> None:
-        assert quota_changed.wait(60.0)
-        check(monitor, row, pod)
-        checked.append(pod["metadata"]["name"])
-
+    monkeypatch.setattr(plant_module, "QUOTA_WAIT", (60.0, 60.0))
+    monkeypatch.setattr(plant_module, "MAX_SNAPSHOT_AGE", math.inf)
     search = teams[0]
     plant = fill_cluster(teams, start)
-    check = ExcessMonitor._check
-    checked: list[str] = []
-    quota_changed = threading.Event()
-    monkeypatch.setattr(ExcessMonitor, "_check", delayed_check)
-    monkeypatch.setattr(eviction, "MAX_POD_AGE", 600.0)
     if change == "recreated":
         search.plane.request("DELETE", search.path("resourcequotas/camac-dra"))
     else:
         set_cpu_quota(search, 2)
     plant.measure()
-    eventually(lambda: search.try_pod("lawful", 1))
-    if change == "lowered by hand":
-        set_cpu_quota(search, 1)
-    else:
-        plant.actuate(np.ones((2, 1)))
-        eventually(lambda: cpu_quota(search) == 1.0)
-    if change != "lowered":  # otherwise the check runs before the plant has seen the new quota take effect
-        plant.measure()
-    quota_changed.set()
-    eventually(lambda: "lawful" in checked)
+    with delayed_check("lawful"):
+        eventually(lambda: search.try_pod("lawful", 1))
+        if change == "lowered by hand":
+            set_cpu_quota(search, 1)
+            plant.measure()
+        else:
+            plant.actuate(np.ones((2, 1)))
+        assert cpu_quota(search) == 1.0
     assert search.get("pods/lawful")
+    assert not any("above its quota" in incident for incident in plant.incidents())
 
     search.plane.request("DELETE", search.path("pods/lawful"))
-    plant.measure()
-    create_excess_pod(search, "extra")  # within the old quota, but created under the new one
-    eventually(lambda: "extra" in checked)
+    with delayed_check("extra"):
+        create_excess_pod(search, "extra")  # within the old quota, but created under the new one
     assert search.get("pods/extra") is None
-    assert plant.incidents()[f"a pod above its quota was evicted in {search.name}"] == 1
+
+
+@pytest.mark.slow
+def test_pod_admitted_after_a_raise_stays_if_the_raise_is_undone_by_hand(teams, start: Start) -> None:
+    search, ads = teams
+    plant = fill_cluster(teams, start, cpu=4.0)
+    plant.actuate(np.full((2, 1), 2.0))
+    eventually(lambda: cpu_quota(search) == 2.0)
+    with delayed_check("lawful"):
+        eventually(lambda: search.try_pod("lawful", 1))
+        set_cpu_quota(search, 1)
+        set_cpu_quota(ads, 3)
+        plant.measure()
+    assert search.get("pods/lawful")
 
 
 @pytest.mark.slow

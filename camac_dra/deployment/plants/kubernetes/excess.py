@@ -39,9 +39,9 @@ class ExcessMonitor:
     """Watches for pods admitted above their quota, in a background thread, from `start` until `close`.
 
     A new pod is an "excess pod" if two conditions hold. First, the pod pushes its namespace's usage above
-    every managed quota that has been in effect since the pod was created. Second, the pod needs capacity
-    that other namespaces use or are allowed to use. Each excess pod is logged, counted, and passed to the
-    `Evictor`.
+    the managed quota, and above every earlier quota that may have admitted it (see `QuotaHistory`). Second,
+    the pod needs capacity that other namespaces use or are allowed to use. Each excess pod is logged,
+    counted, and passed to the `Evictor`.
 
     Attributes:
         incidents: by namespace, how many excess pods were evicted and how many were left running.
@@ -215,7 +215,7 @@ class ExcessMonitor:
         by_namespace = read_managed_quotas(self._api)
         quotas = [by_namespace[name] for name in self._rows]
         limits = np.array([self._resources.highest_hard(quota) for quota in quotas])  # (N, R)
-        # The history is read second, so it includes every limit that was lowered before the quotas were read.
+        # The history must be read second: the plant records a limit before it lowers it.
         limits[row] = np.maximum(limits[row], self._history.highest_limit(row, int(meta["resourceVersion"])))
         if quotas[row].run != self._run or (with_pod <= limits[row]).all():
             return False

@@ -131,7 +131,8 @@ class KubernetesPlant(MeasuredPlant):
     def actuate(self, grants: np.ndarray) -> None:
         """Apply the grants as quotas, and wake the controllers that are waiting to create pods.
 
-        Quotas that must shrink are lowered first. The freed capacity is then used to raise the other quotas.
+        Quotas that must shrink are lowered first. Once they have taken effect, the freed capacity is used to
+        raise the other quotas.
         """
         if not self._checked:
             self.check_writable()
@@ -144,8 +145,8 @@ class KubernetesPlant(MeasuredPlant):
             amounts = self._resources.to_base_units(grants * ROUNDING)
             targets = compute_quotas(amounts, namespaces, self._capacity, self._allowed, self._turn)
             self._lower_quotas(namespaces, targets)
+            self._await_quotas(namespaces)
             if not self._monitor.started:
-                self._await_quotas(namespaces)  # the monitor checks only quotas that are in effect
                 self._monitor.start()
             self._raise_quotas(namespaces, targets)
             self._wake_controllers(namespaces)
@@ -283,9 +284,8 @@ class KubernetesPlant(MeasuredPlant):
         """
         if not (targets > [self._hard(namespace, "spec") for namespace in namespaces]).any():
             return
-        self._await_quotas(namespaces)
         with self._monitor.raise_lock:
-            self._count_pods(namespaces)  # after the wait, to include pods admitted under old quotas
+            self._count_pods(namespaces)  # again, to include pods admitted before the quotas were lowered
             before = np.array([self._hard(namespace, "spec") for namespace in namespaces])
             rows = [row for row, namespace in enumerate(namespaces) if namespace.active and namespace.quota]
             rows.sort(key=lambda row: (not namespaces[row].waiting, namespaces[row].held.any()))
@@ -294,6 +294,7 @@ class KubernetesPlant(MeasuredPlant):
             )
             changed = [row for row in rows if (raised[row] > before[row]).any()]
             self._write(lambda row: self._writer.set_quota(namespaces[row], raised[row]), changed)
+            self._record_limits()
 
     def _wake_controllers(self, namespaces: list[Namespace]) -> None:
         """Make waiting controllers retry creating their pods, if the pods now fit in the namespace's quota.

@@ -1,7 +1,7 @@
 """Remembers past quotas, so that lowering a quota does not turn an admitted pod into an excess pod.
 
-Pods and quota changes are ordered by the pods' resource versions, so no clock is involved. Kubernetes
-guarantees that the versions of one kind of object are increasing integers (KEP-5504).
+Pods and quota changes are ordered by the pods' resource versions, so no clock is involved. The versions of
+one kind of object are increasing integers. Kubernetes 1.35 made this a formal guarantee (KEP-5504).
 
 Amounts are in the units of `Resources.to_base_units`. Axes: N namespaces, R resources.
 """
@@ -32,10 +32,10 @@ class QuotaHistory:
         self._lock = threading.Lock()
 
     def record(self, limits: np.ndarray) -> None:
-        """Record the limits (N, R) that were just read from the cluster.
+        """Record the limits (N, R) that were just read from the cluster or written to it.
 
-        If any limit has fallen, the previous limits still apply to the pods that exist by now. A limit must
-        be recorded before it is lowered, and only one thread may record.
+        If any limit has fallen, the previous limits still apply to the pods that exist by now. Only one
+        thread may call this method.
         """
         version = self._pod_version() if (limits < self._latest).any() else None
         with self._lock:
@@ -47,7 +47,7 @@ class QuotaHistory:
                 self._replaced[:2] = [(later_version, np.maximum(oldest, later))]
 
     def highest_limit(self, row: int, version: int) -> np.ndarray:
-        """Return a namespace's highest limit (R,) since a pod was created with this resource version."""
+        """Return a namespace's highest recorded limit (R,) since the pod with this version was created."""
         with self._lock:
             earlier = [limits[row] for last_version, limits in self._replaced if version <= last_version]
             return np.max([self._latest[row], *earlier], axis=0)
