@@ -7,7 +7,13 @@ from hypothesis import strategies as st
 from scipy.optimize import LinearConstraint, linprog, minimize
 
 from camac_dra.environment.allocation.groups import Groups
-from camac_dra.environment.allocation.market import PRICES, clear_market, demand_curves
+from camac_dra.environment.allocation.market import (
+    PRICES,
+    clear_market,
+    demand_curves,
+    interpolate_at_length,
+    non_increasing,
+)
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ActionError
 
@@ -155,3 +161,19 @@ def test_effective_price_doubles_if_only_half_of_a_grant_becomes_service() -> No
     shares = np.exp(-PRICES)  # share of pending demand, by the price per served unit
     demand = demand_curves(shares[None, None, :, None], np.array([[[8.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand[0, 0, :, 0], 8.0 * np.interp(2.0 * PRICES, PRICES, shares))
+
+
+def test_non_increasing_demand_is_the_running_minimum_over_prices() -> None:
+    demand = np.random.default_rng(0).random((2, 3, len(PRICES), 4))
+    before = demand.copy()
+    np.testing.assert_array_equal(non_increasing(demand), np.minimum.accumulate(before, axis=2))
+    np.testing.assert_array_equal(demand, before)
+
+
+def test_each_table_is_interpolated_at_its_own_queue_lengths() -> None:
+    rng = np.random.default_rng(0)
+    values = rng.random((5, 3, 2)).T  # (2, 3, 5), not contiguous
+    lengths = rng.uniform(0.0, 6.0, (2, 3, 7))
+    found = interpolate_at_length(values, lengths)
+    for table in np.ndindex(2, 3):
+        np.testing.assert_allclose(found[table], np.interp(lengths[table], np.arange(5), values[table]))

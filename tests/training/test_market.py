@@ -6,8 +6,9 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
+from scipy.special import expit
 
-from camac_dra.environment.allocation.market import PRICES
+from camac_dra.environment.allocation.market import PRICES, clear_market, demand_curves
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -117,6 +118,90 @@ def test_hindsight_targets_equal_the_simulated_marginal_value_of_queued_work(
     for first in (0, 3, STEPS - 1):
         expected = (earned(first, 0.0) - earned(first, -1e-4)) / 1e-4
         np.testing.assert_allclose(targets[first, ..., 2], expected, atol=1e-5)
+
+
+def served_unit_by_unit(gain: np.ndarray, price: float, pending: float) -> float:
+    """Compute `served` for one queue, with a loop over its units."""
+    share = expit((gain - price) / 0.025)
+    total = max(pending - (LENGTHS - 1), 0.0) * share[-1]
+    for unit in range(LENGTHS - 1):
+        total += np.clip(pending - unit, 0.0, 1.0) * (share[unit] + share[unit + 1]) / 2.0
+    return float(total)
+
+
+@pytest.mark.parametrize("price_shape", [(), (4,), (7, 1), (2, 1, 1)])
+def test_served_work_equals_the_sum_over_the_units_of_the_queue(price_shape: tuple[int, ...]) -> None:
+    rng = np.random.default_rng(0)
+    gain = np.sort(rng.normal(0.1, 0.1, (4, LENGTHS + 1))) * np.array([1.0, 1.0, 50.0, -50.0])[:, None]
+    price = rng.uniform(0.0, 0.2, price_shape)
+    pending = np.array([0.0, 0.3, 1.0, 4.6, 7.9, 8.0, 20.5])[:, None]
+    expected = np.vectorize(served_unit_by_unit, signature="(l),(),()->()")(gain, price, pending)
+    found = served(torch.tensor(gain), torch.tensor(price), torch.tensor(pending))
+    np.testing.assert_allclose(found, expected, atol=1e-10)
+
+
+def test_bids_are_the_served_share_of_each_queue_by_price_and_resource() -> None:
+    learner, fragment = learner_and_episode(problem())
+    network = learner.policies["shared"].torso
+    x = torch.from_numpy(fragment.observations[STEPS - 1, 0])  # (n, F)
+    gain = 0.3 * torch.rand((3, 2, LENGTHS + 1), generator=torch.Generator().manual_seed(0))
+    bids = network.bids(x, gain).unflatten(1, (len(PRICES), 2))
+    queues = fragment.seen[-1].pending[0] / learner._constraints.fair_share / float(network.queue_unit)
+    for agent, price, resource in np.ndindex(*bids.shape):
+        queue = queues[agent, resource]
+        taken = served_unit_by_unit(gain[agent, resource].numpy(), PRICES[price], queue)
+        assert bids[agent, price, resource] == pytest.approx(taken / max(queue, 1e-6), abs=1e-5)
+
+
+def test_gains_computed_in_chunks_equal_those_of_each_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("camac_dra.training.algorithms.market._CHUNK_ROWS", 5)
+    learner, fragment = learner_and_episode(problem())
+    network = learner.policies["shared"].torso
+    _, gains = learner._inputs_and_gains("shared", fragment)
+    memory = torch.zeros(6, network.memory_size)
+    for observed, found in zip(torch.from_numpy(fragment.observations[:-1]), gains, strict=True):
+        x = observed.flatten(0, 1)
+        features, memory = network.build_features(x, memory)
+        expected = network.gain(x, network.waiting(features)).unflatten(0, (2, 3))
+        np.testing.assert_allclose(found, expected, atol=1e-6)
+
+
+OVERLAPPING_GROUPS = [
+    {"name": "left", "agents": ["agent_0", "agent_1"], "limits": {"a": 4.0}},
+    {"name": "right", "agents": ["agent_1", "agent_2"], "limits": {"a": 5.0, "b": 3.0}},
+]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"environment.constraints.groups": OVERLAPPING_GROUPS},
+        {"environment.constraints.agent_limits": {"a": 4.0}},
+        {"environment.dynamics.synthetic.yield_low": 0.6},
+        {"environment.dynamics.synthetic.leave_probability": 0.2},
+        {"environment.dynamics.synthetic.outage_probability": 0.3},
+        {"environment.message_loss": 0.3},
+        {"coordination.protocol": "distributed_consensus"},
+        {"coordination.protocol": "distributed_consensus", "environment.topology": "ring"},
+    ],
+    ids=lambda settings: ",".join(name.rpartition(".")[2] for name in settings),
+)
+def test_recorded_premiums_equal_those_from_clearing_the_bids_again(settings: dict[str, object]) -> None:
+    scarce = {"environment.dynamics.synthetic.load": 4.0, "environment.weights": [3.0, 4.0, 5.0]}
+    overrides = {**scarce, "training.num_envs": 2, **settings}
+    config = build_config(problem().model_dump(exclude_defaults=True), overrides)
+    algorithm = build_algorithm(config, partial(VectorEnvironment, config.environment))
+    learner, _ = learner_and_episode(config)
+    for _ in range(2):  # the second episode follows an automatic reset
+        fragment = algorithm.env_runner.sample()
+        premiums = [learner._premium(fragment, t) for t in range(STEPS)]
+        assert np.any(premiums[:-1])
+        for state, bids, premium in zip(fragment.seen, fragment.actions, premiums, strict=True):
+            demand = demand_curves(bids, state.offer.most, state.pending)
+            expected = clear_market(demand, state.capacity, learner._constraints.groups)[1]
+            np.testing.assert_allclose(premium, expected, atol=1e-6)
+    algorithm.stop()
 
 
 @pytest.mark.slow

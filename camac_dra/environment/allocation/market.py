@@ -200,7 +200,10 @@ def capacity_per_served_unit(max_request: FloatArray, pending: FloatArray) -> Fl
 
 def non_increasing(demand: FloatArray) -> FloatArray:
     """Clip demand (B, N, P, R) so that it never increases with the price."""
-    return np.minimum.accumulate(demand, axis=2)
+    lowest = np.moveaxis(demand, 2, 0).copy()  # np.minimum.accumulate is slow along a short inner axis
+    for price in range(1, len(lowest)):
+        np.minimum(lowest[price - 1], lowest[price], out=lowest[price])
+    return np.ascontiguousarray(np.moveaxis(lowest, 0, 2))
 
 
 def clear_market(
@@ -239,4 +242,6 @@ def interpolate_at_length(values: FloatArray, length: FloatArray) -> FloatArray:
     """
     low = np.clip(length.astype(np.intp), 0, values.shape[-1] - 2)
     part = np.minimum(length - low, 1.0)
-    return np.take_along_axis(values, low, -1) * (1.0 - part) + np.take_along_axis(values, low + 1, -1) * part
+    flat = values.ravel()  # one flat index is faster than np.take_along_axis
+    index = low + np.arange(0, flat.size, values.shape[-1]).reshape(*values.shape[:-1], 1)
+    return flat.take(index) * (1.0 - part) + flat.take(index + 1) * part

@@ -15,7 +15,7 @@ Axes: n rows (agents across environments), R resources, P prices, L queue length
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
@@ -45,7 +45,12 @@ _AVERAGED_COLUMNS = (0, 2, 3, 4, 5, 6, 7)  # indices into _SEEN that are average
 _TIME_SCALES = (3.0, 12.0, 50.0)  # moving-average time scales in steps
 _END_DECAY_RATES = (20.0, 66.0)  # decay rates of the end-of-episode features, per episode length
 _TEMPERATURE = 0.025  # decision temperature in mean weights; value estimates are no more precise than this
+_MAX_LOGIT = 30.0  # the sigmoid is flat beyond this, and its denormal results would be slow
 _SOFTPLUS_OFFSET = 3.0  # softplus offset that makes the initial values nearly flat in the queue length
+# (L + 1, L) the weight of each queue length in the valuation of each unit of a queue
+_TRAPEZOIDS = torch.block_diag(
+    (torch.eye(LENGTHS)[:, :-1] + torch.eye(LENGTHS)[:, 1:]) / 2.0, torch.ones(1, 1)
+)
 
 
 class BiddingNetwork(nn.Module):
@@ -107,14 +112,13 @@ class BiddingNetwork(nn.Module):
 
     def build_features(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the per-resource input features (n, R, S) and the updated hidden state (n, M)."""
-        resources = self._by_resource(x)[:, :, _INPUT_COLUMNS]  # (n, R, C)
+        resources = _select(self._by_resource(x), _INPUT_COLUMNS)  # (n, R, C)
         count = memory[:, -1:] + 1.0
-        rate = 1.0 / torch.minimum(
-            count[:, :, None, None], x.new_tensor(_TIME_SCALES)
-        )  # (n, 1, 1, time scales)
-        past = memory[:, :-1].reshape(len(x), self.num_resources, len(_AVERAGED_COLUMNS), len(_TIME_SCALES))
-        past = past + rate * (resources[:, :, _AVERAGED_COLUMNS, None] - past)
-        averages = past.flatten(2)  # (n, R, C * time scales)
+        # Columns and time scales share one axis, because operations along a short one are not vectorised.
+        columns = [column for column in _AVERAGED_COLUMNS for _ in _TIME_SCALES]
+        rate = 1.0 / torch.minimum(count[:, :, None], x.new_tensor(_TIME_SCALES * len(_AVERAGED_COLUMNS)))
+        past = memory[:, :-1].reshape(len(x), self.num_resources, len(columns))
+        averages = past + rate * (_select(resources, columns) - past)  # (n, R, C * time scales)
         rest = x[:, PARTIAL_PER_RESOURCE * self.num_resources :]
         elapsed = rest[:, ELAPSED, None]
         weight = rest[:, WEIGHT, None]
@@ -126,7 +130,7 @@ class BiddingNetwork(nn.Module):
             averages.mean(1, keepdim=True).expand_as(averages),
             agent_features[:, None].expand(-1, self.num_resources, -1),
         ]
-        return torch.cat(parts, 2), torch.cat([past.flatten(1), count], 1)
+        return torch.cat(parts, 2), torch.cat([averages.flatten(1), count], 1)
 
     def waiting(self, features: torch.Tensor) -> torch.Tensor:
         """Return the value (..., R, L + 1) of leaving one more unit of work queued, at each queue length.
@@ -152,8 +156,8 @@ class BiddingNetwork(nn.Module):
     def bids(self, x: torch.Tensor, gain: torch.Tensor) -> torch.Tensor:
         """Return the fraction of pending work requested at each price (n, P * R)."""
         pending = self._by_resource(x)[:, :, [NEW, WAITING]].sum(2) / self.queue_unit  # (n, R)
-        taken = served(gain[:, None], self.prices[:, None], pending[:, None])  # (n, P, R)
-        return (taken / pending.clamp(min=1e-6)[:, None]).clamp(0.0, 1.0).flatten(1)
+        taken = served(gain, self.prices[:, None, None], pending)  # (P, n, R)
+        return (taken / pending.clamp(min=1e-6)).clamp(0.0, 1.0).transpose(0, 1).flatten(1)
 
     def _by_resource(self, x: torch.Tensor) -> torch.Tensor:
         """Extract the per-resource columns (n, R, C) from observations (n, F)."""
@@ -182,6 +186,11 @@ class CrossResourceTorso(nn.Module):
         return self.torso(entities.flatten(0, -3)).unflatten(0, features.shape[:-1])
 
 
+def _select(rows: torch.Tensor, columns: Sequence[int]) -> torch.Tensor:
+    """Return ``rows[:, :, columns]`` as a contiguous tensor, faster than indexing does."""
+    return rows.gather(2, torch.tensor(columns, device=rows.device).expand(*rows.shape[:2], -1))
+
+
 def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> torch.Tensor:
     """Return the amount of work (...) in each queue that is worth serving now at ``price``.
 
@@ -193,12 +202,24 @@ def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> to
         price: (...) the price of one unit.
         pending: (...) the current length of each queue.
     """
-    share = torch.sigmoid((gain - price[..., None]) / _TEMPERATURE)  # (..., L + 1) at each length
-    between = torch.cat([(share[..., :-2] + share[..., 1:-1]) / 2.0, share[..., -1:]], -1)  # (..., L)
-    steps = torch.arange(LENGTHS, dtype=pending.dtype, device=pending.device)
-    beyond = pending[..., None] - steps
-    amounts = torch.cat([beyond[..., :-1].clamp(0.0, 1.0), beyond[..., -1:].clamp(min=0.0)], -1)
-    return (between * amounts).sum(-1)
+    # The lengths come first, because operations along a short last axis are not vectorised.
+    axes = max(gain.dim() - 1, price.dim(), pending.dim())
+    gains = gain[(None,) * (axes + 1 - gain.dim())].movedim(-1, 0).contiguous()  # (L + 1, ...)
+    logits = gains / _TEMPERATURE - price / _TEMPERATURE
+    share = logits.clamp_(-_MAX_LOGIT, _MAX_LOGIT).sigmoid_()
+    return (share * _work_by_length(pending[(None,) * (axes - pending.dim())])).sum(0)
+
+
+def _work_by_length(pending: torch.Tensor) -> torch.Tensor:
+    """Split each queue (...) into the amounts (L + 1, ...) that are valued at each queue length.
+
+    A unit between two lengths counts half towards each (the trapezoidal rule). The last entry holds all work
+    beyond the first L - 1 units.
+    """
+    lengths = torch.arange(LENGTHS, dtype=pending.dtype, device=pending.device)
+    units = (pending.flatten() - lengths[:, None]).clamp_(min=0.0)  # (L, queues)
+    units[:-1].clamp_(max=1.0)
+    return (_TRAPEZOIDS.to(units) @ units).unflatten(1, pending.shape)
 
 
 BesideOthers = CrossResourceTorso  # former name, still referenced by pickles of released versions

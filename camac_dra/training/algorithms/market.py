@@ -47,6 +47,7 @@ _BUFFER_ITERATIONS = 5  # number of recent iterations to train on
 _MAX_STORED_ROWS = 100_000  # per iteration; neighbouring steps are nearly redundant
 _MAX_NEW_ROWS = 200_000  # caps the number of updates; with many agents, an episode's rows are redundant too
 _POLYAK_RATE = 0.004  # rate at which the acting network tracks the trained one, per optimiser step
+_CHUNK_ROWS = 400  # agent steps per forward pass, so that the activations fit into the CPU's cache
 _DELTA = 1e-3  # finite-difference step, in queue units
 
 
@@ -222,13 +223,13 @@ class Market(Learner[Bidder]):
         network: BiddingNetwork = self.policies[name].torso
         x = as_tensor(fragment.observations[:-1, :, self.team.members(name)])  # (T, B, n, F)
         memory = x.new_zeros(x.shape[1] * x.shape[2], network.memory_size)
-        inputs = []
-        gains = []
+        steps = []
         for observed in x.flatten(1, 2):
             step_inputs, memory = network.build_features(observed, memory)
-            inputs.append(step_inputs)
-            gains.append(network.gain(observed, network.waiting(step_inputs)))
-        return torch.cat(inputs), torch.stack(gains).unflatten(1, x.shape[1:3]).double().numpy()
+            steps.append(step_inputs)
+        inputs = torch.cat(steps)
+        waiting = torch.cat([network.waiting(chunk) for chunk in inputs.split(_CHUNK_ROWS)])
+        return inputs, network.gain(x.flatten(0, 2), waiting).unflatten(0, x.shape[:3]).double().numpy()
 
     def _compute_targets(self, fragment: Fragment, gain: np.ndarray) -> np.ndarray:
         """Return the regression targets: the value, in hindsight, of one extra unit of work in a queue.
@@ -255,7 +256,9 @@ class Market(Learner[Bidder]):
         The amount is divided by ``environment.mean_weight``, the agents' mean weight in the objective. The
         result has the shape (B, N, R), or (B, 1, R) if all agents face the same market price.
         """
-        state: EnvironmentState = fragment.seen[t]
+        if t + 1 < len(fragment.seen):
+            return fragment.seen[t + 1].last_paid
+        state: EnvironmentState = fragment.seen[t]  # no later state records the last step's price
         demand = demand_curves(fragment.actions[t], state.offer.most, state.pending)
         return clear_market(demand, state.capacity, self._constraints.groups)[1]
 
@@ -296,12 +299,14 @@ class Market(Learner[Bidder]):
             offer = self._dynamics.offer(world, draw)
             assert offer.pending is not None  # queue dynamics always set it
             pending = (offer.pending / size).reshape(shape)
-            unit_price = premium * capacity_per_served_unit(offer.most, offer.pending).reshape(shape)
+            unit_price = premium
+            if offer.most is not offer.pending:  # otherwise, the price is the same at every queue length
+                unit_price = premium * capacity_per_served_unit(offer.most, offer.pending).reshape(shape)
             taken = served(
                 *(torch.from_numpy(np.ascontiguousarray(a)) for a in (gain, unit_price, pending))
             ).numpy()
             shares = (taken / np.maximum(pending, 1e-9)).reshape(-1, *size.shape)
-            grants = demand_curves(shares[:, :, None], offer.most, offer.pending)[:, :, 0]
+            grants = np.minimum(shares * np.maximum(offer.most, offer.pending), offer.most)
         after, outcome = self._dynamics.settle(world, draw, grants)
         objective = Objective.of(state.weights, self._constraints, problem)
         price = repeated(
@@ -328,7 +333,7 @@ class Market(Learner[Bidder]):
             for name, columns in stored.items():
                 size = (max(1, self.config.training.batch_size // columns["targets"].shape[1]),)
                 rows = torch.randint(len(columns["targets"]), size, generator=self.generator)
-                draws[name] = {key: column[rows] for key, column in columns.items()}
+                draws[name] = {key: column.index_select(0, rows) for key, column in columns.items()}
             yield draws
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
