@@ -5,10 +5,13 @@
 model:
   type: market
   hidden_sizes: [64, 64]
-  learning_rate: 0.002
+  learning_rate: 0.004
 
 training:
-  num_episodes: 800
+  num_episodes: 180
+  num_envs: 10
+  batch_size: 768
+  num_epochs: 2
 
 coordination:
   protocol: distributed_consensus  # how deployed agents exchange their bids
