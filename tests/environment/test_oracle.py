@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import itertools
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
+from highspy import Highs, HighsModelStatus
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from scipy.optimize import linprog
@@ -301,15 +301,13 @@ def test_oracle_requires_fixed_demand_proportions_under_leontief_coupling() -> N
 
 @pytest.mark.parametrize("flaw", ["no solution", "not optimal"])
 def test_failed_or_suboptimal_lp_solution_is_rejected(flaw: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def flawed(*programme: Any, **options: Any) -> Any:
-        if flaw == "no solution":
-            return SimpleNamespace(x=None, message="out of time")
-        found = linprog(*programme, **options)
-        return SimpleNamespace(x=found.x, fun=found.fun * 0.99, ineqlin=found.ineqlin)
-
-    monkeypatch.setattr("scipy.optimize.linprog", flawed)
+    if flaw == "no solution":
+        monkeypatch.setattr(Highs, "getModelStatus", lambda _: HighsModelStatus.kTimeLimit)
+    else:
+        objective = Highs.getObjectiveValue
+        monkeypatch.setattr(Highs, "getObjectiveValue", lambda highs: 0.99 * objective(highs))
     config = problem()
     with pytest.raises(
-        OracleError, match="out of time" if flaw == "no solution" else "could not be certified"
+        OracleError, match="time limit reached" if flaw == "no solution" else "could not be certified"
     ):
         solve_oracle(record_episodes(config, 1, SEED))

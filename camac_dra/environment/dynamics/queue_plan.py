@@ -17,6 +17,7 @@ from scipy.sparse.csgraph import connected_components
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Plan
 from camac_dra.environment.dynamics.queue_program import QueueData, QueueProgram
+from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.state import Draw
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -71,6 +72,7 @@ class Planner:
         resources: np.ndarray,
         num_periods: int,
         copies: int = 1,
+        solver: Solver | None = None,
     ) -> None:
         """Precompute the agents' limits and the structure of the linear programme, which all plans share."""
         self.agents = agents
@@ -93,7 +95,7 @@ class Planner:
         pools = (env * len(self.groups) + group).reshape(-1, 1) * len(resources) + column
         self._pair_cells = ((env * len(agents) + agent).reshape(-1, 1) * len(resources) + column).ravel()
         queues = self._pair_cells // size
-        self._program = QueueProgram(num_periods, self._unit.size // size, pools.ravel(), queues)
+        self._program = QueueProgram(num_periods, self._unit.size // size, pools.ravel(), queues, solver)
 
     def solve(self, outlook: Outlook) -> tuple[np.ndarray, float]:
         """Return optimal grants (T, N, R) in resource units, and a certified upper bound on the reward.
@@ -151,18 +153,20 @@ def _min_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
 
 
 def independent_parts(
-    config: EnvironmentConfig, constraints: Constraints, binds: np.ndarray, num_periods: int
+    config: EnvironmentConfig, constraints: Constraints, binds: np.ndarray, num_periods: int, copies: int = 1
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Split the planning problem into parts that can be solved independently.
 
     Yields the agent indices (N,) and the resource indices (R,) of each part. Agents that share a capacity
     limit are in the same part. Each part has a single resource, except with ``leontief`` coupling, where each
-    part has all resources.
+    part has all resources. The resources also stay together if ``copies`` copies of the whole problem fit
+    into one call of the solver.
 
     ``binds`` (K, R) is true where a capacity group has a limit on a resource.
     """
     all_resources = np.arange(config.num_resources)
-    for resources in [all_resources] if config.coupling == "leontief" else all_resources[:, None]:
+    is_small = copies * num_periods * config.num_agents * config.num_resources <= CALL_CELLS
+    for resources in [all_resources] if is_small or config.coupling == "leontief" else all_resources[:, None]:
         membership = sparse.csr_array(constraints.membership * binds[:, resources].any(axis=1, keepdims=True))
         count, label = connected_components(membership.T @ membership, directed=False)
         size = np.bincount(label, minlength=count) * num_periods * len(resources)
@@ -211,8 +215,9 @@ def best_plan(
     bound = np.zeros(num_envs)
     budget = StepBudget(num_envs * len(parts))
     for b in range(num_envs):
+        solver = Solver(scale=False)  # the resources of one episode have similar plans
         for agents, resources in parts:
-            planner = Planner(config, constraints, agents, resources, steps)
+            planner = Planner(config, constraints, agents, resources, steps, solver=solver)
             cells = (slice(None), b, agents[:, None], resources)
             outlook = Outlook(
                 lengths=np.ones(steps),

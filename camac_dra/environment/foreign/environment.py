@@ -386,7 +386,7 @@ class ForeignFactory:
     """A picklable factory that builds vector environments from a third-party environment.
 
     ``path`` is the dotted path of the callable that creates the third-party environment. It is imported in
-    the process that creates the environments, so it must be importable in every sampling process, including
+    the process that creates the environments, so it must be importable in every worker, including
     remote env runners. The path must come from the user's own configuration.
     """
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import numpy as np
 from scipy import sparse
 
-from camac_dra.environment.linear_programme import solve_lp
+from camac_dra.environment.linear_programme import Solver
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import did_you_mean
 
@@ -168,14 +168,13 @@ def max_usable_gpus(cards: int, pods: np.ndarray) -> float:
     used = sparse.coo_array(
         (np.ones(holds_pod.sum()), (k[holds_pod], arc_index[holds_pod])), (len(parts), len(arcs))
     ).tocsr()
-    solved = solve_lp(
+    solved = Solver().maximise(
         np.where(holds_pod, size / PARTS, 0.0),
         sparse.vstack([balance[[0]], used]),
         np.append(cards, np.bincount(kind, pods[:, NUMBER])),
-        A_eq=balance[1:PARTS],
-        b_eq=np.zeros(PARTS - 1),
+        equalities=(balance[1:PARTS], np.zeros(PARTS - 1)),
     )
-    return float(-solved.fun)
+    return solved.value
 
 
 def count_true(mask: np.ndarray) -> np.ndarray:

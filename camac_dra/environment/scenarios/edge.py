@@ -24,7 +24,7 @@ from scipy.spatial import KDTree
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import solve_lp
+from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
@@ -374,10 +374,10 @@ def best_split(city: dict[str, np.ndarray], gain: np.ndarray) -> tuple[np.ndarra
     rows = np.concatenate([user, users + server])
     limits = sparse.csr_array((np.ones(2 * num_pairs), (rows, np.tile(np.arange(num_pairs), 2))))
     upper = np.concatenate([city["demand"], city["capacity"]])[: limits.shape[0]]
-    solved = solve_lp(gain[user, choice], limits, upper, method="highs-ipm")
+    solved = Solver("primal", scale=False).maximise(gain[user, choice], limits, upper)
     grants = np.zeros((users, len(city["capacity"])))
     grants[user, server] = solved.x
-    return grants, -solved.fun
+    return grants, solved.value
 
 
 def read_map(sites: str, users: str | None) -> dict[str, np.ndarray]:

@@ -23,7 +23,7 @@ from scipy import sparse
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import solve_lp
+from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
@@ -348,16 +348,14 @@ class Iot(Dynamics):
             np.zeros(cells),
         ]
         upper = [limit, settings.buffer * mean, np.inf, settings.battery * mean]
-        solved = solve_lp(
+        solved = Solver("primal", scale=False).maximise(
             np.concatenate(gain),
             sparse.block_array([left for left, _ in blocks]),
             np.concatenate([right.ravel() for _, right in blocks]),
             np.repeat(upper, [len(part) for part in gain]),
-            A_eq=sparse.block_array([[arrived, now - before, now, zero]]),
-            b_eq=new.ravel(),
-            method="highs-ipm",
+            equalities=(sparse.block_array([[arrived, now - before, now, zero]]), new.ravel()),
         )
-        return solved.x[: delivery.size].reshape(delivery.shape), -solved.fun
+        return solved.x[: delivery.size].reshape(delivery.shape), solved.value
 
 
 def draw_links(rng: np.random.Generator, count: int) -> np.ndarray:

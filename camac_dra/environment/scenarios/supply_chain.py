@@ -28,7 +28,7 @@ from scipy.optimize import differential_evolution
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World, repeated
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import solve_lp
+from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import CountOrZero, NonNegative, Positive, Section
@@ -176,8 +176,10 @@ class RollingOrderPlan(Heuristic):
         """Return requests (B, N, 1)."""
         chain: SupplyChain = self.field(env)
         expected = np.full(env.episode_length - env.state.time, chain.settings.demand)
+        solver = Solver()
         plans = [
-            chain.best_orders(env.state.world, env_index, expected)[0] for env_index in range(env.num_envs)
+            chain.best_orders(env.state.world, env_index, expected, solver)[0]
+            for env_index in range(env.num_envs)
         ]
         return np.stack([plan[0] for plan in plans])[..., None]
 
@@ -350,17 +352,23 @@ class SupplyChain(Dynamics):
         """
         start = self.begin(np.random.default_rng(), 0)
         budget = StepBudget(self.num_envs)
+        solver = Solver()
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(self.num_envs)
         for env_index, demand in enumerate(np.stack(draws, axis=1)):  # (T,)
             with budget.step():
-                grants[:, env_index, :, 0], bound[env_index] = self.best_orders(start, env_index, demand)
+                grants[:, env_index, :, 0], bound[env_index] = self.best_orders(
+                    start, env_index, demand, solver
+                )
         return Plan(grants, bound)
 
-    def best_orders(self, world: World, env_index: int, demand: np.ndarray) -> tuple[np.ndarray, float]:
+    def best_orders(
+        self, world: World, env_index: int, demand: np.ndarray, solver: Solver | None = None
+    ) -> tuple[np.ndarray, float]:
         """Solve for the most profitable orders in the remaining T periods of environment ``env_index``.
 
         ``demand`` (T,) is the customer demand to assume. Returns the orders (T, N) and the profit they earn.
+        Calls that share a ``solver`` are warm-started from each other's solutions.
 
         Raises:
             OracleError: the solver failed.
@@ -378,9 +386,9 @@ class SupplyChain(Dynamics):
         upper = np.repeat([np.inf, *settings.capacity], steps)
         transport = np.repeat(self.constraints.capacity[:, 0], steps)
         limits = np.concatenate([after[0], *before[1:], sales_limit, transport])
-        solution = solve_lp(gain, uses, limits, upper)
+        solution = (solver or Solver()).maximise(gain, uses, limits, upper)
         fixed = discounts @ (settings.shortage_cost * sales_limit + settings.holding_cost @ after)
-        return solution.x.reshape(-1, steps)[1:].T, -solution.fun - fixed
+        return solution.x.reshape(-1, steps)[1:].T, solution.value - fixed
 
     def _build_lp(self, discounts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the linear programme's constraint matrix and objective, given discount factors (T,).

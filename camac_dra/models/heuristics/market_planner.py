@@ -130,7 +130,7 @@ class MarketPlanner(Heuristic):
             advantage = (
                 weight - price[t][..., None] - value[t]
             ) / _TEMPERATURE  # advantage of serving over waiting
-            best = value[t] + _TEMPERATURE * np.logaddexp(0.0, advantage)
+            best = value[t] + _TEMPERATURE * _softplus(advantage)
             next_length = np.arange(self._lengths + 1) + arrivals[t][..., None]
             value[t - 1, ..., :-1] = (
                 interpolate_at_length(best, next_length) - holding * length[t - 1] * weight
@@ -143,10 +143,20 @@ class MarketPlanner(Heuristic):
         ``queue`` (B, N, R) holds the current queue lengths. ``gain`` (B, N, R, L) has one entry for each of
         the L possible queue lengths: the benefit of serving one unit when the queue is that long.
         """
-        fraction = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _TEMPERATURE, -50.0, 50.0)))
-        between = np.concatenate(
-            [(fraction[..., :-2] + fraction[..., 1:-1]) / 2.0, fraction[..., -1:]], axis=-1
-        )
-        beyond = queue[..., None] - np.arange(self._lengths + 1.0)
-        beyond[..., :-1] = np.minimum(beyond[..., :-1], 1.0)
-        return (between * np.maximum(beyond, 0.0)).sum(axis=-1)
+        beyond = np.maximum(queue[..., None] - np.arange(self._lengths + 1.0), 0.0)  # (B, N, R, L - 1)
+        # A unit between two queue lengths is served with the mean of their probabilities.
+        half = np.minimum(beyond[..., :-1], 1.0) / 2.0
+        units = np.zeros_like(gain)
+        units[..., :-2] = half
+        units[..., 1:-1] += half
+        units[..., -1] = beyond[..., -1]
+        odds = price[..., None] - gain
+        odds /= _TEMPERATURE
+        np.exp(np.clip(odds, -50.0, 50.0, out=odds), out=odds)  # of waiting
+        odds += 1.0
+        return np.divide(units, odds, out=odds) @ np.ones(gain.shape[-1])  # a sum, but faster
+
+
+def _softplus(x: np.ndarray) -> np.ndarray:
+    """Return ``log(1 + exp(x))``, several times as fast as `np.logaddexp`."""
+    return np.maximum(x, 0.0) + np.log(1.0 + np.exp(np.maximum(-np.abs(x), -50.0)))

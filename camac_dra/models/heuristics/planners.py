@@ -82,7 +82,8 @@ class RecedingHorizon(Heuristic):
     - the departure times that the agents have announced.
 
     The plan never extends past the end of the episode. Distant steps are merged into longer periods, so that
-    40 steps become 9 periods. This is several times faster, and changes the result by less than 1 %.
+    40 steps become 9 periods. This is several times faster, and changes the result by less than 1 %. Each
+    step's programme is warm-started from the solution of the previous step.
     """
 
     name = "receding_horizon"
@@ -144,16 +145,11 @@ class RecedingHorizon(Heuristic):
         config = env.config
         constraints = env.constraints
         binds = np.isfinite(constraints.capacity)  # (K, R)
-        for agents, resources in independent_parts(config, constraints, binds, num_periods):
+        for agents, resources in independent_parts(config, constraints, binds, num_periods, env.num_envs):
             envs_per_call = max(1, CALL_CELLS // (num_periods * len(agents) * len(resources)))
-            planners: dict[int, Planner] = {}
             for first in range(0, env.num_envs, envs_per_call):
                 batch_size = min(envs_per_call, env.num_envs - first)
-                if batch_size not in planners:
-                    planners[batch_size] = Planner(
-                        config, constraints, agents, resources, num_periods, batch_size
-                    )
-                yield first, planners[batch_size]
+                yield first, Planner(config, constraints, agents, resources, num_periods, batch_size)
 
     def _make_outlook(
         self,

@@ -22,7 +22,7 @@ from scipy import sparse
 
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import solve_lp
+from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -176,7 +176,7 @@ class RollingPlan(Heuristic):
             limits.append(np.repeat(limit, horizon)[: rows[-1].shape[0]])
         gain = self._stay**step * (unit_value - price)
         most = np.minimum(sessions.full_rate[agent, 0], need)[job]
-        plan = solve_lp(gain, sparse.vstack(rows, format="csr"), np.concatenate(limits), most).x
+        plan = Solver().maximise(gain, sparse.vstack(rows, format="csr"), np.concatenate(limits), most).x
         requests[env_index, agent, 0] = np.maximum(plan[step == 0], 0.0)
         return requests
 
