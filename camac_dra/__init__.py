@@ -1,3 +1,7 @@
 """CAMAC-DRA: multi-agent training and coordination for distributed resource allocation, on Ray."""
 
+import time as _time
+
+_IMPORT_TIME = _time.time()  # source files that change later may differ from the loaded code
+
 __version__ = "0.2.0"

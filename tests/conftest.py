@@ -14,6 +14,7 @@ import signal
 for _name in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "NUMEXPR_NUM_THREADS"):
     os.environ.setdefault(_name, "1")
 os.environ.setdefault("MPLBACKEND", "Agg")
+os.environ["CAMAC_DRA_CACHE_DIR"] = ""  # never the user's cache; see `_shared_baselines`
 
 import gc  # noqa: E402
 import socket  # noqa: E402
@@ -166,6 +167,19 @@ def _ctrl_c_is_handled_as_before() -> Iterator[None]:
     left = signal.signal(signal.SIGINT, before)
     if left is not before:
         pytest.fail(f"The test left {left!r} as the handler of SIGINT", pytrace=False)
+
+
+@pytest.fixture(autouse=True)
+def _shared_baselines(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[None]:
+    """Let the tests of one run share a cache of baselines, except those that may patch the code."""
+    with pytest.MonkeyPatch.context() as patch:
+        if "monkeypatch" not in request.fixturenames:
+            folder = tmp_path_factory.getbasetemp()
+            is_worker = hasattr(request.config, "workerinput")  # of xdist, with a subfolder of the run's
+            patch.setenv("CAMAC_DRA_CACHE_DIR", str(folder.parent if is_worker else folder))
+        yield
 
 
 @pytest.fixture

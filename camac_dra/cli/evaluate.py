@@ -46,7 +46,8 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
-    from camac_dra.training.evaluation.comparison import evaluate_against_baselines, select_heuristics
+    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+    from camac_dra.training.evaluation.comparison import evaluate_against_baselines
     from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import show
 
@@ -67,9 +68,9 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         policy.action_mode = args.action_mode or policy.action_mode
         if args.record is not None:
             policy = RecordedPolicy(policy)
-    result = evaluate_against_baselines(
-        policy, config, [name for name in names if name != policy.name], args.checkpoint
-    )
+    names = [name for name in names if name != policy.name]
+    with baselines_in_background(config, names) as background:
+        result = evaluate_against_baselines(policy, config, names, args.checkpoint, background=background)
     show(result.table())  # print this first, since writing the files may fail
     caveats = []
     if args.policy is None and folder is not None and has_learned_online(folder):

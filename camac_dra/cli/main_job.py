@@ -28,15 +28,15 @@ def run_main_job() -> int:
     display = prepare_session(quiet=False)
     from camac_dra.deployment.runtime.deploy import Request, deploy
     from camac_dra.deployment.runtime.deployment import Options
-    from camac_dra.deployment.trial import RecordedGrants, assumptions, baselines_in_background
-    from camac_dra.training.evaluation.comparison import select_heuristics
+    from camac_dra.deployment.trial import RecordedGrants, assumptions
+    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.experiment import Experiment, SessionOptions
     from camac_dra.utils.reporting.progress import show
 
     print(*assumptions(config), "", sep="\n", flush=True)
     names = select_heuristics(config)
     with (
-        baselines_in_background(config, names) as baselines,
+        baselines_in_background(config, names) as background,
         Experiment.start(config, SessionOptions(display)) as experiment,
     ):
         if code := run_training(experiment, display):
@@ -51,7 +51,7 @@ def run_main_job() -> int:
             return deployment_exit_code(deployed)
         display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks\n")
         comparison = experiment.evaluate_against_baselines(
-            names, learning=RecordedGrants(deployed.grants), baselines=baselines()
+            names, learning=RecordedGrants(deployed.grants), background=background
         )
         show(comparison.table())
         print(format_run_summary(experiment), format_learned_line(deployed), sep="\n")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import AbstractContextManager, ExitStack
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
@@ -11,12 +12,15 @@ from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, path_option
+from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
+    from camac_dra.utils.schema import Config
 
 
 OPTIONS = {
@@ -30,31 +34,42 @@ OPTIONS = {
 
 def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     config = build_config(args.config, overrides, args.size)
-    display = prepare_session(quiet=args.quiet)
-    from camac_dra.training.experiment import Experiment, SessionOptions
-    from camac_dra.training.persistence.storage import stored
-
-    options = SessionOptions(display, address=cluster_address(args))
+    address = cluster_address(args)
     if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
         raise ConfigurationError(
             "--storage: this option and --training.output_dir both set the output folder. "
             "Pass only one of them"
         )
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
-    if args.storage is None:
-        with Experiment.start(config, options) as experiment:
-            code = train_and_evaluate(experiment, display)
+    with ExitStack() as stack:
+        if args.storage is None:  # start the baselines before torch loads, which takes seconds
+            background = stack.enter_context(start_baselines(config, address))
+        display = prepare_session(quiet=args.quiet)
+        from camac_dra.training.experiment import Experiment, SessionOptions
+        from camac_dra.training.persistence.storage import stored
+
+        options = SessionOptions(display, address=address)
+        if args.storage is None:
+            experiment = stack.enter_context(Experiment.start(config, options))
+            code = train_and_evaluate(experiment, display, background)
             url = None
-    else:
-        with (
-            stored(config, args.storage) as run,
-            Experiment.begin_or_resume(run.config, options, run.changes) as experiment,
-        ):
-            code = train_and_evaluate(experiment, display, current_command())
+        else:
+            run = stack.enter_context(stored(config, args.storage))
+            experiment = stack.enter_context(Experiment.begin_or_resume(run.config, options, run.changes))
+            background = stack.enter_context(start_baselines(experiment.config, address))
+            code = train_and_evaluate(experiment, display, background, current_command())
             url = run.url
-    if options.address or args.storage:
+    if address or args.storage:
         print_location(experiment.run.path, url)
     return code
+
+
+def start_baselines(config: Config, address: str | None) -> AbstractContextManager[BaselineProcess | None]:
+    """Start computing a run's baselines on a spare core. ``address`` is that of the run's cluster, if any."""
+    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+
+    local_workers = 0 if address else config.training.num_workers + config.training.num_learners
+    return baselines_in_background(config, select_heuristics(config), local_workers)
 
 
 def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
@@ -78,11 +93,14 @@ def run_training(experiment: Experiment, display: Display, resume: str | None = 
     return 0
 
 
-def train_and_evaluate(experiment: Experiment, display: Display, resume: str | None = None) -> int:
+def train_and_evaluate(
+    experiment: Experiment, display: Display, background: BaselineProcess | None, resume: str | None = None
+) -> int:
     """Train, compare the policy with the baselines, print the result locations, and return the exit code."""
     if code := run_training(experiment, display, resume):
         return code
-    from camac_dra.training.evaluation.comparison import describe_baselines, select_heuristics
+    from camac_dra.training.evaluation.baselines import select_heuristics
+    from camac_dra.training.evaluation.comparison import describe_baselines
     from camac_dra.utils.reporting.progress import show
 
     config = experiment.config
@@ -92,7 +110,7 @@ def train_and_evaluate(experiment: Experiment, display: Display, resume: str | N
         f"Comparing with {describe_baselines(config, names)} "
         f"on {episodes} held-out episode{'s' * (episodes > 1)}"
     )
-    show(experiment.evaluate_against_baselines(names).table())
+    show(experiment.evaluate_against_baselines(names, background=background).table())
     print(format_run_summary(experiment))
     return 0
 
@@ -119,8 +137,6 @@ def _trust_flag(experiment: Experiment) -> list[str]:
     The result is added to the follow-up commands that are suggested to the user, such as ``evaluate``. Those
     commands need the flag to import the user's code.
     """
-    from camac_dra.models.policy_loading import find_code_settings
-
     return ["--trust"] if find_code_settings(experiment.config) else []
 
 

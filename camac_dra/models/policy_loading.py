@@ -6,7 +6,7 @@ code referenced by a checkpoint is trusted enough to import.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -31,27 +31,15 @@ from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
+from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.config_file import inline_yaml
-from camac_dra.utils.config.config_loader import build_config, import_path, with_placeholders
+from camac_dra.utils.config.config_loader import build_config, with_placeholders
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.model import ENTITY_MODELS, MOST_LIKELY
 
 Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
-
-# Every setting that can name code by dotted path, mapped to the setting that holds the options for that code.
-# The options matter because the code may import paths given in them.
-CODE_SETTINGS = {
-    "environment.factory": "environment.factory_options",
-    "environment.baselines": None,
-    "environment.reward_fn": None,
-    "environment.mechanism": None,
-    "coordination.conflict_resolver": None,
-    "environment.dynamics.kind": "environment.dynamics.options",
-    "model.type": "model.options",
-    "model.body": None,
-}
 
 
 def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
@@ -313,33 +301,6 @@ def _value_at(data: Any, path: str) -> Any:
 
 
 # Code that a checkpoint names
-
-
-def find_code_settings(config: Config) -> dict[str, Any]:
-    """Return the names and values of the settings that may cause code to be imported.
-
-    A setting listed in `CODE_SETTINGS` is included if its value contains a dot, as in
-    ``package.module.Class``. Such a setting may have a companion that holds its options: ``model.type`` has
-    ``model.options``, for example. The companion is included too if it contains a non-empty string.
-    """
-    settings = {}
-    for path, options in CODE_SETTINGS.items():
-        value = config.value_at(path)
-        value = import_path(value) if callable(value) else value
-        if any("." in text for text in _iter_strings(value)):
-            settings[path] = value
-            if options is not None and any(_iter_strings(config.value_at(options))):
-                settings[options] = config.value_at(options)
-    return settings
-
-
-def _iter_strings(value: Any) -> Iterator[str]:
-    """Yield every string in a nested value, except mapping keys."""
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, Mapping | list):
-        for part in value.values() if isinstance(value, Mapping) else value:
-            yield from _iter_strings(part)
 
 
 def check_code_is_trusted(config: Config, source: str, trust: Trust, exempt: Iterable[str]) -> None:

@@ -38,8 +38,7 @@ from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_car
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.evaluation.baselines import BaselineResults, run_baselines
-from camac_dra.training.evaluation.comparison import select_heuristics
+from camac_dra.training.evaluation.baselines import BaselineResults, run_baselines, select_heuristics
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.experiment import Experiment

@@ -8,8 +8,7 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.training.evaluation.comparison import selection_seed
-from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.episodes import evaluate, selection_seed
 from camac_dra.training.evaluation.overview import preview_due
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import pickle
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
@@ -13,12 +12,11 @@ import pytest
 
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.training.evaluation.baselines import run_baselines
+from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.training.evaluation.comparison import (
     Comparison,
     best_rule,
     evaluate_against_baselines,
-    select_heuristics,
 )
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.experiment import Experiment
@@ -129,13 +127,6 @@ def test_flat_price_yields_no_savings(tmp_path: Path, price: float) -> None:
     comparison = compared(priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24), 4.0, names=None)
     assert savings_row(comparison, "trained")["share"] is None
     assert "There is nothing to save" in table_text(comparison)
-
-
-@pytest.mark.slow
-def test_precomputed_baselines_give_the_same_comparison(config: Config) -> None:
-    baselines = pickle.loads(pickle.dumps(run_baselines(config, ["price_rank"])))
-    here = compared(config, 4.0, names="price_rank")
-    assert compared(config, 4.0, baselines=baselines).to_dict() == here.to_dict()
 
 
 def test_online_learning_evaluation_respects_the_time_limit(config: Config) -> None:

@@ -15,15 +15,18 @@ from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy, action_mode_notes
-from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
-from camac_dra.training.evaluation.baselines import BaselineResults, default_price_heuristics, run_baselines
+from camac_dra.training.evaluation.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.baselines import run_baselines
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
     Reference,
     Row,
+    best_simple_rule,
     evaluate,
     reference_points,
+    selection_seed,
     summarise,
+    validation_episodes,
 )
 from camac_dra.training.evaluation.foreign import compare_foreign, run_policy
 from camac_dra.training.evaluation.result import ComparisonResult
@@ -32,7 +35,7 @@ from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.online_learning import LearningPolicy, learns_online
 from camac_dra.utils import shell
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
-from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
+from camac_dra.utils.errors import ConfigurationError, OutOfTimeError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
@@ -171,7 +174,7 @@ def evaluate_against_baselines(
     run: object = "RUN",
     *,
     learning: RequestPolicy | None = None,
-    baselines: BaselineResults | None = None,
+    background: BaselineProcess | None = None,
 ) -> ComparisonResult:
     """Evaluate a policy and its baselines on the configuration's held-out episodes.
 
@@ -190,7 +193,7 @@ def evaluate_against_baselines(
         heuristics: the names of the heuristics to run, in order.
         run: the policy's run directory. It appears in the commands that the results suggest to the user.
         learning: the policy to evaluate with online learning. By default, it is built from ``policy``.
-        baselines: precomputed results from `run_baselines`. If given, ``heuristics`` is ignored.
+        background: the process that `baselines_in_background` started for this configuration, if any.
 
     Raises:
         ConfigurationError: the episodes need more memory or time than is available.
@@ -212,12 +215,12 @@ def evaluate_against_baselines(
     with time_limit(seconds):
         if learning is not None:
             try:
-                with time_limit(seconds / 2 if baselines is None else seconds):
+                with time_limit(seconds / 2):
                     check_time_left()
                     results.append(replace(evaluate(learning, held_out, episodes, seed), name=LEARNING))
             except OutOfTimeError as error:
                 left_out[LEARNING] = str(error)
-        baselines = baselines or run_baselines(config, heuristics)
+        baselines = run_baselines(config, heuristics, background)
     results += [result for result in baselines.results if result.name != policy.name]
     rows = {result.name: summarise([result], baselines.reference) for result in results}
     savings = (
@@ -227,40 +230,6 @@ def evaluate_against_baselines(
     return Comparison(
         rows, baselines.reference, episodes, seed, left_out | baselines.left_out, str(run), savings, mode
     )
-
-
-def select_heuristics(config: Config, names: str | None = None) -> list[str]:
-    """Resolve the ``--heuristics`` option to a list of heuristic names.
-
-    ``names`` is a comma-separated list, ``"none"`` or ``"all"``. The value ``"all"`` selects every heuristic
-    that can run in the environment used for the final evaluation. For a third-party environment, that list
-    is empty.
-
-    Omitting ``names`` is normally the same as ``"all"``. If the problem has a price trace, however, omitting
-    it leaves out the general-purpose heuristics, because they ignore the price.
-
-    Raises:
-        ConfigurationError: a named heuristic is unknown or does not support the problem.
-    """
-    supported = {} if config.environment.factory else heuristics_of(config.environment.held_out())
-    if names is None and supported and config.environment.dynamics.has_price_trace:
-        return default_price_heuristics(config.environment.held_out())
-    if names is None or names in ("all", "none"):
-        return [] if names == "none" else list(supported)
-    chosen = list(dict.fromkeys(name.strip() for name in names.split(",")))
-    for name in chosen:
-        if name not in supported:
-            choices = ", ".join(supported) or "none; use environment.baselines instead"
-            heuristic_class = HEURISTICS.get(name) or PRICE_HEURISTICS.get(name)
-            reason = (
-                None if heuristic_class is None else heuristic_class().lacks(config.environment.held_out())
-            )
-            raise ConfigurationError(
-                f"--heuristics: cannot use {name!r}{f', which {reason}' if reason else ''}. Pass 'all', "
-                "'none', or the names of heuristics that support this environment "
-                f"({choices}).{did_you_mean(name, supported)}"
-            )
-    return chosen
 
 
 def evaluate_and_score(
@@ -308,22 +277,6 @@ def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
     best = max(by_mode, key=lambda mode: by_mode[mode]["score"])
     scores = {f"score_{mode}": measures["score"] for mode, measures in by_mode.items()}
     return {**by_mode[best], "action_mode": best, **(scores if len(scores) > 1 else {})}
-
-
-def validation_episodes(config: Config) -> int:
-    """Return the number of episodes to run in each validation during training.
-
-    This is normally ``training.evaluation_episodes``, the number used in the final comparison with the
-    baselines. If validation episodes are shorter than that comparison's episodes, more of them are run, so
-    that the total number of steps is the same. For example, half the length means twice as many episodes.
-    """
-    length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
-    return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
-
-
-def selection_seed(config: Config) -> int:
-    """Return the seed of the validation episodes, whose scores are used to choose the best checkpoint."""
-    return (config.training.evaluation_seed + 1) % 2**32
 
 
 def objective(config: Config) -> str:
@@ -430,14 +383,10 @@ def _conclusion(comparison: Comparison) -> list[str]:
 def best_rule(comparison: Comparison) -> Row:
     """Return the comparison row of the best-performing heuristic (rule), preferring simple rules.
 
-    A rule is simple if it needs neither a central planner nor information that the agents lack. Other rules
-    are considered only if the comparison has no simple rule. If it has no rules at all, the row of the policy
-    under evaluation is returned.
+    See `best_simple_rule`. If the comparison has no rules, the evaluated policy's row is returned.
     """
     first, *others = comparison.rows.values()
-    rules = [row for row in others if row.name != LEARNING]
-    simple = [row for row in rules if row.decides != "centrally" and row.told is None] or rules or [first]
-    return max(simple, key=lambda row: row.measures["efficiency"])
+    return best_simple_rule([row for row in others if row.name != LEARNING] or [first])
 
 
 def answer(row: Row, baseline: Row) -> str:

@@ -23,9 +23,7 @@ from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.acting import JointPolicy
-from camac_dra.models.heuristics import RequestPolicy
-from camac_dra.models.networks.communication import MessagingPolicy
+from camac_dra.models.heuristics import Heuristic, RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.utils.errors import OracleError, OutOfTimeError
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
@@ -153,8 +151,7 @@ def evaluate(
     if preference is not None:
         env.set_preference(preference)
     env.reset(seed)
-    if isinstance(policy, JointPolicy):
-        policy.seed(seed)
+    _seed_actions(policy, seed)
     policy.begin(env)
     episodes: list[dict[str, float]] = []
     bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
@@ -190,8 +187,8 @@ def reference_points(
     """Return the clairvoyant optimum of the episodes that `evaluate` runs.
 
     If the solver fails or runs out of time, the returned `Reference` has no optimum, and its
-    ``unknown_because`` gives the reason. Solving takes about 0.25 s per episode with the default settings, so
-    callers should cache the result.
+    ``unknown_because`` gives the reason. Solving takes about 0.2 s per episode with the default settings;
+    `run_baselines` caches the result.
     """
     section = environment_section(config)
     cells = num_episodes * section.max_episode_length * section.num_agents * section.num_resources
@@ -209,6 +206,31 @@ def reference_points(
     except (OracleError, OutOfTimeError) as error:
         return Reference(None, unknown_because=str(error))
     return Reference(solution.efficiency, solution.gap, ledger=ledger)
+
+
+def validation_episodes(config: Config) -> int:
+    """Return the number of episodes to run in each validation during training.
+
+    This is normally ``training.evaluation_episodes``, the number used in the final comparison with the
+    baselines. If validation episodes are shorter than that comparison's episodes, more of them are run, so
+    that the total number of steps is the same. For example, half the length means twice as many episodes.
+    """
+    length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
+    return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
+
+
+def selection_seed(config: Config) -> int:
+    """Return the seed of the validation episodes, whose scores are used to choose the best checkpoint."""
+    return (config.training.evaluation_seed + 1) % 2**32
+
+
+def best_simple_rule(rules: Sequence[Row]) -> Row:
+    """Return the row with the highest efficiency among the simple rules, or among all if none is simple.
+
+    A rule is simple if it needs neither a central planner nor information that the agents lack.
+    """
+    simple = [row for row in rules if row.decides != "centrally" and row.told is None]
+    return max(simple or rules, key=lambda row: row.measures["efficiency"])
 
 
 def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
@@ -267,9 +289,8 @@ def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[
     Communication is measured in rounds, messages and bytes.
     """
     agreement = env.agreement
-    listener = MessagingPolicy.of(policy)
     # Learned communication takes one extra round before the agreement.
-    learned, learned_size = (0, 0) if listener is None else listener.traffic_per_decision(env)
+    learned, learned_size = _learned_traffic(policy, env)
     if agreement is not None or learned:
         return {
             "decides": "together",
@@ -282,3 +303,26 @@ def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[
         size = messages * env.num_resources * _BYTES_PER_NUMBER
         return {"decides": "centrally", "rounds": 2, "messages": messages, "bytes": size}
     return {"decides": "alone"}
+
+
+# Heuristics are evaluated without loading torch, which takes seconds.
+
+
+def _seed_actions(policy: RequestPolicy, seed: int) -> None:
+    """Seed the sampling of actions, if the policy is a trained one."""
+    if isinstance(policy, Heuristic):
+        return
+    from camac_dra.models.acting import JointPolicy
+
+    if isinstance(policy, JointPolicy):
+        policy.seed(seed)
+
+
+def _learned_traffic(policy: RequestPolicy, env: VectorEnvironment) -> tuple[int, int]:
+    """Return the number of learned messages per decision, and their total size in bytes."""
+    if isinstance(policy, Heuristic):
+        return 0, 0
+    from camac_dra.models.networks.communication import MessagingPolicy
+
+    listener = MessagingPolicy.of(policy)
+    return (0, 0) if listener is None else listener.traffic_per_decision(env)

@@ -12,13 +12,16 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.models.heuristics import make_heuristic
-from camac_dra.training.evaluation.comparison import held_out_measures, validation_episodes
+from camac_dra.training.evaluation.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.baseline_tasks import Task
+from camac_dra.training.evaluation.baselines import baseline_result
+from camac_dra.training.evaluation.comparison import held_out_measures, objective
+from camac_dra.training.evaluation.episodes import EvaluationResult, validation_episodes
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.reporting.progress import EventWriter
 from camac_dra.utils.schema import Config
-from camac_dra.utils.time_limit import check_time_left, time_limit
+from camac_dra.utils.time_limit import time_limit
 
 GROUP = "0_overview"  # sorts before all other tags
 TRAINING_REWARD = f"{GROUP}/4_training_reward"
@@ -66,7 +69,9 @@ def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
     return {}
 
 
-def write_reference(config: Config, rule: str, run: Path, steps: Sequence[int]) -> None:
+def write_reference(
+    config: Config, rule: str, run: Path, steps: Sequence[int], background: BaselineProcess | None = None
+) -> None:
     """Evaluate the heuristic ``rule`` on the validation episodes, and log its results to TensorBoard.
 
     The same results are logged at each of ``steps``, so they appear as horizontal reference lines next to the
@@ -75,12 +80,14 @@ def write_reference(config: Config, rule: str, run: Path, steps: Sequence[int]) 
     Raises:
         OutputError: the disk is full or the folder cannot be written.
     """
-    scalars: dict[str, float] = {}
-    with suppress(OutOfTimeError), time_limit(config.training.evaluation_time_limit):
-        check_time_left()
-        scalars = preview(config, make_heuristic(rule, config))
-    if not scalars:
+    try:
+        with time_limit(config.training.evaluation_time_limit):
+            result = baseline_result(Task(rule, validation=True), config, background)
+    except OutOfTimeError:
         return
+    assert isinstance(result, EvaluationResult)
+    measures = result.means()
+    scalars = overview_scalars({**measures, "score": measures[objective(config)]})
     folder = run / f"best_rule_{rule}"
     with output_errors(folder):
         folder.mkdir(exist_ok=True)

@@ -28,10 +28,10 @@ from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.environments import check_training_setup
+from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.training.evaluation.comparison import (
     evaluate_against_baselines,
     evaluate_and_score,
-    select_heuristics,
 )
 from camac_dra.training.evaluation.foreign import run_foreign_baselines
 from camac_dra.training.experiment import Experiment

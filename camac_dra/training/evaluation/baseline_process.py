@@ -1,0 +1,218 @@
+"""A child process that computes baselines while its parent trains.
+
+The child only works ahead. The parent computes each result that the child does not deliver, so an error in a
+baseline is raised in the parent, with its traceback. The child does not load torch.
+
+The parent sends one pickled job to the child's standard input, and reads pickled `_Progress` messages from
+its standard output. The child exits when its standard input closes, which happens however the parent ends.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import pickle
+import queue
+import subprocess
+import sys
+import threading
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from logging.handlers import QueueHandler
+from typing import Any, BinaryIO
+
+from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
+from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, Task, is_complete, run_task
+from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
+from camac_dra.utils.errors import CamacError
+from camac_dra.utils.machine import keep_freed_memory
+from camac_dra.utils.schema import Config, ModelConfig
+from camac_dra.utils.time_limit import check_time_left, time_limit
+
+_log = logging.getLogger(__name__)
+_PROGRAM = f"from {__name__} import serve; serve()"
+_POLL_SECONDS = 0.1  # on Windows, Ctrl-C does not interrupt a wait
+_EXIT_SECONDS = 5.0
+_ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
+
+
+@dataclass(frozen=True)
+class _Delivery:
+    """A task's result, with the log records and warnings that its computation produced."""
+
+    result: Result
+    records: list[logging.LogRecord]
+    warnings: list[tuple[str, type[Warning], str, int]]  # message, category, file and line
+
+
+@dataclass(frozen=True)
+class _Progress:
+    """The child's message that it has begun a task or, if there is a delivery, has finished it."""
+
+    task: Task
+    delivery: _Delivery | None = None
+
+
+class BaselineProcess:
+    """The parent's handle on the child process. Create it with `start`, and call `close` when done.
+
+    Attributes:
+        pid: the child's process id.
+        current_task: the task that the child is working on, if any.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes], job: bytes, problem: str | None) -> None:
+        self.pid = process.pid
+        self.current_task: Task | None = None
+        self._process = process
+        self._problem = problem
+        self._deliveries: dict[Task, _Delivery] = {}
+        self._warned: dict[Any, Any] = {}
+        self._changed = threading.Condition()
+        self._reader = threading.Thread(target=self._exchange, args=(job,), name="baselines", daemon=True)
+        self._reader.start()
+
+    @classmethod
+    def start(cls, config: Config, tasks: Sequence[Task]) -> BaselineProcess | None:
+        """Start a child that works on ``tasks``, or return None if the system cannot start a process."""
+        config = config.model_copy(update={"model": ModelConfig()})  # a custom model may not be importable
+        job = pickle.dumps((config, list(tasks), logging.getLogger("camac_dra").getEffectiveLevel()))
+        problem = problem_digest(config)
+        try:
+            process = subprocess.Popen(
+                [sys.executable, "-P", "-c", _PROGRAM],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                env={**os.environ, **_ONE_THREAD, "PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+                start_new_session=True,  # Ctrl-C reaches the parent only
+                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
+            )
+        except OSError as error:
+            _log.warning(
+                "The baselines will be computed after training, as no process could start: %s", error
+            )
+            return None
+        return cls(process, job, problem)
+
+    def result(self, task: Task, config: Config) -> Result | None:
+        """Return a task's result, after waiting for it if the child is working on that task.
+
+        The task's warnings and log records are emitted in this process. Returns None if the child has not
+        begun the task, could not finish it, or was started with other settings or data than ``config`` has.
+
+        Raises:
+            OutOfTimeError: the active time limit expired during the wait.
+        """
+        if self._problem is None or problem_digest(config) != self._problem:
+            return None
+        with self._changed:
+            while self.current_task == task:
+                check_time_left()
+                self._changed.wait(_POLL_SECONDS)
+            delivery = self._deliveries.get(task)
+        if delivery is None:
+            return None
+        for record in delivery.records:
+            logging.getLogger(record.name).handle(record)
+        for warning in delivery.warnings:
+            warnings.warn_explicit(*warning, registry=self._warned)
+        return delivery.result
+
+    def close(self) -> None:
+        """End the child at once. The results that it has finished stay in the cache."""
+        self._process.kill()
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(_EXIT_SECONDS)
+        self._reader.join(_EXIT_SECONDS)
+
+    def _exchange(self, job: bytes) -> None:
+        """Send the job, and record the child's progress until it exits."""
+        stdin = self._process.stdin
+        stdout = self._process.stdout
+        assert stdin is not None
+        assert stdout is not None
+        try:
+            with suppress(EOFError, OSError, pickle.UnpicklingError), stdin, stdout:
+                stdin.write(job)
+                stdin.flush()
+                while True:
+                    self._record(pickle.load(stdout))
+        finally:
+            with self._changed:
+                self.current_task = None
+                self._changed.notify_all()
+
+    def _record(self, progress: _Progress) -> None:
+        with self._changed:
+            self.current_task = progress.task if progress.delivery is None else None
+            if progress.delivery is not None:
+                self._deliveries[progress.task] = progress.delivery
+            self._changed.notify_all()
+
+
+# The child
+
+
+def serve() -> None:
+    """Read a job from standard input, and write the progress of its tasks to standard output."""
+    output = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # stray output must not corrupt the messages
+    config, tasks, log_level = pickle.load(sys.stdin.buffer)
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
+    logging.getLogger("camac_dra").setLevel(log_level)
+    keep_freed_memory()
+    results: dict[Task, Result] = {}
+    with time_limit(config.training.evaluation_time_limit):
+        for task in _work_order(tasks, results):
+            _send(output, _Progress(task))
+            if (delivery := _attempt(task, config)) is not None:
+                results[task] = delivery.result
+                _send(output, _Progress(task, delivery))
+
+
+def _exit_with_parent() -> None:
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(0)
+
+
+def _work_order(tasks: Sequence[Task], results: dict[Task, Result]) -> Iterator[Task]:
+    """Yield the optimum, the heuristics from last to first, and the validation of the best one.
+
+    The parent works from first to last, so the two meet. The slowest heuristics tend to come last.
+    ``results`` must be filled during the iteration.
+    """
+    yield from (task for task in tasks if task == OPTIMUM)
+    yield from (task for task in reversed(tasks) if task != OPTIMUM)
+    finished = [results[task] for task in tasks if task in results]
+    rows = [summarise([each], Reference(None)) for each in finished if isinstance(each, EvaluationResult)]
+    if rows:
+        yield Task(best_simple_rule(rows).name, validation=True)
+
+
+def _attempt(task: Task, config: Config) -> _Delivery | None:
+    """Run a task, and return None if it fails or runs out of time."""
+    records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()
+    handler = QueueHandler(records)
+    logging.getLogger().addHandler(handler)
+    try:
+        with warnings.catch_warnings(record=True, action="default") as caught:
+            result = run_task(task, config)
+    except CamacError:
+        return None
+    finally:
+        logging.getLogger().removeHandler(handler)
+    if not is_complete(result):
+        return None
+    return _Delivery(
+        result,
+        [records.get() for _ in range(records.qsize())],
+        [(str(each.message), each.category, each.filename, each.lineno) for each in caught],
+    )
+
+
+def _send(output: BinaryIO, progress: _Progress) -> None:
+    pickle.dump(progress, output)
+    output.flush()

@@ -1,0 +1,77 @@
+"""The unit of work of the baselines: one heuristic or the optimum, read from the cache or computed."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.evaluation.baseline_cache import Result, cache_file, load, store
+from camac_dra.training.evaluation.episodes import (
+    Reference,
+    evaluate,
+    reference_points,
+    selection_seed,
+    validation_episodes,
+)
+from camac_dra.utils.schema import Config
+from camac_dra.utils.time_limit import check_time_left, time_limit
+
+
+@dataclass(frozen=True)
+class Task:
+    """The evaluation of one heuristic, on the held-out episodes or on the validation episodes."""
+
+    name: str
+    validation: bool = False
+
+
+OPTIMUM = Task("")
+"""The computation of the optimum of the held-out episodes."""
+
+
+def run_task(task: Task, config: Config) -> Result:
+    """Return a task's result from the cache, or compute and cache it.
+
+    The optimum may use half of ``evaluation_time_limit``. If that limit is zero, the cache is not read.
+
+    Raises:
+        OutOfTimeError: a heuristic exceeds the active time limit.
+    """
+    file = _cache_file(task, config)
+    if file is not None and (cached := load(file)) is not None:
+        return cached
+    result = _compute(task, config)
+    # The file name differs if the data or the code changed during the computation.
+    if file is not None and is_complete(result) and file == _cache_file(task, config):
+        store(file, result)
+    return result
+
+
+def is_cached(task: Task, config: Config) -> bool:
+    """Return whether the cache has a file for a task."""
+    file = _cache_file(task, config)
+    return file is not None and os.path.isfile(file)
+
+
+def is_complete(result: Result) -> bool:
+    """Return False for an unknown optimum, which another attempt with more time might find."""
+    return not isinstance(result, Reference) or result.optimum is not None
+
+
+def _cache_file(task: Task, config: Config) -> Path | None:
+    return cache_file(config, repr(task)) if config.training.evaluation_time_limit else None
+
+
+def _compute(task: Task, config: Config) -> Result:
+    training = config.training
+    if task == OPTIMUM:
+        with time_limit(training.evaluation_time_limit / 2):
+            problem = config.environment.held_out()
+            return reference_points(problem, training.evaluation_episodes, training.evaluation_seed)
+    check_time_left()
+    heuristic = make_heuristic(task.name, config)
+    if task.validation:
+        return evaluate(heuristic, config, validation_episodes(config), selection_seed(config))
+    return evaluate(heuristic, config.held_out(), training.evaluation_episodes, training.evaluation_seed)

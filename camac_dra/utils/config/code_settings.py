@@ -1,0 +1,49 @@
+"""The settings through which a configuration can refer to user code."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from camac_dra.utils.config.config_loader import import_path
+from camac_dra.utils.schema import Config
+
+# Every setting that can name code by dotted path, mapped to the setting that holds the options for that code.
+# The options matter because the code may import paths given in them.
+CODE_SETTINGS = {
+    "environment.factory": "environment.factory_options",
+    "environment.baselines": None,
+    "environment.reward_fn": None,
+    "environment.mechanism": None,
+    "coordination.conflict_resolver": None,
+    "environment.dynamics.kind": "environment.dynamics.options",
+    "model.type": "model.options",
+    "model.body": None,
+}
+
+
+def find_code_settings(config: Config) -> dict[str, Any]:
+    """Return the names and values of the settings that may cause code to be imported.
+
+    A setting listed in `CODE_SETTINGS` is included if its value contains a dot, as in
+    ``package.module.Class``. Such a setting may have a companion that holds its options: ``model.type`` has
+    ``model.options``, for example. The companion is included too if it contains a non-empty string.
+    """
+    settings = {}
+    for path, options in CODE_SETTINGS.items():
+        value = config.value_at(path)
+        value = import_path(value) if callable(value) else value
+        if any("." in text for text in iter_strings(value)):
+            settings[path] = value
+            if options is not None and any(iter_strings(config.value_at(options))):
+                settings[options] = config.value_at(options)
+    return settings
+
+
+def iter_strings(value: Any) -> Iterator[str]:
+    """Yield every string in a nested value, except mapping keys."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, Mapping | list | tuple):
+        for part in value.values() if isinstance(value, Mapping) else value:
+            yield from iter_strings(part)
