@@ -74,6 +74,7 @@ setup(
         "numpy>=2.3",
         "numba>=0.68,<0.69",  # planning/compilation.py uses a private option
         "scipy>=1.16",
+        "highspy>=1.16",
         "pandas>=3.0",
         "pyarrow>=22",
         "python-calamine>=0.11",
@@ -89,6 +90,7 @@ setup(
         "tensorboard>=2.21",  # 2.20 imports pkg_resources, which setuptools no longer has
         "matplotlib>=3.10.7",  # older ones use names that pyparsing has deprecated
         "rich>=14",
+        "psutil>=7",
         "urllib3>=2.2",  # the first with HTTPResponse.read1
     ],
     extras_require={"pettingzoo": PETTINGZOO, "test": TEST, "dev": DEV},

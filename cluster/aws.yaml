@@ -43,7 +43,7 @@ available_node_types:
       InstanceType: m6i.xlarge
       ImageId: *ubuntu
       BlockDeviceMappings: *disk
-      InstanceMarketOptions: {MarketType: spot}  # lost sampling processes are replaced
+      InstanceMarketOptions: {MarketType: spot}  # lost workers are replaced
 
 # The project and your Ray token are copied to every node; runs and the virtual environment are not.
 file_mounts: {"~/camac-dra": ".", "~/.ray/auth_token": "~/.ray/auth_token"}

@@ -35,7 +35,7 @@ available_node_types:
       machineType: n2-standard-4
       disks:
         - {boot: true, autoDelete: true, type: PERSISTENT, initializeParams: {diskSizeGb: 60, sourceImage: *ubuntu}}
-      scheduling: {provisioningModel: SPOT, instanceTerminationAction: DELETE}  # lost sampling processes are replaced
+      scheduling: {provisioningModel: SPOT, instanceTerminationAction: DELETE}  # lost workers are replaced
 
 # The project and your Ray token are copied to every node; runs and the virtual environment are not.
 file_mounts: {"~/camac-dra": ".", "~/.ray/auth_token": "~/.ray/auth_token"}

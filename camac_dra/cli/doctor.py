@@ -115,15 +115,12 @@ def check_packages() -> Check:
 
 
 def check_cores(workers: int, torch_threads: int) -> Check:
-    """Check that the learner and the sampling processes have enough CPU cores for their torch threads.
+    """Check that the main process and the workers have enough CPU cores for their torch threads.
 
     Training is very slow when there are more threads than cores.
     """
     cores = available_cores()
-    found = (
-        f"{cores} available for the learner and {workers} sampling processes, with {torch_threads} torch "
-        "threads each"
-    )
+    found = f"{cores} available for this process and {workers} workers, with {torch_threads} threads each"
     if torch_threads > cores or (workers > 0 and (workers + 1) * torch_threads > cores + 1):
         remedy = f"--training.num_workers {max(0, cores - 1)} --training.torch_threads 1"
         return Check("cores", Severity.WARNING, found, remedy)
@@ -197,8 +194,8 @@ def check_running_rays() -> Check:
 
     Anyone who can connect to such a server can execute code on this machine.
     """
-    importlib.import_module("ray")  # makes Ray's bundled psutil importable
-    psutil = importlib.import_module("psutil")
+    import psutil
+
     unguarded = []
     for process in psutil.process_iter():
         with suppress(psutil.Error):  # raised for other users' processes

@@ -55,7 +55,7 @@ TRUST = {
 PROCESSES = {
     "--num_workers": option(
         "N",
-        "Collect experience in N worker processes. With 0, the main process collects it.",
+        "Sample and learn in N worker processes. With 0, the main process does both.",
         type=int,
         dest="training.num_workers",
     ),

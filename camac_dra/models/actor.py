@@ -22,8 +22,8 @@ class Actor(nn.Module):
     It normalises the observations, encodes them as features, and computes the parameters from those features.
 
     Algorithms extend this class with critics and other networks. ``INFERENCE_PREFIXES`` lists the name
-    prefixes of the weights needed for inference. Only those weights are sent to sampling processes, or loaded
-    when a policy is read from a checkpoint.
+    prefixes of the weights needed for inference. Only those weights are used for sampling, or loaded when a
+    policy is read from a checkpoint.
 
     Attributes:
         head: turns network outputs into action distributions.

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
@@ -15,8 +15,9 @@ import torch
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.devices import copy_to_cpu
+from camac_dra.models.files import to_plain
 from camac_dra.models.team import PolicyMapping
-from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class_for
+from camac_dra.training.algorithms.learner import Fragment, Learner, UpdateMetrics, learner_class_for
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.rollout.outage import OutageTimer
@@ -27,6 +28,8 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
 
 if TYPE_CHECKING:
+    from camac_dra.training.distributed.worker import FragmentSummary
+    from camac_dra.training.distributed.workers import LearningWorkers
     from camac_dra.training.rollout.sampling_processes import SamplingProcesses
 
 
@@ -52,7 +55,7 @@ class TrainingAlgorithm(Protocol):
 
     @property
     def num_envs(self) -> int:
-        """The number of environments per sampling process."""
+        """The number of environments per worker."""
         ...
 
     def train(self) -> dict[str, Any]:
@@ -89,9 +92,10 @@ class TrainingAlgorithm(Protocol):
 class ArrayAlgorithm:
     """A `Learner` and its env runners. Experience stays in arrays from the environment to the minibatch.
 
-    An iteration (`train`) samples one fragment from each env runner, trains on the fragments, and sends the
-    new weights to the runners. With ``training.num_workers``, the runners are separate processes that sample
-    the next fragments with the previous weights while this process trains.
+    An iteration (`train`) samples one fragment from each env runner, and trains on the fragments. With
+    ``training.num_workers``, the runners are in Ray actors, which also do the training; this process's
+    learner then holds a copy of their state. If the learner is on a GPU or has no `Learner.sharing`, the
+    actors only sample, with the previous weights, while this process trains.
 
     An iteration that reaches the time limit ends early and keeps its progress. However, if ``stopping`` is
     set, the unfinished iteration is rolled back, including the counters. A resumed run then repeats that
@@ -103,11 +107,11 @@ class ArrayAlgorithm:
         episodes: metrics of the episodes that ended in the last iteration.
         returns: (episodes, N) per-agent returns of those episodes.
         off_policy_lag: how outdated the env runners' weights were when they sampled the latest fragments.
-            It is the mean number of learner updates that those weights lacked; at most `Learner.max_lag`.
+            It is the mean number of learner updates that those weights lacked; at most 1.
         stopping: set when the process is about to shut down.
-        num_envs: the number of environments per sampling process.
-        env_runner: the local env runner, or None if there are sampling processes.
-        processes: the sampling processes, or None if sampling is local.
+        num_envs: the number of environments per worker.
+        env_runner: the local env runner, or None if there are workers.
+        processes: the workers, or None if there are none.
     """
 
     def __init__(self, config: Config, factory: EnvironmentFactory, learner: Learner) -> None:
@@ -127,27 +131,43 @@ class ArrayAlgorithm:
         self.num_envs = learner.sampled(config)[0]
         runner_args = config, factory, type(learner), self.team, self._actors()
         self.env_runner: EnvRunner | None = None
-        self.processes: SamplingProcesses | None = None
-        self._sampler: EnvRunner | SamplingProcesses
-        if workers:
+        self.processes: LearningWorkers | SamplingProcesses | None = None
+        self._workers: LearningWorkers | None = None  # the processes, if they learn
+        self._sampler: EnvRunner | SamplingProcesses | None = None  # if this process learns
+        if not workers:
+            self._sampler = self.env_runner = EnvRunner(*runner_args)
+        elif learner.sharing is None or learner.device != "cpu":
             from camac_dra.training.rollout import sampling_processes  # loads Ray
 
-            self.processes = sampling_processes.SamplingProcesses(workers, learner.max_lag, *runner_args)
-            self._sampler = self.processes
+            self._sampler = self.processes = sampling_processes.SamplingProcesses(workers, *runner_args)
         else:
-            self._sampler = self.env_runner = EnvRunner(*runner_args)
+            from camac_dra.training.distributed import workers as distributed  # loads Ray
+
+            self._workers = self.processes = distributed.LearningWorkers(
+                config, factory, learner, self._interrupted
+            )
         self.send_weights()
         self._outage = OutageTimer(config.training)
         self._episodes_were_reset = False  # whether resuming had to start new episodes
         # The starting state of each recent iteration whose fragments the learner reuses.
-        self._iteration_starts: deque[dict[str, Any]] = deque(
-            maxlen=0 if workers else learner.reused_iterations
-        )
+        self._iteration_starts: deque[dict[str, Any]] = deque(maxlen=learner.reused_iterations)
+        self._experience_was_restored = False  # whether resuming sampled those fragments again
 
     @property
     def team(self) -> PolicyMapping:
         """The mapping from agents to policies."""
         return self.learner.team
+
+    @property
+    def _runners(self) -> EnvRunner | LearningWorkers | SamplingProcesses:
+        runners = self.env_runner or self.processes
+        assert runners is not None
+        return runners
+
+    @property
+    def _resumable(self) -> EnvRunner | LearningWorkers | None:
+        """The env runners if their state can be saved, which it cannot while they sample ahead."""
+        return self.env_runner or self._workers
 
     def _actors(self) -> list[Actor]:
         return [copy_to_cpu(policy) for policy in self.learner.policies.values()]
@@ -157,8 +177,8 @@ class ArrayAlgorithm:
         return JointPolicy(self._actors(), self.team, self.learner.config)
 
     def stop(self) -> None:
-        """Close the environments, and stop all sampling processes."""
-        self._sampler.stop()
+        """Close the environments, and stop all workers."""
+        self._runners.stop()
 
     # One iteration
 
@@ -166,36 +186,46 @@ class ArrayAlgorithm:
         """Run one iteration, and return its metrics.
 
         The key ``learners`` holds the per-policy metrics, and the key `LAG` holds the off-policy lag. If the
-        iteration was rolled back or all sampling processes were down, the result is empty and the counters
-        are unchanged.
+        iteration was rolled back, lost a worker or found all workers down, the result is empty and the
+        counters are unchanged.
 
         Raises:
             TrainingDivergedError: a loss, gradient, reward or observation is not finite. The weights,
                 optimisers and normalisers are restored to their state after the last complete iteration.
-            ClusterError: no sampling process has responded for two minutes. On an autoscaling cluster, the
-                timeout is the value of ``--wait`` instead.
+            ClusterError: no worker has responded for two minutes, or for ``--wait`` seconds on an autoscaling
+                cluster. Also raised if the workers cannot reach each other.
         """
         last_good = self.learner.get_state()
         before = self.counters.env_steps
-        sampling = None if self.env_runner is None else self.env_runner.get_sampling_state()
-        fragments = self._sample()
+        sampling = None if self._resumable is None else self._resumable.get_sampling_state()
+        fragments = self._sample(self.counters, last_good)
         if not fragments or self._roll_back_if_interrupted(last_good, sampling):
             return {}
         try:
-            env_steps = before + sum(fragment.env_steps for fragment in fragments)
-            metrics = self.learner.learn(fragments, env_steps)
-            self.learner.check_weights_finite()
+            metrics = self._learn(fragments, before + sum(fragment.env_steps for fragment in fragments))
         except TrainingDivergedError:
             self.learner.set_state(last_good, before)
             raise
-        if self._roll_back_if_interrupted(last_good, sampling, learned=True):
+        if metrics is None or self._roll_back_if_interrupted(last_good, sampling, learned=True):
             return {}
-        if fragments[0].done[-1].all():
+        if sampling is not None and all(fragment.done[-1].all() for fragment in fragments):
             start = {name: last_good[name] for name in ("weights", "generator")}
             self._iteration_starts.append({"learner": start, "env_runner": sampling})
         self._count(fragments)
-        self.send_weights()
+        if self._workers is None:
+            self.send_weights()
         return {"learners": metrics, LAG: self.off_policy_lag}
+
+    def _learn(self, fragments: list[Any], env_steps: int) -> dict[str, UpdateMetrics] | None:
+        """Train on the fragments, and return the metrics by policy, or None if a worker was lost."""
+        if self._workers is not None:
+            return self._workers.learn(env_steps)
+        metrics = self.learner.learn(fragments, env_steps)
+        self.learner.check_weights_finite()
+        return metrics
+
+    def _interrupted(self) -> bool:
+        return self.stopping and seconds_left() <= 0.0
 
     def _roll_back_if_interrupted(
         self, learner: dict[str, Any], sampling: dict[str, Any] | None, learned: bool = False
@@ -209,29 +239,35 @@ class ArrayAlgorithm:
         also saves a replay buffer in its checkpoints, the iteration is not undone, because the buffer already
         contains the new samples.
         """
-        if not self.stopping or self.env_runner is None or sampling is None or seconds_left() > 0.0:
+        if not self._interrupted() or self._resumable is None or sampling is None:
             return False
         if learned and self.learner.get_memory() is not None:
             return False
         self.learner.set_state(learner, self.counters.env_steps)
-        self.env_runner.set_sampling_state(sampling)
+        self._resumable.set_sampling_state(sampling)
+        self.send_weights()
         return True
 
-    def _sample(self) -> list[Fragment]:
-        """Return one fragment from each responsive env runner.
+    def _sample(self, counters: Counters, learner_state: dict[str, Any]) -> list[Any]:
+        """Return one `Fragment` from each responsive env runner, or its summary if the workers learn.
 
         If none responds, wait a second and return no fragments. A long outage raises ``ClusterError``.
         """
-        if isinstance(self._sampler, EnvRunner):
-            return [self._sampler.sample()]
-        if fragments := self._sampler.sample():
+        fragments: list[Any]
+        if self._workers is not None:
+            fragments = self._workers.sample(counters, learner_state)
+        else:
+            assert self._sampler is not None
+            sampled = self._sampler.sample()
+            fragments = [sampled] if isinstance(sampled, Fragment) else sampled
+        if fragments or self._interrupted():
             self._outage.reset()
             return fragments
         self._outage.check()
         time.sleep(1.0)
         return []
 
-    def _count(self, fragments: list[Fragment]) -> None:
+    def _count(self, fragments: Sequence[Fragment | FragmentSummary]) -> None:
         lags = [self.counters.iterations - fragment.weights_version for fragment in fragments]
         self.off_policy_lag = float(np.mean(lags))
         self.episodes = [episode for fragment in fragments for episode in fragment.episodes]
@@ -244,25 +280,29 @@ class ArrayAlgorithm:
 
     def send_weights(self) -> None:
         """Send the current weights to the env runners, for their next fragments."""
-        self._sampler.set_weights(self.learner.inference_weights(), self.counters)
+        if self._workers is not None:
+            self._workers.resend_learner()
+        if self._sampler is not None:
+            self._sampler.set_weights(self.learner.inference_weights(), self.counters)
 
     # State
 
     def get_training_state(self) -> dict[str, Any]:
         """Return the state needed to resume: weights, optimisers, normalisers and counters.
 
-        If ``num_workers`` is 0, the state also includes the env runner's environment, unfinished episodes and
-        random generator. Resuming is then bit-exact, unless `lost_on_resume` reports missing state. If
-        ``num_workers`` is positive, the sampling processes start new episodes when the run resumes.
+        The state also includes each env runner's environment, unfinished episodes and random generator,
+        unless workers sample for a central learner. Resuming with the same ``num_workers`` is then bit-exact,
+        unless `lost_on_resume` reports missing state.
 
         The state is a copy made of plain values and tensors, so ``torch.load(weights_only=True)`` reads it.
         """
+        sampling = None if self._resumable is None else self._resumable.get_sampling_state()
         return {
             "learner": self.learner.get_state(),
             "memory": self.learner.get_memory(),
-            "env_runner": None if self.env_runner is None else self.env_runner.get_sampling_state(),
+            "env_runner": to_plain(sampling),
             "counters": asdict(self.counters),
-            "begun": list(self._iteration_starts),
+            "begun": to_plain(list(self._iteration_starts)),
         }
 
     def set_training_state(self, state: dict[str, Any]) -> None:
@@ -271,14 +311,19 @@ class ArrayAlgorithm:
         env_steps = self.counters.env_steps
         self.learner.set_state(state["learner"], env_steps)
         self.learner.set_memory(state["memory"])
-        self._resample_reused_iterations(state.get("begun", ()))
+        self._resample_reused_iterations([s for s in state.get("begun", ()) if self._fits(s["env_runner"])])
         self.send_weights()
-        sampling = state["env_runner"]
-        self._episodes_were_reset = self.env_runner is None or sampling is None
-        if self.env_runner is not None and sampling is not None:
-            self.env_runner.set_sampling_state(sampling)
+        self._episodes_were_reset = not self._fits(state["env_runner"])
+        if self._resumable is None or self._episodes_were_reset:
+            self._runners.reset_episodes(env_steps)
         else:
-            self._sampler.reset_episodes(env_steps)
+            self._resumable.set_sampling_state(state["env_runner"])
+
+    def _fits(self, sampling: dict[str, Any] | None) -> bool:
+        """Return whether a saved sampling state can be restored, which needs the same number of workers."""
+        if sampling is None or self._resumable is None:
+            return False
+        return count_workers(sampling) == self.learner.config.training.num_workers
 
     def _resample_reused_iterations(self, starts: Sequence[dict[str, Any]]) -> None:
         """On resume, regenerate the experience that the learner reuses from recent iterations.
@@ -288,14 +333,20 @@ class ArrayAlgorithm:
         iterations. Sampling again from each of these states reproduces the same experience.
         """
         self._iteration_starts.clear()
-        if self.env_runner is None or not self._iteration_starts.maxlen:
+        self._experience_was_restored = bool(starts)
+        if self._resumable is None or not starts:
             return
         current = self.learner.get_state()
-        for start in starts:
-            self.learner.set_state({**current, **start["learner"]}, self.counters.env_steps)
+        for iteration, start in enumerate(starts, self.counters.iterations - len(starts)):
+            learner_state = {**current, **start["learner"]}
+            self.learner.set_state(learner_state, self.counters.env_steps)
             self.send_weights()
-            self.env_runner.set_sampling_state(start["env_runner"])
-            self.learner.remember(self.env_runner.sample())
+            self._resumable.set_sampling_state(start["env_runner"])
+            fragments = self._sample(replace(self.counters, iterations=iteration), learner_state)
+            if self._workers is None:
+                self.learner.remember(*fragments)
+            elif not fragments or self._workers.learn(None) is None:
+                self._experience_was_restored = False
             self._iteration_starts.append(start)
         self.learner.set_state(current, self.counters.env_steps)
 
@@ -306,14 +357,19 @@ class ArrayAlgorithm:
         """
         if not self.counters.iterations:
             return None  # there was nothing to lose yet
-        lost = self.learner.lost_on_resume()
+        lost = None if self._experience_was_restored else self.learner.lost_on_resume()
         if not self._episodes_were_reset:
             return lost
         warning = (
-            "Sampling begins new episodes, because episodes in progress can be resumed only if "
-            "training.num_workers is 0"
+            "Sampling begins new episodes, because episodes in progress can be resumed only with the same "
+            "training.num_workers, and not if the workers sample for a central learner"
         )
         return warning if lost is None else f"{warning}. {lost}"
+
+
+def count_workers(sampling_state: dict[str, Any]) -> int:
+    """Return the number of workers in the ``env_runner`` entry of a training state."""
+    return len(sampling_state.get("workers", ()))
 
 
 def build_algorithm(
@@ -331,7 +387,7 @@ def build_algorithm(
         learner: the learner to use. By default, a new one is built for the factory's agents and spaces.
 
     Raises:
-        ConfigurationError: no sampling process started.
+        ConfigurationError: no worker started.
     """
     if learner is None:
         learner = learner_class_for(config)(config, _probe_team(config, factory))
@@ -344,7 +400,7 @@ def make_algorithm(config: Config, team: PolicyMapping | None = None) -> Trainin
     ``team`` maps agents to policies. When resuming a run, pass the mapping stored in its checkpoint.
 
     Raises:
-        ConfigurationError: no sampling process started.
+        ConfigurationError: no worker started.
     """
     factory = vector_factory(config)
     if team is None:

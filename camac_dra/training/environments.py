@@ -57,7 +57,7 @@ def check_training_setup(
         config: the full configuration.
         team: when resuming, the checkpoint's mapping from agents to policies.
         gpu_elsewhere: whether training runs on a cluster. If so, this machine needs neither a GPU nor memory
-            for the sampling processes.
+            for the workers.
 
     Returns:
         The mapping from agents to policies.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
@@ -23,15 +24,16 @@ from camac_dra.models.policy_loading import Trust, changed_overrides, load_polic
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.baselines import BaselineResults
+from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.comparison import (
     Comparison,
     best_rule,
     evaluate_against_baselines,
-    selection_seed,
 )
+from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -42,7 +44,7 @@ from camac_dra.training.persistence.run_directory import (
     find_run_directory,
     has_only_startup_files,
 )
-from camac_dra.training.training_loop import Status, TrainingLoop, seed_global_generators
+from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
@@ -91,6 +93,7 @@ class Experiment:
         self.config = config
         self.run = run
         training = config.training
+        started = time.monotonic()
         with ExitStack() as stack:
             stack.enter_context(
                 ray_session(count_extra_processes(config), options.address, data_files(config))
@@ -101,7 +104,9 @@ class Experiment:
 
                 wait_for_training_resources(training)
             if training.num_workers:
-                options.display.say(f"Starting {training.num_workers} sampling processes on Ray")
+                options.display.say(
+                    f"Starting {training.num_workers} worker{'s' * (training.num_workers > 1)} on Ray"
+                )
             seed_global_generators(training.seed)
             self.algorithm: TrainingAlgorithm
             if options.address is not None and training.num_gpus and not training.num_learners:
@@ -111,6 +116,7 @@ class Experiment:
                 self.algorithm = make_algorithm(config, team)
             stack.callback(self.algorithm.stop)
             self.loop = TrainingLoop(config, self.algorithm, run, options.display)
+            self.loop.startup_seconds = time.monotonic() - started
             self._session = stack.pop_all()
 
     @classmethod
@@ -224,7 +230,7 @@ class Experiment:
         heuristics: Sequence[str],
         *,
         learning: RequestPolicy | None = None,
-        baselines: BaselineResults | None = None,
+        background: BaselineProcess | None = None,
     ) -> ComparisonResult:
         """Compare the best checkpoint with the baselines, and write the results to the run directory.
 
@@ -236,12 +242,12 @@ class Experiment:
             heuristics: the names of the heuristics to run.
             learning: the policy to evaluate with online learning. By default, it is built from the
                 checkpoint.
-            baselines: precomputed results from `run_baselines`. If given, ``heuristics`` is ignored.
+            background: the process that `baselines_in_background` started for this run, if any.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
         comparison = evaluate_against_baselines(
-            policy, self.config, heuristics, self.run.path, learning=learning, baselines=baselines
+            policy, self.config, heuristics, self.run.path, learning=learning, background=background
         )
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, render_as_text(comparison.table()))
@@ -257,7 +263,8 @@ class Experiment:
                 events.add_text("report", render_as_text(comparison.table()))
         self.loop.write_final({**comparison.evaluation(), "checkpoint": best.name})
         if isinstance(comparison, Comparison) and (rule := best_rule(comparison).name) != policy.name:
-            write_reference(self.config, rule, self.run.path, [0, self.algorithm.counters.env_steps])
+            steps = [0, self.algorithm.counters.env_steps]
+            write_reference(self.config, rule, self.run.path, steps, background)
         return comparison
 
     def best_checkpoint(self) -> Path:

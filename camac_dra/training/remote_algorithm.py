@@ -16,8 +16,8 @@ from ray.exceptions import RayError, RayTaskError
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
+from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
-from camac_dra.training.training_loop import seed_global_generators
 from camac_dra.utils.cluster.nodes import WAIT_SECONDS
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray
 from camac_dra.utils.errors import ClusterError, ConfigurationError

@@ -165,9 +165,9 @@ class Trainer:
     def train(self, num_episodes: int, num_steps: int | None = None) -> Series:
         """Train for ``num_episodes`` episodes, and return this call's per-episode metrics by name.
 
-        Episodes run in parallel, in batches of equal size. A batch has at most ``training.num_envs`` episodes
-        per sampling process. If ``num_episodes`` is not a multiple of the batch size, a few extra episodes
-        are run to fill the last batch.
+        Episodes run in parallel, in batches of equal size. A batch has at most one episode per environment
+        (``training.total_envs`` or ``training.num_envs``). If ``num_episodes`` is not a multiple of the batch
+        size, a few extra episodes are run to fill the last batch.
 
         Each call starts new episodes, and runs the hyperparameter schedules from start to finish. The
         optimiser state and a `DQNAgent`'s replay buffer carry over between calls.

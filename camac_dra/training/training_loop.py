@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import math
-import random
 import time
 from collections.abc import Callable
 from dataclasses import asdict
 from enum import Enum
 from typing import Any
 
-import numpy as np
-import torch
-
 from camac_dra.models.checkpoints import Checkpoint
-from camac_dra.training.algorithm import TrainingAlgorithm
+from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
+from camac_dra.training.global_generators import global_generators, set_global_generators
 from camac_dra.training.metrics import (
     Row,
     TrainingHistory,
@@ -33,7 +30,7 @@ from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeErro
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
-from camac_dra.utils.time_limit import TimeLimit, time_limit
+from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
@@ -59,6 +56,7 @@ class TrainingLoop:
     Attributes:
         history: the metrics recorded so far.
         signal_number: the signal that ended ``run``, if any.
+        startup_seconds: the time that it took to start Ray and the workers.
         measure: an optional evaluation function that replaces `validate`. Its result must include ``score``.
         on_iteration: called with each iteration's metrics, after they have been recorded.
         on_evaluation: called with each evaluation's result, after it has been recorded.
@@ -71,6 +69,7 @@ class TrainingLoop:
         self.algorithm = algorithm
         self.history = TrainingHistory()
         self.signal_number: int | None = None
+        self.startup_seconds = 0.0
         self.measure: Callable[[], dict[str, Any]] | None = None
         self.on_iteration: Callable[[Row], None] = lambda row: None
         self.on_evaluation: Callable[[dict[str, Any]], None] = lambda evaluation: None
@@ -98,8 +97,9 @@ class TrainingLoop:
             CheckpointError: the checkpoint does not match this algorithm.
         """
         state = checkpoint.state["algorithm"]
-        if state.get("begun") and not self.config.training.num_workers:
-            self._display.say(f"Playing the last {len(state['begun'])} iterations again, to learn from them")
+        starts = state.get("begun")
+        if starts and count_workers(starts[0]["env_runner"]) == self.config.training.num_workers:
+            self._display.say(f"Playing the last {len(starts)} iterations again, to learn from them")
         parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
         self.algorithm.set_training_state({**state, "learner": {**state["learner"], **parts}})
         self.history = TrainingHistory.from_metrics(checkpoint.metrics)
@@ -189,7 +189,20 @@ class TrainingLoop:
         finally:
             self._display.end()
             self._events.close()
+        if status is not Status.INTERRUPTED:
+            self._warn_if_too_short_for_workers()
         return status
+
+    def _warn_if_too_short_for_workers(self) -> None:
+        """Warn if starting the workers took longer than they could have saved, even with perfect scaling."""
+        workers = self.config.training.num_workers
+        saved = (time.monotonic() - self._session_start) * max(1, workers - 1)
+        if workers and self.startup_seconds > saved:
+            self._display.say(
+                "This run was too short to gain from workers: starting them took "
+                f"{duration(self.startup_seconds)}, and they saved at most {duration(saved)}. It is faster "
+                "with --num_workers 0"
+            )
 
     def train(self, ended: Callable[[], Status | None]) -> Status:
         """Run training iterations until a stop condition is met, and return the final status.
@@ -245,7 +258,7 @@ class TrainingLoop:
     def iterate(self) -> None:
         """Train for one iteration and record its metrics.
 
-        If every env runner is down, no training takes place, and the method waits briefly before it returns.
+        If a worker is lost or all are down, no training takes place, and the method waits briefly.
         """
         before = asdict(self.algorithm.counters)
         started = time.perf_counter()  # on Windows, monotonic() may not advance during a short iteration
@@ -361,7 +374,8 @@ class TrainingLoop:
     def _title(self) -> str:
         environment = self.config.environment
         training = self.config.training
-        where = "in this process" if not training.num_workers else f"in {training.num_workers} processes"
+        workers = training.num_workers
+        where = {0: "in this process", 1: "in one worker"}.get(workers, f"in each of {workers} workers")
         problem = f"on {environment.num_resources} resource{'s' * (environment.num_resources > 1)}"
         if environment.factory is not None:
             problem = f"of {environment.factory}"
@@ -395,27 +409,3 @@ class TrainingLoop:
         latest = self._run.checkpoints.latest()
         kept = f"the last good checkpoint is {latest}"
         return kept if best is None or best.path == latest else f"{kept}, and the best is {best.path}"
-
-
-# Global random generators, which user reward functions, models and callbacks may use
-
-
-def seed_global_generators(seed: int) -> None:
-    """Seed the global random generators of Python, NumPy and torch."""
-    random.seed(seed)
-    np.random.seed(seed)  # noqa: NPY002
-    torch.manual_seed(seed)
-
-
-def global_generators() -> dict[str, Any]:
-    """Return the states of the global random generators as plain values and a tensor."""
-    name, keys, *rest = np.random.get_state()  # noqa: NPY002
-    numpy = (name, np.asarray(keys).tolist(), *rest)
-    return {"python": random.getstate(), "numpy": numpy, "torch": torch.get_rng_state()}
-
-
-def set_global_generators(state: dict[str, Any]) -> None:
-    """Restore the states returned by `global_generators`."""
-    random.setstate(state["python"])
-    np.random.set_state(state["numpy"])  # noqa: NPY002
-    torch.set_rng_state(state["torch"])

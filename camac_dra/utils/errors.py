@@ -97,6 +97,10 @@ class ClusterError(CamacError, RuntimeError):
     exit_code = 1
 
 
+class PeerLostError(CamacError, RuntimeError):
+    """An exchange between workers failed, because one of them has exited or stayed silent."""
+
+
 class PlantError(CamacError, RuntimeError):
     """Measurements from the controlled system have the wrong shape, or are negative or not finite."""
 

@@ -42,7 +42,7 @@ def overhead(cluster: Nodes, seconds: float) -> None:
 
 
 def lost_node(cluster: Nodes, seconds: float) -> None:
-    """Power off the node that hosts two of the four sampling processes, then restart it."""
+    """Power off the node that hosts two of the four workers, then restart it."""
     with Training(cluster, f"--num_workers 4 {ON_CLUSTER}") as training:
         training.sampled_by(4)
         lost_at = time.time()
@@ -67,7 +67,7 @@ def lost_node(cluster: Nodes, seconds: float) -> None:
 
 
 def cut_cable(cluster: Nodes, seconds: float) -> None:
-    """Disconnect the node that hosts two of the four sampling processes for 30 seconds."""
+    """Disconnect the node that hosts two of the four workers for 30 seconds."""
     with Training(cluster, f"--num_workers 4 {ON_CLUSTER}") as training:
         training.sampled_by(4)
         cut = time.time()

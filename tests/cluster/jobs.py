@@ -82,7 +82,7 @@ class Training(Job):
         self._steps = 0
 
     def iterations(self, since: float = 0.0) -> list[tuple[float, int]]:
-        """Return the end time and number of sampling processes of each iteration after ``since``."""
+        """Return the end time and number of workers of each iteration after ``since``."""
         self.check()
         if self._loader is None and (files := list(self.folder.glob("events.out.*"))):
             self._loader = LegacyEventFileLoader(str(files[0]))
@@ -93,7 +93,7 @@ class Training(Job):
         return [(at, processes) for at, processes in self._iterations if at > since]
 
     def sampled_by(self, processes: int) -> float:
-        """Wait for an iteration with the given number of sampling processes, and return its end time."""
+        """Wait for an iteration with the given number of workers, and return its end time."""
         now = time.time()
         return eventually(lambda: [at for at, count in self.iterations(now) if count == processes])[0]
 

@@ -106,7 +106,7 @@ def test_training_runs_on_a_cluster_of_two_nodes(two_nodes: str, tmp_path: Path)
     (tmp_path / ".ray" / "auth_token").write_text(TOKEN)
     done = _train(tmp_path, *run, **locations)
     assert done.returncode == 0, done.stderr
-    assert "3 cores are needed for sampling, but only 2 are free. Starting with 2" in done.stderr
+    assert "workers need 3 cores, but only 2 are free. Starting with 2" in done.stderr
     assert "is down" not in done.stderr
     metrics = json.loads((tmp_path / "job" / "metrics.json").read_text())
     assert metrics["status"] == "complete"

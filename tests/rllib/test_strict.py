@@ -154,7 +154,7 @@ def test_training_waits_for_lost_env_runners_until_a_timeout(
         assert trainer.train() == {}
         assert trainer.get_training_state()["counters"] == counters
         monkeypatch.setattr("camac_dra.training.rollout.outage.MIN_WAIT_SECONDS", 0.0)
-        with pytest.raises(ClusterError, match="none of the 1 processes responded"):
+        with pytest.raises(ClusterError, match="none of the 1 workers responded"):
             trainer.train()
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
 import torch
 
-from camac_dra.training.algorithms.ppo import minibatches
+from camac_dra.training.algorithms.batches import minibatches
 from tests.training.small_algorithms import learner_of
 
 
@@ -16,8 +17,9 @@ from tests.training.small_algorithms import learner_of
 )
 def test_minibatches_cover_each_sample_once_per_epoch(sizes: dict[str, int], size: int) -> None:
     batches = {name: {"actions": torch.arange(n), "y": torch.arange(n) * 2} for name, n in sizes.items()}
-    taken = list(minibatches(batches, 3, size, torch.Generator().manual_seed(0)))
-    per_epoch = len(taken) // 3
+    per_epoch = math.ceil(max(sizes.values()) / size)
+    taken = list(minibatches(batches, 3, per_epoch, torch.Generator().manual_seed(0)))
+    assert len(taken) == 3 * per_epoch
     epochs = []
     for epoch in range(3):
         part = taken[epoch * per_epoch : (epoch + 1) * per_epoch]
@@ -43,6 +45,6 @@ def test_update_metrics_are_averaged_over_minibatches() -> None:
     results: list[Any] = []
     original = learner.loss
     learner.loss = lambda *arguments: results.append(original(*arguments)) or results[-1]  # type: ignore
-    metrics = learner.update(minibatches({"shared": batch}, 2, 32, g), 96)["shared"]
+    metrics = learner.update(minibatches({"shared": batch}, 2, 3, g), 96)["shared"]
     assert len(results) == 6
     assert metrics["loss"] == pytest.approx(sum(loss.item() for loss, _ in results) / 6, rel=1e-5)

@@ -149,7 +149,7 @@ def test_training_batches_contain_only_active_agents(kind: str, tmp_path: Path) 
 def batches_of(algorithm: Any, fragment: Any) -> dict[str, Any]:
     """Return each policy's training batch, before returns are normalised."""
     learner = algorithm.learner
-    return {name: learner.build_batch(name, [fragment]) for name in learner.policies}
+    return learner.build_batches([fragment])
 
 
 def assert_learning_sees_what_sampling_saw(algorithm: Any, fragment: Any) -> None:

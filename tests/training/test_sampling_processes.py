@@ -1,4 +1,4 @@
-"""Env runners as Ray actors, which sample one fragment ahead of the learner."""
+"""Env runners as Ray actors, which sample one fragment ahead of a central learner."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import logging
 import os
 import signal
 import time
-from functools import partial
 from typing import Any
 
 import pytest
@@ -16,23 +15,17 @@ import torch
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout import sampling_processes as module
+from camac_dra.training.rollout import worker_pool
 from camac_dra.training.rollout.sampling import EnvRunner
 from camac_dra.utils.errors import ConfigurationError
-from tests.training.small_algorithms import KINDS, config_of, same
+from tests.training.small_algorithms import config_of, same
 from tests.training.small_runs import assert_equal_states
 from tests.training.toy_environment import ToyVectorEnvironment
 
 
-def make(kind: str = "actor_critic", **overrides: Any) -> ArrayAlgorithm:
-    settings = {
-        "num_workers": 2,
-        "num_envs": 3,
-        "batch_size": 64,
-        "normalize_observations": True,
-        **overrides,
-    }
-    factory = partial(ToyVectorEnvironment, absent=kind == "actor_critic", **KINDS[kind])
-    return build_algorithm(config_of(kind, **settings), factory)
+def make() -> ArrayAlgorithm:
+    config = config_of("dqn", num_workers=2, num_envs=3, batch_size=64, normalize_observations=True, n_step=3)
+    return build_algorithm(config, ToyVectorEnvironment)
 
 
 def call_on_runners(algorithm: ArrayAlgorithm, function: Any) -> list[Any]:
@@ -61,6 +54,7 @@ def test_remote_sampling_survives_resumes_and_actor_failures(
     try:
         for lag in (0.0, 1.0, 1.0):
             train(algorithm, lag)
+        assert algorithm.counters.agent_steps == len(algorithm.learner.buffers["shared"]) == 3 * 2 * 30 * 3
         assert call_on_runners(algorithm, lambda runner: torch.get_num_threads()) == [1, 1]
         check_resume(algorithm)
         check_stale_fragments_are_discarded(algorithm, caplog)
@@ -100,7 +94,7 @@ def check_stale_fragments_are_discarded(algorithm: ArrayAlgorithm, caplog: pytes
     algorithm.processes.set_weights(weights, Counters(now + 1))
     with caplog.at_level(logging.WARNING):
         assert algorithm.processes.sample() == []
-    assert "fragment from sampling process 2: weights are 2 updates old, the limit is 1" in caplog.text
+    assert "fragment from worker 2: weights are 2 updates old, the limit is 1" in caplog.text
     assert [each.weights_version for each in algorithm.processes.sample()] == [now + 1] * 2
     algorithm.set_training_state(algorithm.get_training_state())
     algorithm.train()
@@ -191,23 +185,12 @@ def check_hung_actor_is_skipped(algorithm: ArrayAlgorithm, monkeypatch: pytest.M
         runner.env.step = lambda actions: time.sleep(600)
 
     ray.get(algorithm.processes.actors[1].__ray_call__.remote(fall_asleep))
-    monkeypatch.setattr(module, "STOP_TIMEOUT", 0.1)
+    monkeypatch.setattr(worker_pool, "STOP_TIMEOUT", 0.1)
     for timeout in (1.0, 3600.0):
         monkeypatch.setattr(module, "SAMPLE_TIMEOUT", timeout)
         done = algorithm.counters.iterations
         while algorithm.counters.iterations < done + 3:
             algorithm.train()
-
-
-@pytest.mark.ray
-def test_remote_samples_reach_the_replay_buffer(ray_cluster: Any) -> None:
-    algorithm = make("dqn", fragment_length=5, batch_size=32, n_step=3)
-    try:
-        for _ in range(4):
-            algorithm.train()
-        assert algorithm.counters.agent_steps == len(algorithm.learner.buffers["shared"]) == 4 * 2 * 5 * 3 * 3
-    finally:
-        algorithm.stop()
 
 
 class Broken(ToyVectorEnvironment):
@@ -218,7 +201,7 @@ class Broken(ToyVectorEnvironment):
 
 
 @pytest.mark.ray
-def test_error_names_the_cause_when_no_sampling_process_starts(ray_cluster: Any) -> None:
-    message = r"training\.num_workers: none of 2 sampling processes started: OSError: no licence here"
+def test_error_names_the_cause_when_no_worker_starts(ray_cluster: Any) -> None:
+    message = r"training\.num_workers: none of 2 workers started: OSError: no licence here"
     with pytest.raises(ConfigurationError, match=message):
         build_algorithm(config_of(num_workers=2, num_envs=3), Broken)

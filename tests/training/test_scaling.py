@@ -69,7 +69,7 @@ def test_centralized_critic_receives_observations_normalised_per_policy(make: Ma
         observations = np.stack([algorithm.env_runner.env.step(actions).observations for _ in range(11)])
         fragment = replace(algorithm.env_runner.sample(), observations=observations)
         algorithm.learner.scale_observations([fragment])
-        joint_rows.append(algorithm.learner.build_batch(algorithm.team.policies[0], [fragment])["joint"])
+        joint_rows.append(algorithm.learner.build_batches([fragment])[algorithm.team.policies[0]]["joint"])
     torch.testing.assert_close(*joint_rows)
 
 

@@ -26,6 +26,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Batch, Fragment, UpdateMetrics, as_tensor
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
+from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
@@ -70,8 +71,8 @@ class Auction(PPO):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments to sample from (32 by default), and the length of an episode."""
-        return config.training.num_envs or 32, config.environment.max_episode_length
+        """Return the number of environments per worker (a share of 32 by default), and the episode length."""
+        return envs_per_worker(config, 32), config.environment.max_episode_length
 
     @staticmethod
     def watch(env: Any) -> tuple[np.ndarray, np.ndarray]:
@@ -90,8 +91,7 @@ class Auction(PPO):
 
         The end of an episode is treated as termination, so no value is bootstrapped beyond it.
         """
-        for name in self.policies:
-            self.initialize_return_scale(name, fragments)  # payments are in the critic's units
+        self.initialize_return_scales(self.reward_units(fragments))  # payments are in the critic's units
         charged = [
             replace(f, terminated=f.terminated | f.done[:, :, None], rewards=f.rewards - self._payments(f))
             for f in fragments
@@ -121,21 +121,25 @@ class Auction(PPO):
         price = highest[auction]
         return np.where(won & np.isfinite(price), price, 0.0)
 
-    def build_batch(self, name: str, fragments: list[Fragment]) -> Batch:
+    def compute_rows(self, name: str, fragments: list[Fragment]) -> Batch:
+        """Return PPO's rows with the column ``won``, which holds the labels from `_sample_pairs`."""
+        batch = super().compute_rows(name, fragments)
+        agents = self.team.members(name)
+        won = [
+            self._sample_pairs(fragment)[:, :, agents][fragment.active[:, :, agents]]
+            for fragment in fragments
+        ]
+        return {**batch, "won": torch.from_numpy(np.concatenate(won)).to(batch["targets"].device)}
+
+    def prepare_batch(self, name: str, batch: Batch, reward_unit: float) -> Batch:
         """Return a training batch that has one winning bid and one losing bid from each auction.
 
         A row of the batch is one agent's data from one step. `_sample_pairs` chooses which loser to include.
         The batch also has some extra rows, drawn at random from all of the policy's experience.
         """
-        batch = super().build_batch(name, fragments)
-        agents = self.team.members(name)
-        if len(batch["actions"]) < 2:
+        batch = super().prepare_batch(name, batch, reward_unit)
+        if not self.count_rows(batch):  # other replicas have rows
             return batch
-        won = [
-            self._sample_pairs(fragment)[:, :, agents][fragment.active[:, :, agents]]
-            for fragment in fragments
-        ]
-        batch["won"] = torch.from_numpy(np.concatenate(won)).to(batch["targets"].device)
         paired = batch["won"].nonzero()[:, 0]
         extra = torch.randint(len(batch["won"]), (max(2, len(paired) // 2),), generator=self.generator)
         rows = torch.cat([paired, extra.to(paired.device)])
@@ -182,5 +186,5 @@ class Auction(PPO):
         win_value = distribution.mode()[:, 0]
         error = values + batch["won"] * win_value - batch["targets"]
         with torch.no_grad():
-            explained = 1.0 - error.var() / batch["targets"].var().clamp(min=1e-8)
+            explained = 1.0 - error.var(correction=0) / batch["targets"].var(correction=0).clamp(min=1e-8)
         return error.square().mean(), {"value_of_winning": win_value.mean(), "explained_variance": explained}

@@ -9,6 +9,7 @@ Axes: M population members, D weights of a policy.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
 import numpy as np
@@ -21,6 +22,7 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
+from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
@@ -88,7 +90,7 @@ class Evolution(Learner[Population]):
     Each update moves the policy's weights towards the copies that achieved the highest returns.
     """
 
-    max_lag = 0  # returns are only meaningful for the members that produced them
+    sharing = "scores"
     whole_episodes = True
     on_gpu = False
 
@@ -115,23 +117,21 @@ class Evolution(Learner[Population]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments to sample from, and the episode length.
+        """Return the number of environments per worker, and the episode length.
 
         The number of environments is a multiple of the population size, so that every perturbed copy of the
         policy runs the same number of episodes.
         """
         members = config.training.population or 2
-        requested = config.training.num_envs
-        if requested is None:
-            requested = members * min(
-                _MAX_EPISODES_PER_MEMBER, config.training.num_episodes // (members * _MIN_ITERATIONS)
-            )
-        return members * max(1, (requested + members - 1) // members), config.environment.max_episode_length
+        episodes = min(_MAX_EPISODES_PER_MEMBER, config.training.num_episodes // (members * _MIN_ITERATIONS))
+        requested = envs_per_worker(config, members * max(1, episodes))
+        return members * math.ceil(requested / members), config.environment.max_episode_length
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Move the weights towards the perturbed policies that had the highest returns.
 
-        All perturbed policies are compared on the same episodes.
+        All perturbed policies are compared on the same episodes. Workers draw the same perturbations from
+        equal generators, so they only need to exchange the ranks.
         """
         self.scale_observations(fragments)
         members = 2 * len(next(iter(self.policies.values())).noise)
@@ -140,9 +140,11 @@ class Evolution(Learner[Population]):
         returns = [
             fragment.rewards.sum((0, 2)).reshape(members, -1) for fragment in complete
         ]  # (M, episodes)
+        own_ranks = rankdata(np.concatenate([np.zeros((members, 0)), *returns], axis=1), axis=0)
+        totals = self.peers.gather([own_ranks.shape[1], *own_ranks.sum(axis=1)]).sum(axis=0)  # (1 + M,)
         batches = []
-        if returns:
-            ranks = rankdata(np.concatenate(returns, axis=1), axis=0).mean(axis=1)  # (M,)
+        if episodes := totals[0]:
+            ranks = totals[1:] / episodes  # (M,)
             rank_gap = torch.from_numpy(ranks[: members // 2] - ranks[members // 2 :]).float() / members
             batches = [
                 {name: {"direction": rank_gap @ policy.noise} for name, policy in self.policies.items()}

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import warnings
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
+from functools import reduce
 from importlib import import_module
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, Literal, TypeVar
 
 import numpy as np
 import torch
@@ -26,11 +28,11 @@ from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
+from camac_dra.training.algorithms.peers import Columns, Peers
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ALGORITHMS, SLACK_MARKET
-from camac_dra.utils.time_limit import seconds_left
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
 UpdateMetrics = dict[str, Any]  # numbers or scalar tensors, by name
@@ -93,9 +95,13 @@ class Learner(ABC, Generic[PolicyT]):
         team: the agents, their spaces, and the mapping from agents to policies.
         policies: the networks, by policy name.
         generator: the random generator for minibatch order and for any sampling inside a loss.
+        peers: the other workers that learn together with this one, if any.
+        recent_batches: the training data of the last ``reused_iterations`` iterations, by policy.
     """
 
-    max_lag: ClassVar[int] = 1  # maximum lag of the sampling weights, in updates
+    # How workers divide learning: "experience" (each learns from some of the rows), "scores" (each computes
+    # the whole update from shared statistics), or None (they only sample, and the main process learns).
+    sharing: ClassVar[Literal["experience", "scores"] | None] = None
     on_gpu: ClassVar[bool] = True  # whether the algorithm can train on a GPU
     whole_episodes: ClassVar[bool] = False  # whether fragments must consist of complete episodes
     reused_iterations: ClassVar[int] = 0  # number of earlier iterations whose fragments are reused
@@ -117,6 +123,10 @@ class Learner(ABC, Generic[PolicyT]):
             )
         self.config = config
         self.team = team
+        self.peers = Peers()
+        self.recent_batches: dict[str, deque[Batch]] = {
+            name: deque(maxlen=self.reused_iterations + 1) for name in team.policies
+        }
         self.device = "cuda" if wants_gpu else "cpu"
         seeds = np.random.SeedSequence([config.training.seed, 2**31 + 1]).generate_state(len(team.policies))
         networks = policies or {
@@ -166,7 +176,7 @@ class Learner(ABC, Generic[PolicyT]):
         """
 
     def remember(self, fragment: Fragment) -> None:
-        """Store a fragment for later iterations.
+        """Add a fragment's training data to ``recent_batches``, for later iterations.
 
         Subclasses must implement this method if their ``reused_iterations`` is positive.
         """
@@ -175,6 +185,10 @@ class Learner(ABC, Generic[PolicyT]):
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return a policy's scalar loss on a minibatch, and the metrics to log."""
         raise NotImplementedError
+
+    def count_rows(self, batch: Batch) -> int:
+        """Return the number of rows over which `loss` averages in a minibatch."""
+        return len(next(iter(batch.values())))
 
     @staticmethod
     def watch(env: Any) -> Any:
@@ -187,7 +201,7 @@ class Learner(ABC, Generic[PolicyT]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments in each sampling process, and the steps per rollout fragment."""
+        """Return the number of environments per worker, and the steps per rollout fragment."""
         return sampled(config)
 
     def parts(self, policy: PolicyT) -> Sequence[nn.Module | nn.Parameter]:
@@ -222,19 +236,19 @@ class Learner(ABC, Generic[PolicyT]):
 
         ``env_steps`` is the number of environment steps in the run so far. After the update, the schedules
         are advanced to that step. If the run reaches its time limit, the remaining minibatches are skipped.
+
+        Replicas must pass equally many minibatches, but a minibatch may lack a policy or have no rows.
         """
         history: dict[str, list[UpdateMetrics]] = {name: [] for name in self.policies}
-        for policy in self.policies.values():
-            policy.train()
+        owned = [name for name in self.policies if self.peers.owns(name)]
+        for name in owned:
+            self.policies[name].train()
         for minibatch in minibatches:
-            for name, batch in minibatch.items():
+            for name in owned:
                 with name_policy_in_errors(name):
-                    loss, metrics = self.loss(name, batch)
-                    norm = self.optimizers[name].step(loss)
-                metrics = {"loss": loss, "gradient_norm": norm, **metrics}
-                history[name].append({k: v.detach() if torch.is_tensor(v) else v for k, v in metrics.items()})
+                    history[name] += self._step(name, minibatch.get(name))
             self.after_step()
-            if seconds_left() <= 0.0:
+            if self.peers.out_of_time():
                 break
         means = {
             name: {
@@ -246,6 +260,22 @@ class Learner(ABC, Generic[PolicyT]):
         }
         self.set_schedules(env_steps)
         return means
+
+    def _step(self, name: str, batch: Batch | None) -> list[UpdateMetrics]:
+        """Take one optimiser step for a policy, and return its metrics if ``batch`` has any rows."""
+        rows = 0 if batch is None else self.count_rows(batch)
+        loss, metrics = self.loss(name, batch) if batch is not None and rows else (None, {})
+        optimizer = self.optimizers[name]
+        optimizer.compute_gradients(loss)
+        if not self.peers.average_gradients(optimizer.parameters, rows):
+            return []
+        metrics = {"loss": loss, "gradient_norm": optimizer.apply_gradients(), **metrics}
+        return [{k: v.detach() if torch.is_tensor(v) else v for k, v in metrics.items()}] if rows else []
+
+    def complete_fragments(self, fragments: list[Fragment]) -> list[Fragment]:
+        """Return the fragments whose episodes the time limit did not cut off, or none if a peer has none."""
+        complete = [fragment for fragment in fragments if fragment.done[-1].all()]
+        return complete if self.peers.gather(len(complete)).all() else []
 
     def check_weights_finite(self) -> None:
         """Raise ``TrainingDivergedError`` if a weight is not finite.
@@ -270,49 +300,85 @@ class Learner(ABC, Generic[PolicyT]):
         Raises:
             TrainingDivergedError: an observation is not finite.
         """
-        for name, moments in self._observation_moments.items():
-            policy = self.policies[name]
-            assert policy.observation_scaler is not None
+        if self.peers.workers > 1:
+            updated = self._pool_observations(fragments)
+        else:
+            updated = {
+                name: self._add_observations(moments, name, fragments)
+                for name, moments in self._observation_moments.items()
+            }
+        for name, moments in updated.items():
+            scaler = self.policies[name].observation_scaler
+            assert scaler is not None
             with name_policy_in_errors(name):
-                for fragment in fragments:
-                    observed = as_tensor(fragment.observed_by(self.team.members(name)))
-                    moments = moments.add(
-                        policy.observation_scaler.rows(observed.reshape(-1, *policy.input_shape))
-                    )
-                policy.observation_scaler.set_moments(moments.without_outliers())
+                scaler.set_moments(moments.without_outliers())
             self._observation_moments[name] = moments
 
-    def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
-        """Return the reward magnitude to use when scaling a policy's value estimates and advantages.
+    def _add_observations(
+        self, moments: RobustMoments, name: str, fragments: list[Fragment]
+    ) -> RobustMoments:
+        """Return ``moments`` with the observations of a policy's agents in ``fragments`` added."""
+        policy = self.policies[name]
+        assert policy.observation_scaler is not None
+        with name_policy_in_errors(name):
+            for fragment in fragments:
+                observed = as_tensor(fragment.observed_by(self.team.members(name)))
+                moments = moments.add(
+                    policy.observation_scaler.rows(observed.reshape(-1, *policy.input_shape))
+                )
+        return moments
 
-        The result is normally 1. The exception is when all rewards in ``fragments`` are tiny, meaning that
-        the largest absolute reward is above 0 and below ``TINY_REWARD``. That largest absolute reward is then
-        returned instead.
+    def _pool_observations(self, fragments: list[Fragment]) -> dict[str, RobustMoments]:
+        """Return the moments of this worker's policies, with all workers' new observations added."""
+        additions = {
+            name: _as_columns(
+                self._add_observations(RobustMoments.empty(len(moments.pivot)), name, fragments)
+            )
+            for name, moments in self._observation_moments.items()
+        }
+        return {
+            name: reduce(RobustMoments.merge, map(_from_columns, parts), self._observation_moments[name])
+            for name, parts in self.peers.pool_statistics(additions).items()
+        }
+
+    def reward_units(self, fragments: list[Fragment]) -> dict[str, float]:
+        """Return the reward magnitude to use when scaling each policy's value estimates and advantages.
+
+        It is normally 1. The exception is when all of a policy's rewards in this iteration are tiny, meaning
+        that the largest absolute reward is above 0 and below ``TINY_REWARD``. That largest absolute reward is
+        then returned instead.
         """
-        agents = self.team.members(name)
-        largest = max(
-            float(np.abs(fragment.rewards[:, :, agents]).max(initial=0.0)) for fragment in fragments
-        )
-        return largest if 0.0 < largest < TINY_REWARD else 1.0
+        own = [
+            max(np.abs(f.rewards[:, :, self.team.members(name)]).max(initial=0.0) for f in fragments)
+            for name in self.policies
+        ]
+        return {
+            name: float(largest) if 0.0 < largest < TINY_REWARD else 1.0
+            for name, largest in zip(self.policies, self.peers.gather(own).max(0), strict=True)
+        }
 
-    def initialize_return_scale(self, name: str, fragments: list[Fragment]) -> None:
-        """Scale the outputs of a policy's untrained critic to match the size of the rewards (`reward_unit`).
+    def initialize_return_scales(self, reward_units: Mapping[str, float]) -> None:
+        """Scale the outputs of each untrained critic to match the size of the rewards (`reward_units`).
 
-        Call this method before the critic is used to estimate values. Bootstrapping adds the critic's
+        Call this method before the critics are used to estimate values. Bootstrapping adds a critic's
         estimates to the rewards. If the rewards are tiny, the estimates of an unscaled critic would drown
         them out for hundreds of iterations.
         """
-        scaler = _return_scaler(self.policies[name])
-        if scaler is not None and not self._return_moments[name].count:
-            scaler.std.fill_(self.reward_unit(name, fragments))
+        for name, unit in reward_units.items():
+            scaler = _return_scaler(self.policies[name])
+            if scaler is not None and not self._return_moments[name].count:
+                scaler.std.fill_(unit)
 
     def scale_returns(self, name: str, returns: torch.Tensor, layers: Iterable[Sequence[nn.Linear]]) -> None:
         """Update the running statistics of a policy's returns, and pass them to its return scaler.
 
         ``layers`` are the critic's output layers, which `ReturnScaler.set_moments` adjusts to the new scale.
         """
-        new = RunningMoments.of(returns.reshape(-1, 1))
-        max_count = RETURN_WINDOW * returns.numel()
+        own = RunningMoments.of(returns.reshape(-1, 1))
+        gathered = self.peers.gather_replicas(np.stack([[own.count], own.mean, own.squares]))  # (K, 3, 1)
+        parts = [RunningMoments(count.item(), mean, squares) for count, mean, squares in gathered]
+        new = reduce(RunningMoments.merge, parts)
+        max_count = RETURN_WINDOW * new.count
         self._return_moments[name] = self._return_moments[name].merge(new, max_count=max_count)
         scaler = _return_scaler(self.policies[name])
         assert scaler is not None
@@ -324,26 +390,34 @@ class Learner(ABC, Generic[PolicyT]):
         """Return the weights needed for inference, by policy."""
         return {name: policy.inference_weights() for name, policy in self.policies.items()}
 
-    def get_state(self) -> dict[str, Any]:
-        """Return a copy of the weights, optimisers, normalisers and generator as plain data."""
+    def get_state(self, policies: Sequence[str] | None = None) -> dict[str, Any]:
+        """Return a copy of the weights, optimisers, normalisers and generator as plain data.
+
+        By default, the state covers all policies.
+        """
+        names = self.policies if policies is None else policies
+        observed = self._observation_moments
         return {
-            "weights": {name: to_plain(policy.state_dict()) for name, policy in self.policies.items()},
-            "optimizers": {name: optimizer.state_dict() for name, optimizer in self.optimizers.items()},
+            "weights": {name: to_plain(self.policies[name].state_dict()) for name in names},
+            "optimizers": {name: self.optimizers[name].state_dict() for name in names},
             "observation_sums": {
-                name: to_plain(asdict(each)) for name, each in self._observation_moments.items()
+                name: to_plain(asdict(observed[name])) for name in names if name in observed
             },
-            "return_moments": {name: to_plain(asdict(each)) for name, each in self._return_moments.items()},
+            "return_moments": {name: to_plain(asdict(self._return_moments[name])) for name in names},
             "generator": self.generator.get_state(),
         }
 
     def set_state(self, state: dict[str, Any], env_steps: int) -> None:
         """Restore a state from `get_state` exactly, and set the schedules to ``env_steps``.
 
+        If the entry ``optimizers`` is None, the optimisers keep their state.
+
         Raises ``KeyError`` if a policy is missing, and ``RuntimeError`` if its network does not match.
         """
         for name, policy in self.policies.items():
             policy.load_state_dict(state["weights"][name])
-            self.optimizers[name].load_state_dict(state["optimizers"][name])
+            if state["optimizers"] is not None:
+                self.optimizers[name].load_state_dict(state["optimizers"][name])
         self._observation_moments = {name: _stored_moments(state, name) for name in self._observation_moments}
         moments = state["return_moments"]
         self._return_moments = {
@@ -367,6 +441,15 @@ class Learner(ABC, Generic[PolicyT]):
 def _return_scaler(policy: Actor) -> ReturnScaler | None:
     """Return a policy's return scaler, or None if it has no critic or does not normalise returns."""
     return getattr(policy, "return_scaler", None)
+
+
+def _as_columns(moments: RobustMoments) -> Columns:
+    return {name: torch.from_numpy(np.array(value)) for name, value in asdict(moments).items()}
+
+
+def _from_columns(columns: Columns) -> RobustMoments:
+    arrays = tensors_to_arrays(columns)
+    return RobustMoments(**{**arrays, "count": float(arrays["count"])})
 
 
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:

@@ -16,7 +16,7 @@ Axes: T steps, B environments, n agents of a policy, R resources, L queue length
 from __future__ import annotations
 
 import copy
-from collections import deque
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
@@ -39,7 +39,9 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.bidding import LENGTHS, BiddingNetwork, served
 from camac_dra.models.team import PolicyMapping
+from camac_dra.training.algorithms.batches import concatenate
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics, as_tensor
+from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
@@ -76,6 +78,7 @@ class Market(Learner[Bidder]):
     would have happened to the extra unit in the rest of the episode.
     """
 
+    sharing = "experience"
     whole_episodes = True
     on_gpu = False
     reused_iterations = _BUFFER_ITERATIONS - 1
@@ -97,9 +100,6 @@ class Market(Learner[Bidder]):
                 "waiting in a queue. This environment has no queues (environment.dynamics.kind is "
                 f"{problem.dynamics.kind!r}). Set model.type to 'actor_critic'"
             )
-        self._buffers: dict[str, deque[Batch]] = {
-            name: deque(maxlen=_BUFFER_ITERATIONS) for name in team.policies
-        }
         super().__init__(config, team, policies)
 
     def make_policy(self, generator: torch.Generator) -> Bidder:
@@ -114,13 +114,13 @@ class Market(Learner[Bidder]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments to sample from, and the episode length.
+        """Return the number of environments per worker, and the episode length.
 
-        Unless ``training.num_envs`` is set, at most 20 environments are used.
+        By default, the workers share at most 20 environments.
         """
         problem = config.environment
         default = max(1, min(20, 2_000 // (problem.num_agents * problem.num_resources)))
-        return config.training.num_envs or default, problem.max_episode_length
+        return envs_per_worker(config, default), problem.max_episode_length
 
     @staticmethod
     def watch(env: Any) -> Any:
@@ -132,12 +132,11 @@ class Market(Learner[Bidder]):
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Compute targets for the new fragments, then train on both the new data and recent stored data."""
-        rows = 0
-        for fragment in fragments:
-            if not fragment.done[-1].all():
-                continue  # cut off by the time limit, so the outcomes are unknown
-            rows += fragment.agent_steps * self._constraints.unit.size
+        complete = self.complete_fragments(fragments)  # the outcomes of the others are unknown
+        for fragment in complete:
             self.remember(fragment)
+        agent_steps = self.peers.gather(sum(fragment.agent_steps for fragment in complete)).sum()
+        rows = int(agent_steps) * self._constraints.unit.size
         updates = round(
             min(rows, _MAX_NEW_ROWS) * self.num_epochs / self.config.training.batch_size / len(self.policies)
         )
@@ -149,12 +148,12 @@ class Market(Learner[Bidder]):
         These buffers are not saved in checkpoints. A resumed run refills them by running its most recent
         episodes again.
         """
-        for parts in self._buffers.values():
+        for parts in self.recent_batches.values():
             parts.clear()
 
     def lost_on_resume(self) -> str | None:
         """Return a warning if recent training data was not restored on resume, and None otherwise."""
-        if any(self._buffers.values()):
+        if any(self.recent_batches.values()):
             return None
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
 
@@ -171,8 +170,10 @@ class Market(Learner[Bidder]):
         ):
             return
         waiting = np.stack([state.pending for state in fragment.seen]) / self._constraints.fair_share
-        if (waiting > 0.0).any():
-            unit = float(np.quantile(waiting[waiting > 0.0], 0.95)) / (LENGTHS - 1)
+        longest = np.quantile(waiting[waiting > 0.0], 0.95) if (waiting > 0.0).any() else 0.0
+        by_worker = self.peers.gather(longest)  # (W,)
+        if by_worker.any():
+            unit = float(by_worker[by_worker > 0.0].mean()) / (LENGTHS - 1)
             for policy in self.policies.values():
                 policy.torso.queue_unit.fill_(unit)
                 policy.learned.queue_unit.fill_(unit)
@@ -190,12 +191,12 @@ class Market(Learner[Bidder]):
             gain[:, :, self.team.members(name)] = gains
         targets = self._compute_targets(fragment, gain)  # (T, B, N, R, L + 1)
         mean_weight = self.config.environment.mean_weight
+        examples = {}
         for name, (inputs, _) in replayed.items():
             agents = self.team.members(name)
             rows = torch.from_numpy(np.flatnonzero(fragment.active[:, :, agents]))
-            rows = rows[
-                torch.randperm(len(rows), generator=self.generator)[: _MAX_STORED_ROWS // inputs.shape[1]]
-            ]
+            limit = _MAX_STORED_ROWS // self.peers.workers // inputs.shape[1]
+            rows = rows[torch.randperm(len(rows), generator=self.generator)[: max(2, limit)]]
             weights = (
                 np.stack([state.weights[:, agents] for state in fragment.seen]) / mean_weight
             )  # (T, B, n)
@@ -203,14 +204,20 @@ class Market(Learner[Bidder]):
                 torch.from_numpy(targets[:, :, agents]).flatten(0, 2)[rows].float()
             )  # (rows, R, L + 1)
             weight = torch.from_numpy(weights).flatten()[rows].float()
-            inputs = inputs[rows]  # (rows, R, S)
+            examples[name] = {"inputs": inputs[rows], "targets": own_targets, "weight": weight[:, None, None]}
+        for name, parts in self.peers.route_rows(examples).items():
+            batch = concatenate(parts)
             if not self.policies[name].learned.has_learned:
-                for network in (self.policies[name].torso, self.policies[name].learned):
-                    network.scaler.mean.copy_(inputs.mean((0, 1)))
-                    network.scaler.scale.copy_(1.0 / (inputs.flatten(0, 1).std(0) + 1e-2))
-            self._buffers[name].append(
-                {"inputs": inputs, "targets": own_targets, "weight": weight[:, None, None]}
-            )
+                self._fit_input_scaler(self.policies[name], batch["inputs"])
+            self.recent_batches[name].append(batch)
+
+    def _fit_input_scaler(self, bidder: Bidder, inputs: torch.Tensor) -> None:
+        """Make both of a policy's networks standardise inputs like ``inputs`` (rows, R, S)."""
+        mean = self.peers.average(inputs.mean((0, 1)), len(inputs))
+        std = self.peers.average(inputs.flatten(0, 1).std(0), len(inputs))
+        for network in (bidder.torso, bidder.learned):
+            network.scaler.mean.copy_(mean)
+            network.scaler.scale.copy_(1.0 / (std + 1e-2))
 
     @torch.no_grad()
     def _inputs_and_gains(self, name: str, fragment: Fragment) -> tuple[torch.Tensor, np.ndarray]:
@@ -323,15 +330,12 @@ class Market(Learner[Bidder]):
 
     def _minibatches(self, updates: int) -> Iterator[dict[str, Any]]:
         """Yield random minibatches of stored training examples, enough for ``updates`` gradient updates."""
-        stored = {
-            name: {key: torch.cat([part[key] for part in parts]) for key in parts[0]}
-            for name, parts in self._buffers.items()
-            if parts
-        }
-        for _ in range(updates if stored else 0):
+        stored = {name: concatenate(parts) for name, parts in self.recent_batches.items() if parts}
+        batch_size = math.ceil(self.config.training.batch_size / self.peers.replicas)
+        for _ in range(updates):
             draws = {}
             for name, columns in stored.items():
-                size = (max(1, self.config.training.batch_size // columns["targets"].shape[1]),)
+                size = (max(1, batch_size // columns["targets"].shape[1]),)
                 rows = torch.randint(len(columns["targets"]), size, generator=self.generator)
                 draws[name] = {key: column.index_select(0, rows) for key, column in columns.items()}
             yield draws

@@ -26,6 +26,9 @@ class Optimizer:
 
     Each step backpropagates the loss, checks that the loss and gradients are finite, clips the gradients, and
     updates the parameters.
+
+    Attributes:
+        parameters: the trainable parameters.
     """
 
     def __init__(
@@ -55,7 +58,8 @@ class Optimizer:
         groups = [[p] if isinstance(p, nn.Parameter) else list(p.parameters()) for p in parts or (module,)]
         self._groups = [[p for p in group if p.requires_grad] for group in groups]
         self._grad_clip = grad_clip
-        self._optimizer: optim.Optimizer = OPTIMIZERS[kind](list(chain(*self._groups)), learning_rate)
+        self.parameters = list(chain(*self._groups))
+        self._optimizer: optim.Optimizer = OPTIMIZERS[kind](self.parameters, learning_rate)
 
     @property
     def learning_rate(self) -> float:
@@ -72,10 +76,28 @@ class Optimizer:
         Raises:
             TrainingDivergedError: the loss or the gradient is not finite. The parameters are left unchanged.
         """
-        if not math.isfinite(value := loss.item()):
+        self.compute_gradients(loss)
+        return self.apply_gradients()
+
+    def compute_gradients(self, loss: torch.Tensor | None) -> None:
+        """Replace the gradients by those of ``loss``, or only clear them if it is None.
+
+        Raises:
+            TrainingDivergedError: the loss is not finite.
+        """
+        if loss is not None and not math.isfinite(value := loss.item()):
             raise TrainingDivergedError(f"the loss must be finite, got {value}")
-        self._optimizer.zero_grad()
-        loss.backward()
+        for parameter in self.parameters:
+            parameter.grad = None
+        if loss is not None:
+            loss.backward()
+
+    def apply_gradients(self) -> float:
+        """Clip the gradients, update the parameters, and return the gradient norm before clipping.
+
+        Raises:
+            TrainingDivergedError: the gradient is not finite. The parameters are left unchanged.
+        """
         gradients = [[p.grad for p in group if p.grad is not None] for group in self._groups]
         norms = [_total_norm(group) for group in gradients]
         norm = math.hypot(*norms)

@@ -9,7 +9,6 @@ advantages and log-probabilities then have an extra last axis for the components
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
@@ -19,6 +18,7 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import MASKED_LOGIT, ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stack_scalers
+from camac_dra.training.algorithms.batches import concatenate, masked_column, minibatches
 from camac_dra.training.algorithms.learner import (
     Batch,
     Fragment,
@@ -113,6 +113,7 @@ def self_features(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor
 class PPO(Learner[ActorCritic]):
     """Proximal policy optimisation: estimates advantages with GAE, then trains for several epochs."""
 
+    sharing = "experience"
     default_num_epochs = 4
     clips = True  # whether to use the clipped surrogate rather than the vanilla policy gradient
     entropy_coeff: float
@@ -129,53 +130,77 @@ class PPO(Learner[ActorCritic]):
         return ActorCritic(actor, critic, scaler, training.critic == "centralized")
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Build a batch per policy, train on it for several epochs, and update the normalisers."""
-        batches = {}
+        """Build a batch per policy, update the normalisers, and train on the batches for several epochs."""
+        batches = self.build_batches(fragments)
+        self.scale_observations(fragments)  # the batches keep the moments used in sampling
+        count = self._minibatches_per_epoch(batches, len(fragments[0].rewards))
+        return self.update(minibatches(batches, self.num_epochs, count, self.generator), env_steps)
+
+    def build_batches(self, fragments: list[Fragment]) -> dict[str, Batch]:
+        """Return the training batch of each policy that this worker trains, if it has at least two rows.
+
+        A batch holds scaled observations, actions, advantages and value targets. The shapes of the tensors
+        are described in `ActorCritic.evaluate`.
+        """
+        reward_units = self.reward_units(fragments)
+        self.initialize_return_scales(reward_units)
+        sampled = {}
         for name in self.policies:
             with name_policy_in_errors(name):
-                batches[name] = self.build_batch(name, fragments)
-        batches = {name: batch for name, batch in batches.items() if len(masked_column(batch, "actions")) > 1}
-        metrics = {}
-        if batches:
-            size = self.config.training.batch_size
-            if "memory" in next(iter(batches.values())):
-                size = max(1, size // len(fragments[0].rewards))  # sequences
-            metrics = self.update(minibatches(batches, self.num_epochs, size, self.generator), env_steps)
-        self.scale_observations(fragments)
-        return metrics
+                sampled[name] = self.compute_rows(name, fragments)
+        batches = {}
+        for name, parts in self.peers.route_rows(sampled).items():
+            batch = concatenate(parts)
+            if self.peers.gather_replicas(self.count_rows(batch)).sum() > 1:
+                with name_policy_in_errors(name):
+                    batches[name] = self.prepare_batch(name, batch, reward_units[name])
+        return batches
 
-    def build_batch(self, name: str, fragments: list[Fragment]) -> Batch:
-        """Return one policy's training batch: scaled observations, actions, advantages and value targets.
+    def compute_rows(self, name: str, fragments: list[Fragment]) -> Batch:
+        """Return the experience of a policy's agents, with advantages and value targets in reward units."""
+        policy = self.policies[name]
+        agents = self.team.members(name)
+        gamma = self.config.model.gamma
+        gae_lambda = self.config.training.gae_lambda
+        scaler = self._team_scaler() if policy.centralized_critic else None
+        return concatenate([compute_targets(f, policy, agents, gamma, gae_lambda, scaler) for f in fragments])
 
-        The shapes of the tensors are described in `ActorCritic.evaluate`. Advantages are standardised. Value
-        targets are normalised by the running statistics of the returns (PopArt).
+    def prepare_batch(self, name: str, batch: Batch, reward_unit: float) -> Batch:
+        """Return a batch with standardised advantages and normalised value targets.
+
+        Value targets are normalised by the running statistics of the returns (PopArt).
 
         With factored credit, each action component has its own advantages, which are centred on their own
         mean. All components are divided by the same standard deviation, so that the small advantages of an
         unimportant component stay small.
         """
         policy = self.policies[name]
-        agents = self.team.members(name)
-        model = self.config.model
-        training = self.config.training
-        self.initialize_return_scale(name, fragments)
-        scaler = self._team_scaler() if policy.centralized_critic else None
-        parts = [
-            compute_targets(f, policy, agents, model.gamma, training.gae_lambda, scaler) for f in fragments
-        ]
-        batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
         advantages = masked_column(batch, "advantages")
-        returns = masked_column(batch, "targets")
-        if len(advantages) < 2:
-            return batch
-        mean = advantages.mean(0)  # () or (C,)
-        std = float((advantages - mean).double().square().mean().sqrt())
-        min_std = MIN_ADVANTAGE_STD * self.reward_unit(name, fragments)
-        batch["advantages"] = (batch["advantages"] - mean) / max(min_std, std)
+        rows = len(advantages)
+        mean = self.peers.average(advantages.mean(0), rows)  # () or (C,)
+        std = float(self.peers.average((advantages - mean).double().square().mean(), rows).sqrt())
+        batch["advantages"] = (batch["advantages"] - mean) / max(MIN_ADVANTAGE_STD * reward_unit, std)
         if policy.return_scaler is not None:
-            self.scale_returns(name, returns, [[policy.value.output]])
+            self.scale_returns(name, masked_column(batch, "targets"), [[policy.value.output]])
             batch["targets"] = policy.return_scaler.from_returns(batch["targets"])
         return batch
+
+    def _minibatches_per_epoch(self, batches: dict[str, Batch], steps: int) -> int:
+        """Return the number of minibatches per epoch, which is the same for all workers.
+
+        It gives the policy with the most rows at most ``training.batch_size`` rows per minibatch, counted
+        over all its replicas. ``steps`` is the length of this worker's sequences, for a recurrent network.
+        """
+        lengths = [len(batches[name]["actions"]) if name in batches else 0 for name in self.policies]
+        gathered = self.peers.gather([steps, *lengths])  # (W, 1 + policies)
+        size = self.config.training.batch_size
+        if next(iter(self.policies.values())).memory_size:
+            size = max(1, size // int(gathered[:, 0].max()))  # sequences
+        return math.ceil(gathered[:, 1:].sum(0).max() / size)
+
+    def count_rows(self, batch: Batch) -> int:
+        """Return the number of steps in a batch in which the agent is active."""
+        return int(batch["active"].sum()) if "memory" in batch else len(batch["actions"])
 
     def _team_scaler(self) -> ObservationScaler | None:
         """Return one scaler for the observations of all agents, or None if observations are not normalised.
@@ -215,7 +240,7 @@ class PPO(Learner[ActorCritic]):
         entropy = distribution.entropy().mean()
         loss = policy_loss + VALUE_WEIGHT * value_loss - self.entropy_coeff * entropy
         with torch.no_grad():
-            error_variance, target_variance = torch.stack([error, targets]).flatten(1).var(1)
+            error_variance, target_variance = torch.stack([error, targets]).flatten(1).var(1, correction=0)
             metrics = {
                 "policy_loss": policy_loss,
                 "value_loss": value_loss,
@@ -314,14 +339,6 @@ def compute_targets(
         return {**sequences, "memory": as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)}
     rows = slice(None) if active.all() else np.flatnonzero(active)
     return {name: column.flatten(0, 2)[rows] for name, column in columns.items()}
-
-
-def masked_column(batch: Batch, name: str) -> torch.Tensor:
-    """Return the tensor ``name`` of a batch, with one row per sample.
-
-    If the batch holds sequences, they are flattened, and steps in which the agent is inactive are dropped.
-    """
-    return batch[name][batch["active"]] if "memory" in batch else batch[name]
 
 
 def _scaled_inputs(
@@ -430,27 +447,3 @@ def generalized_advantages(
         value = np.where(active[t], values[t], value)
         advantage = np.where(active[t], estimate, advantage)
     return advantages
-
-
-def minibatches(
-    batches: dict[str, Batch], num_epochs: int, size: int, generator: torch.Generator
-) -> Iterator[dict[str, Batch]]:
-    """Yield per-policy minibatches for ``num_epochs`` epochs, reshuffled with ``generator`` in each epoch.
-
-    Every row is used once per epoch. The policy with the most rows gets minibatches of at most ``size`` rows.
-    Every other policy's rows are split into the same number of minibatches, of nearly equal size. A policy
-    with very few rows gets fewer minibatches.
-    """
-    lengths = {name: len(batch["actions"]) for name, batch in batches.items()}
-    per_epoch = max(math.ceil(length / size) for length in lengths.values())
-    for _ in range(num_epochs):
-        splits = {}
-        for name, length in lengths.items():
-            count = min(per_epoch, max(1, length // 2))  # at least two rows each, to compute a variance
-            splits[name] = torch.randperm(length, generator=generator).tensor_split(count)
-        for k in range(per_epoch):
-            yield {
-                name: {key: c.index_select(0, parts[k].to(c.device)) for key, c in batches[name].items()}
-                for name, parts in splits.items()
-                if k < len(parts)
-            }

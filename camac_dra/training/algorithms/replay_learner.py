@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from abc import abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 import numpy as np
@@ -102,7 +102,7 @@ class ReplayLearner(Learner[NetworksT]):
             with name_policy_in_errors(name):
                 for fragment in fragments:
                     _check_finite(fragment, self.team.members(name))
-            self.initialize_return_scale(name, fragments)
+        self.initialize_return_scales(self.reward_units(fragments))
         rows = 0
         for name, buffer in self.buffers.items():
             for fragment in fragments:
@@ -129,7 +129,7 @@ class ReplayLearner(Learner[NetworksT]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments in each sampling process, and the steps per rollout fragment."""
+        """Return the number of environments per worker, and the steps per rollout fragment."""
         num_envs, steps = super().sampled(config)
         if config.training.fragment_length is None:
             iterations = MIN_ITERATIONS * num_envs * max(1, config.training.num_workers)
@@ -189,9 +189,9 @@ class ReplayLearner(Learner[NetworksT]):
         for policy in self.policies.values():
             torch._foreach_lerp_(list(policy.target.parameters()), list(policy.online.parameters()), rate)
 
-    def get_state(self) -> dict[str, Any]:
+    def get_state(self, policies: Sequence[str] | None = None) -> dict[str, Any]:
         """Return a copy of the state without the replay buffers, as plain values and tensors."""
-        return {**super().get_state(), "updates": self.updates, "owed": self._update_debt}
+        return {**super().get_state(policies), "updates": self.updates, "owed": self._update_debt}
 
     def set_state(self, state: dict[str, Any], env_steps: int) -> None:
         """Restore a state from `get_state`, and set the hyperparameter schedules to step ``env_steps``."""

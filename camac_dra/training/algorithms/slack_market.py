@@ -17,8 +17,10 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.slack import SlackNetwork
+from camac_dra.training.algorithms.batches import concatenate
 from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics, as_tensor
+from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.schema import Config
 
 _MINIBATCHES = 20  # per epoch, regardless of the number of agents, since they all see similar prices
@@ -33,6 +35,7 @@ class SlackMarket(Learner[Actor]):
     Each epoch recomputes the regression targets from the recorded episodes, using the current network.
     """
 
+    sharing = "experience"
     whole_episodes = True
     on_gpu = False
     default_num_epochs = 3
@@ -43,21 +46,24 @@ class SlackMarket(Learner[Actor]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments and the episode length.
+        """Return the number of environments per worker, and the episode length.
 
         By default, problems with more agents or resources use fewer environments.
         """
         problem = config.environment
         default = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
-        return config.training.num_envs or default, problem.max_episode_length
+        return envs_per_worker(config, default), problem.max_episode_length
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Train each policy on its agents' observations from the completed episodes."""
-        finished = [fragment for fragment in fragments if fragment.done[-1].all()]
-        sequences = {name: self._sequences(name, finished) for name in self.policies if finished}
+        finished = self.complete_fragments(fragments)
+        sampled = {name: {"observed": self._sequences(name, finished)} for name in self.policies if finished}
+        sequences = {
+            name: concatenate(parts)["observed"] for name, parts in self.peers.route_rows(sampled).items()
+        }
         if self.env_steps == 0:
             for name, observed in sequences.items():
-                tariff = observed[..., SlackFeature.TARIFF].abs().mean()
+                tariff = self.peers.average(observed[..., SlackFeature.TARIFF].abs().mean(), len(observed))
                 self.policies[name].torso.price_scale.fill_(tariff if tariff > 0.0 else 1.0)
         return self.update(self._minibatches(sequences), env_steps)
 
@@ -83,7 +89,7 @@ class SlackMarket(Learner[Actor]):
 
     def _minibatches(self, sequences: dict[str, torch.Tensor]) -> Iterator[dict[str, Batch]]:
         """Yield the minibatches of all epochs. Each item maps policy names to minibatches."""
-        size = (self.config.training.batch_size,)
+        size = (math.ceil(self.config.training.batch_size / self.peers.replicas),)
         for _ in range(self.num_epochs):
             batches = {name: self._compute_targets(name, observed) for name, observed in sequences.items()}
             for _ in range(_MINIBATCHES):
@@ -100,7 +106,7 @@ class SlackMarket(Learner[Actor]):
         ``observed`` (Q, T + 1, C) holds Q sequences of observations. The batch is built from a random subset
         of these sequences.
         """
-        count = max(1, _MAX_ROWS // observed.shape[1])
+        count = max(1, _MAX_ROWS // self.peers.replicas // observed.shape[1])
         chosen = torch.randperm(len(observed), generator=self.generator)[:count]
         history = ObservationHistory.of(observed[None, chosen])
         hindsight = compute_hindsight(self.policies[name].torso, history)

@@ -73,7 +73,10 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
         CheckpointError: another process is using the run, or has taken it over.
     """
     data = data_digests(config)  # a file's path differs between machines and jobs
-    identity = json.dumps(replaced(comparable_settings(config, SESSION_SETTINGS), data), sort_keys=True)
+    settings = comparable_settings(config, SESSION_SETTINGS)
+    if config.training.total_envs is None:  # runs from before this setting existed keep their names
+        del settings["training"]["total_envs"]
+    identity = json.dumps(replaced(settings, data), sort_keys=True)
     digest = hashlib.sha256(identity.encode()).hexdigest()
     name = check_name(config.training.name or f"run_{digest[:10]}")
     url = None

@@ -1,4 +1,4 @@
-"""A timeout that ends a run if all its sampling processes stay unresponsive for too long."""
+"""A timeout that ends a run if all its workers stay unresponsive for too long."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ MIN_WAIT_SECONDS = 120.0
 
 
 class OutageTimer:
-    """Tracks how long all sampling processes have been unresponsive."""
+    """Tracks how long all workers have been unresponsive."""
 
     def __init__(self, training: TrainingConfig) -> None:
         self._training = training
         self._since: float | None = None
 
     def reset(self) -> None:
-        """Record that a process has responded."""
+        """Record that a worker has responded."""
         self._since = None
 
     def check(self) -> None:
-        """Record that no sampling process is responding, and fail if this has been the case for too long.
+        """Record that no worker is responding, and fail if this has been the case for too long.
 
         The time limit is set by the ``--wait`` option, but is always at least two minutes.
 
         Raises:
-            ClusterError: no process has responded within the time limit.
+            ClusterError: no worker has responded within the time limit.
         """
         if self._since is None:
             self._since = time.monotonic()
@@ -40,6 +40,6 @@ class OutageTimer:
         limit = max(MIN_WAIT_SECONDS, self._training.wait_limit or WAIT_SECONDS * can_autoscale())
         if waited > limit:
             raise ClusterError(
-                f"sampling: none of the {self._training.num_workers} processes responded within {limit:g} s. "
+                f"none of the {self._training.num_workers} workers responded within {limit:g} s. "
                 "See Ray's logs for the cause"
             )

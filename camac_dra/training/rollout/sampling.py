@@ -157,7 +157,7 @@ class EnvRunner:
         env: the vector environment.
         env_seed: the seed of its episodes.
         policy: the acting policy.
-        worker_index: 0 in the learner's process, and 1 or more in sampling processes.
+        worker_index: 0 in the learner's process, and 1 or more in workers.
     """
 
     def __init__(
@@ -177,7 +177,7 @@ class EnvRunner:
             learner: the learner class, which sets the fragment size and any extra data to record.
             team: the mapping from agents to policies.
             actors: one network per policy. Their weights are overwritten in place.
-            worker_index: 0 in the learner's process, and 1 or more in sampling processes.
+            worker_index: 0 in the learner's process, and 1 or more in workers.
         """
         if worker_index:
             torch.set_num_threads(config.training.torch_threads)
@@ -221,9 +221,9 @@ class EnvRunner:
 
         ``counters`` gives the training progress at the time the weights were produced.
 
-        A runner in a sampling process normally receives its first weights before the first iteration. If they
-        arrive later, the process must have been restarted. The runner then picks new random seeds, so that it
-        does not repeat the episodes from the start of the run.
+        A runner in a worker normally receives its first weights before the first iteration. If they arrive
+        later, the worker must have been restarted. The runner then picks new random seeds, so that it does
+        not repeat the episodes from the start of the run.
         """
         for name, actor in zip(self._team.policies, self.policy.actors, strict=True):
             actor.load_inference_weights(weights[name])

@@ -38,8 +38,9 @@ MAX_OWN_INPUTS = 4096  # inputs that are assumed for the first dense layer of a 
 WEIGHT = 60  # bytes: a weight, its gradient and Adam's moments, and their copies to undo, to act and to save
 STEP_COPIES = 4  # of one step's observations: the environment's, the last, the next and the scaled ones
 LEARNED_COPIES = 3  # of a fragment in the learner: itself, scaled, and as a batch
-SAMPLED_COPIES = 3  # of a fragment in a sampling process: by step, stacked, and in Ray's object store
+SAMPLED_COPIES = 3  # of a fragment in a worker: by step, stacked, and in Ray's object store
 MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest lowering
+    "training.total_envs": 1,
     "training.num_envs": 1,
     "training.fragment_length": 1,
     "training.num_workers": 0,
@@ -164,47 +165,73 @@ def estimate_training(
         config: the whole configuration.
         sizes: a function that takes the configuration and returns two numbers: the environments per sampling
             process, and the steps per rollout fragment. The default is `sampled`.
-        on_cluster: whether sampling processes may run on other machines. If so, their memory is left out of
+        on_cluster: whether workers may run on other machines. If so, their memory is left out of
             the estimate.
     """
     problem = sizes_of(config.environment)
     training = config.training
     num_envs, steps = (sizes or sampled)(config)
     stepping = _estimate_environments(config, num_envs)
-    rows = num_envs * steps * problem.agents * max(1, training.num_workers)
+    rows = num_envs * steps * problem.agents
+    fragments = max(1, training.num_workers)  # that one learner trains on
+    learners = 0  # besides the main process
+    if training.num_workers and _workers_learn(config):
+        fragments = 1
+        learners = training.num_workers
+    rows *= fragments
     weights, units = _network_size(config, problem)
     networks = {"shared": 1, "by_group": problem.groups, "per_agent": problem.agents}[training.policies]
     fragment = (steps + 1) * num_envs * problem.agents * _row_bytes(problem)
+    learning = (
+        _learning_bytes(config, problem, fragments * fragment, rows)
+        + min(rows, training.batch_size * networks) * units * 8
+    )
     memory = (
         stepping.memory
         + estimate_evaluation(config).memory
-        + _learning_bytes(config, problem, fragment, rows)
+        + (0.0 if learners else learning)
         + _replay_bytes(config, problem, networks)
         + networks * weights * WEIGHT
-        + min(rows, training.batch_size * networks) * units * 8
         + training.torch_threads * STACK
     )
     if not on_cluster:
         sampling = PROCESS + stepping.memory + SAMPLED_COPIES * fragment + networks * weights * 8
-        memory += training.num_workers * sampling
+        memory += training.num_workers * sampling + learners * (learning + networks * weights * WEIGHT)
     multiplying = 0.0 if training.num_gpus else 3 * weights * MULTIPLY
     return ResourceEstimate(
         memory, max(stepping.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying))
     )
 
 
+def _workers_learn(config: Config) -> bool:
+    training = config.training
+    return training.trainer == "own" and not training.num_gpus and config.model.type not in REPLAY_MODELS
+
+
 def sampled(config: Config) -> tuple[int, int]:
-    """Return the number of environments per sampling process, and the rollout fragment length.
+    """Return the number of environments per worker, and the rollout fragment length.
 
     Both numbers depend only on the settings, not on the hardware. A run therefore gives the same results on
     any machine, and can be resumed on any machine.
     """
-    num_envs = config.training.num_envs
     length = config.training.fragment_length
     sizes = allocation_sizes(config.environment)
     steps = min(MAX_ROWS, MAX_OBSERVED_VALUES // sizes.observation) // sizes.agents
-    num_envs = num_envs or min(32, max(1, steps // (length or 50)))
+    num_envs = envs_per_worker(config, min(32, max(1, steps // (length or 50))))
     return num_envs, length or min(50, max(10, steps // num_envs))
+
+
+def envs_per_worker(config: Config, default_total: int) -> int:
+    """Return ``training.num_envs`` if it is set, and otherwise one worker's share of all environments.
+
+    ``default_total`` is the number of all environments if ``training.total_envs`` is not set.
+    """
+    training = config.training
+    if training.num_envs is not None:
+        return training.num_envs
+    if training.trainer == "rllib" and training.total_envs is None:
+        return default_total
+    return math.ceil((training.total_envs or default_total) / max(1, training.num_workers))
 
 
 def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
@@ -223,13 +250,12 @@ def _row_bytes(problem: ProblemSizes) -> int:
     return 4 * problem.observation + problem.action
 
 
-def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: int) -> float:
+def _learning_bytes(config: Config, problem: ProblemSizes, fragments: int, rows: int) -> float:
     """Estimate the memory in bytes that the learner needs to hold and process one iteration's samples.
 
-    The estimate includes the copies of the samples that are made during learning. ``fragment`` is the size in
-    bytes of one worker's rollout fragment. ``rows`` is the number of agent steps in the iteration.
+    The estimate includes the copies of the samples that are made during learning. ``fragments`` is the size
+    in bytes of the learner's rollout fragments. ``rows`` is the number of agent steps in them.
     """
-    fragments = fragment * max(1, config.training.num_workers)
     joint = 4 * problem.agents * problem.own if config.training.critic == "centralized" else 0
     freed = min(2 * fragments, MAX_RETAINED_BYTES)  # see `keep_freed_memory`
     return LEARNED_COPIES * fragments + freed + rows * (ROW + 2 * joint)

@@ -42,14 +42,14 @@ class TrainingConfig(Section):
 
     num_workers: CountOrZero = setting(
         0,
-        "Set the number of sampling processes. Their policy weights are one update behind the learner. "
-        "With 0, the main process does the sampling.",
+        "Set the number of worker processes, each of which samples and learns. With dqn, sac, a GPU or "
+        "RLlib's trainer, they only sample. With 0, the main process does all the work.",
         resumable=True,
     )
     min_workers: Count | None = setting(
         None,
-        "On a cluster, start training once this many sampling processes are available; the rest join when "
-        "there is room. If null, one is enough.",
+        "On a cluster, start training once this many workers are available; the rest join when there is "
+        "room. If null, one is enough.",
         If.OWN_TRAINER,
         resumable=True,
     )
@@ -59,10 +59,15 @@ class TrainingConfig(Section):
         "but there is no wait if the cluster is too small and has no autoscaler.",
         resumable=True,
     )
+    total_envs: Count | None = setting(
+        None,
+        "Set the number of environments that the workers divide among themselves, rounding up. If null, it "
+        "is 32, or fewer when there are many agents; with RLlib's trainer, every worker gets that many.",
+    )
     num_envs: Count | None = setting(
         None,
-        "Set the number of environments per sampling process. If null, it is 32, or fewer when there are "
-        "many agents.",
+        "Set the number of environments per worker, instead of a share of total_envs. Each added worker then "
+        "makes the iterations larger and fewer.",
     )
     fragment_length: Count | None = setting(
         None,

@@ -1,0 +1,258 @@
+"""The main process's side of distributed training: it drives the workers, and keeps a copy of their state.
+
+An iteration has two rounds of calls. First the workers sample. Then those that answered form a group and
+learn. The main process adopts the result only if every member finishes; otherwise the iteration is repeated.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import numpy as np
+import ray
+from ray.exceptions import RayError, RayTaskError
+
+from camac_dra.models.files import tensors_to_arrays, to_plain
+from camac_dra.training.algorithms.learner import Learner, UpdateMetrics
+from camac_dra.training.distributed.group import Membership, open_rendezvous
+from camac_dra.training.distributed.sharing import assign_owners, has_owners
+from camac_dra.training.distributed.worker import (
+    NEW_EPISODES,
+    FragmentSummary,
+    LearningResult,
+    State,
+    Update,
+    Worker,
+)
+from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.sampling import EnvironmentFactory
+from camac_dra.training.rollout.worker_pool import SAMPLE_TIMEOUT, STRAGGLER_TIMEOUT, WorkerPool
+from camac_dra.utils.cluster.ray_session import in_short
+from camac_dra.utils.errors import ClusterError
+from camac_dra.utils.schema import Config
+from camac_dra.utils.time_limit import seconds_left
+
+LEARN_TIMEOUT = 3600.0  # maximum seconds to wait for an update
+FAILURE_GRACE = 3.0  # seconds for the other members to notice that an exchange has failed
+POLL_SECONDS = 0.5  # between checks for an interruption
+MAX_UNEXPLAINED_FAILURES = 4  # consecutive failed exchanges, although all members are alive
+TIMEOUT_GROWTH = 3.0  # factor on the group's timeout after each such failure
+
+logger = logging.getLogger(__name__)
+
+
+class LearningWorkers(WorkerPool):
+    """Workers that sample and learn, and update the main process's learner after every iteration.
+
+    The main process holds every policy's latest state, and every worker's sampling state. A worker that
+    joins or is replaced starts from those.
+    """
+
+    def __init__(
+        self, config: Config, factory: EnvironmentFactory, learner: Learner, interrupted: Callable[[], bool]
+    ) -> None:
+        """Start ``training.num_workers`` workers. Waits for them end early once ``interrupted()`` is true.
+
+        Raises:
+            ConfigurationError: no worker started.
+        """
+        count = config.training.num_workers
+        self._learner = learner
+        self._interrupted = interrupted
+        self._sampling: list[State] = [{NEW_EPISODES: 0}] * count
+        self._sampled: dict[int, FragmentSummary] = {}  # in the current iteration, by index
+        self._current_learners: set[int] = set()  # workers whose learner matches the main process's
+        self._current_runners: set[int] = set()  # workers whose env runner matches `_sampling`
+        self._membership: Membership | None = None
+        self._rendezvous: Any = None
+        self._late: dict[int, tuple[str, ray.ObjectRef]] = {}  # overdue calls, by index
+        self._slowest = {"sample": 0.0, "learn": 0.0}  # longest call so far, in seconds
+        self._failures = 0  # consecutive unexplained ones
+        self._timeout_factor = 1.0
+        super().__init__(count, Worker, config, factory, learner)
+
+    # State
+
+    def resend_learner(self) -> None:
+        """Send the main process's learner state to all workers at the start of the next iteration."""
+        self._current_learners.clear()
+
+    def get_sampling_state(self) -> dict[str, Any]:
+        """Return every worker's sampling state after the last complete iteration, with read-only arrays."""
+        return {"workers": list(self._sampling)}
+
+    def set_sampling_state(self, state: dict[str, Any]) -> None:
+        """Restore a state from `get_sampling_state`, of equally many workers."""
+        self._sampling = tensors_to_arrays(state["workers"])
+        self._current_runners.clear()
+
+    def reset_episodes(self, env_steps: int) -> None:
+        """Start new episodes in every worker; see `EnvRunner.reset_episodes`."""
+        self.set_sampling_state({"workers": [{NEW_EPISODES: env_steps}] * len(self.actors)})
+
+    # One iteration
+
+    def sample(self, counters: Counters, learner_state: dict[str, Any]) -> list[FragmentSummary]:
+        """Let every available worker sample a fragment, and return summaries of those that arrive in time.
+
+        ``learner_state`` is the current result of `Learner.get_state`. Exceptions raised in an environment
+        are re-raised here.
+        """
+        available = self._available()
+        owners = has_owners(self._learner)
+        if owners and self._current_learners != set(available):
+            self._membership = None  # a new group hands out the optimisers
+        lacking = set(available) if owners else set(available) - self._current_learners
+        if owners:
+            learner_state = {**learner_state, "optimizers": None}
+        state = tensors_to_arrays(learner_state) if lacking else None
+        calls = {}
+        for index in available:
+            update = Update(
+                learner=state if index in lacking else None,
+                sampling=None if index in self._current_runners else self._sampling[index],
+            )
+            calls[index] = self.actors[index].sample.remote(update, counters, seconds_left())
+        self._current_learners.clear()  # until `learn` succeeds
+        self._current_runners.clear()
+        self._sampled = self._collect("sample", calls, SAMPLE_TIMEOUT)
+        for summary in self._sampled.values():
+            for record in summary.log_records:
+                logging.getLogger(record.name).handle(record)
+        return list(self._sampled.values())
+
+    def learn(self, env_steps: int | None) -> dict[str, UpdateMetrics] | None:
+        """Train on the sampled fragments, and return the metrics by policy, or None if a worker was lost.
+
+        On success, the main process's learner receives the new state. ``env_steps`` is described in
+        `Worker.learn`.
+
+        Raises:
+            ClusterError: the workers are alive, but cannot exchange data.
+        """
+        membership, optimizers = self._form_group(tuple(index + 1 for index in self._sampled))
+        calls = {
+            index: self.actors[index].learn.remote(membership, optimizers[rank], env_steps, seconds_left())
+            for rank, index in enumerate(self._sampled)
+        }
+        self._membership = None  # until every member has finished
+        results: dict[int, LearningResult] = self._collect("learn", calls, LEARN_TIMEOUT)
+        failure = next((result.failure for result in results.values() if result.failure), None)
+        if len(results) < len(calls):
+            return None
+        if failure is not None:
+            self._count_unexplained_failure(failure)
+            return None
+        self._membership = membership
+        self._failures = 0
+        self._adopt(results, self._learner.env_steps if env_steps is None else env_steps)
+        return _mean_metrics([result.metrics for result in results.values()])
+
+    def _form_group(self, workers: tuple[int, ...]) -> tuple[Membership, list[State]]:
+        """Return a group of ``workers``, and by rank the optimiser states that its members must take over."""
+        optimizers: list[State] = [{} for _ in workers]
+        if self._membership is not None and self._membership.workers == workers:
+            return self._membership, optimizers
+        if has_owners(self._learner):
+            for name, rank in assign_owners(self._learner.policies, len(workers)).items():
+                optimizers[rank][name] = tensors_to_arrays(self._learner.optimizers[name].state_dict())
+        # The old store is closed only afterwards, so that the new group has another port.
+        store = self._rendezvous = open_rendezvous(ray.util.get_node_ip_address())
+        timeout = self._timeout_factor * (STRAGGLER_TIMEOUT + 3.0 * self._slowest["sample"])
+        return Membership(workers, store.host, store.port, timeout), optimizers
+
+    def _count_unexplained_failure(self, reason: str) -> None:
+        """Give the next group more time, in case a member was merely slow. Fail if that does not help."""
+        self._failures += 1
+        self._timeout_factor *= TIMEOUT_GROWTH
+        if self._failures >= MAX_UNEXPLAINED_FAILURES:
+            raise ClusterError(
+                f"the workers are running, but failed to exchange data {self._failures} times in a row: "
+                f"{reason}. Every node must be able to reach all TCP ports of the other nodes"
+            )
+        logger.warning("An exchange between the workers failed, so the iteration is repeated: %s", reason)
+
+    def _adopt(self, results: dict[int, LearningResult], env_steps: int) -> None:
+        """Copy the workers' new state to the main process.
+
+        Replicas can differ if their processors round differently, or if a network keeps its own running
+        statistics. The first replica's state then replaces the others.
+        """
+        states = [result.state for result in results.values() if result.state is not None]
+        merged = {
+            part: {name: value for state in states for name, value in state[part].items()}
+            for part in states[0].keys() - {"generator"}
+        }
+        self._learner.set_state(to_plain({**merged, "generator": states[0]["generator"]}), env_steps)
+        for index, summary in self._sampled.items():
+            self._sampling[index] = summary.sampling
+        self._current_runners = set(results)
+        first = next(iter(results.values())).checksum
+        self._current_learners = {index for index, result in results.items() if result.checksum == first}
+
+    # Waiting
+
+    def _collect(self, method: str, calls: dict[int, ray.ObjectRef], limit: float) -> dict[int, Any]:
+        """Return the results of ``calls`` by index, and mark the workers that fail or straggle as down.
+
+        The first result may take ``limit`` seconds. The time allowed for the others depends on the slowest
+        call so far.
+        """
+        pending = {ref: index for index, ref in calls.items()}
+        results = {}
+        started = time.monotonic()
+        deadline = started + limit
+        while pending and time.monotonic() < deadline and not self._interrupted():
+            ready, _ = ray.wait(list(pending), timeout=POLL_SECONDS)
+            for ref in ready:  # already available, so ray.get does not block
+                index = pending.pop(ref)
+                try:
+                    results[index] = ray.get(ref)
+                except RayTaskError as error:
+                    raise error.cause from error
+                except RayError as error:
+                    self._mark_down(index, in_short(error))
+                else:
+                    deadline = min(deadline, time.monotonic() + self._patience(method, results[index], limit))
+        for result in results.values():
+            self._slowest[method] = max(self._slowest[method], result.seconds)
+        for ref, index in pending.items():
+            self._late[index] = (method, ref)
+            if self._interrupted():
+                self._ping(index)  # so that `stop` does not wait for it
+            else:
+                self._mark_down(index, f"no answer in {time.monotonic() - started:.0f} s")
+        return dict(sorted(results.items()))
+
+    def _patience(self, method: str, result: FragmentSummary | LearningResult, limit: float) -> float:
+        """Return the seconds to wait for the other workers, once one of them has returned ``result``."""
+        if isinstance(result, LearningResult) and result.failure is not None:
+            return FAILURE_GRACE
+        if method == "learn" and not self._slowest[method]:
+            return limit  # an owner may have much more work than its peers
+        return STRAGGLER_TIMEOUT + 3.0 * max(self._slowest[method], result.seconds)
+
+    def _settle_late_call(self, index: int, seconds: float) -> None:
+        """Record the duration of an overdue call, so that a slow worker gets enough time from now on."""
+        if index not in self._late:
+            return
+        method, ref = self._late.pop(index)
+        try:
+            self._slowest[method] = max(self._slowest[method], ray.get(ref, timeout=seconds).seconds)
+        except RayError:
+            logger.debug("The overdue call of worker %d has no result", index + 1)
+
+
+def _mean_metrics(by_worker: Sequence[dict[str, UpdateMetrics]]) -> dict[str, UpdateMetrics]:
+    """Return each policy's metrics, averaged over the workers that trained it."""
+    rows: dict[str, list[UpdateMetrics]] = {}
+    for metrics in by_worker:
+        for name, row in metrics.items():
+            rows.setdefault(name, []).append(row)
+    return {
+        name: {key: float(np.mean([row[key] for row in each])) for key in each[0]}
+        for name, each in rows.items()
+    }

@@ -1,0 +1,170 @@
+"""Ray actors that sample and learn: equal weights, exact resumption, and the loss of a worker."""
+
+import ipaddress
+import os
+import signal
+import time
+from contextlib import contextmanager
+from functools import partial
+
+import psutil
+import pytest
+import ray
+
+from camac_dra.training.algorithm import build_algorithm
+from camac_dra.training.distributed import workers as module
+from camac_dra.training.distributed.worker import weights_checksum
+from camac_dra.training.environments import vector_factory
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import TrainingDivergedError
+from tests.training.small_algorithms import EVERYTHING, config_of, curve
+from tests.training.small_runs import assert_equal_states
+from tests.training.toy_environment import ToyVectorEnvironment
+
+pytestmark = [pytest.mark.ray, pytest.mark.usefixtures("ray_cluster")]
+
+TOY = partial(ToyVectorEnvironment, absent=True, terminate=True)
+STEPS = 30  # per worker and iteration
+
+
+@contextmanager
+def running(config, factory=TOY):
+    algorithm = build_algorithm(config, factory)
+    try:
+        yield algorithm
+    finally:
+        algorithm.stop()
+
+
+def toy_config(**settings):
+    return config_of(env_steps=10**6, **{"num_workers": 2, "num_envs": 3, **EVERYTHING, **settings})
+
+
+def on_workers(algorithm, function):
+    actors = algorithm.processes.actors
+    return ray.get([actor.__ray_call__.remote(function) for actor in actors], timeout=60)
+
+
+def on_worker(algorithm, index, function):
+    return ray.get(algorithm.processes.actors[index].__ray_call__.remote(function), timeout=60)
+
+
+def steps_of_iteration(algorithm):
+    before = algorithm.counters.env_steps
+    algorithm.train()
+    return algorithm.counters.env_steps - before
+
+
+def train_until_complete(algorithm):
+    deadline = time.monotonic() + 120
+    while steps_of_iteration(algorithm) != 2 * STEPS:
+        assert time.monotonic() < deadline
+
+
+def optimizer_steps(algorithm):
+    states = algorithm.learner.get_state()["optimizers"]
+    return [int(state["state"][0]["step"]) for state in states.values()]
+
+
+def check_resuming_is_exact(algorithm):
+    state = algorithm.get_training_state()
+    expected = curve(algorithm, 2), algorithm.get_training_state()
+    algorithm.set_training_state(state)
+    assert algorithm.lost_on_resume() is None
+    assert_equal_states((curve(algorithm, 2), algorithm.get_training_state()), expected)
+
+
+def check_a_worker_lost_while_learning_costs_one_iteration(algorithm):
+    def die_in_the_update(worker):
+        worker.learner.after_step = lambda: os.kill(os.getpid(), signal.SIGKILL)
+
+    on_worker(algorithm, 1, die_in_the_update)
+    before = algorithm.get_training_state()
+    steps = optimizer_steps(algorithm)
+    assert algorithm.train() == {}
+    assert_equal_states(algorithm.get_training_state(), before)
+    assert steps_of_iteration(algorithm) == STEPS
+    assert all(now > then for now, then in zip(optimizer_steps(algorithm), steps, strict=True))
+    train_until_complete(algorithm)
+
+
+def check_weights_are_equal(algorithm):
+    checksums = on_workers(algorithm, lambda worker: weights_checksum(worker.learner))
+    assert checksums == [weights_checksum(algorithm.learner)] * 2
+
+
+def test_replicas_stay_equal_through_resumes_and_failures(monkeypatch):
+    with running(toy_config()) as algorithm:
+        for _ in range(2):
+            assert algorithm.train()["off_policy_lag"] == 0.0
+        assert algorithm.counters.env_steps == 4 * STEPS
+        check_weights_are_equal(algorithm)
+        check_only_loopback_is_listened_on(algorithm)
+        check_resuming_is_exact(algorithm)
+        check_a_run_without_workers_is_resumed(algorithm)
+        check_a_drifting_replica_is_overwritten(algorithm)
+        check_divergence_in_one_worker_stops_training(algorithm)
+        check_a_worker_lost_while_learning_costs_one_iteration(algorithm)
+        check_weights_are_equal(algorithm)
+        check_a_hung_worker_is_left_out(algorithm, monkeypatch)
+
+
+def check_only_loopback_is_listened_on(algorithm):
+    for pid in (os.getpid(), *on_workers(algorithm, lambda worker: os.getpid())):
+        listening = [c.laddr.ip for c in psutil.Process(pid).net_connections() if c.status == "LISTEN"]
+        assert listening
+        assert all(ipaddress.ip_address(ip.removeprefix("::ffff:")).is_loopback for ip in listening)
+
+
+def check_a_run_without_workers_is_resumed(algorithm):
+    with running(toy_config(num_workers=0)) as alone:
+        alone.train()
+        algorithm.set_training_state(alone.get_training_state())
+        assert_equal_states(algorithm.learner.get_state(), alone.learner.get_state())
+        assert "begins new episodes" in algorithm.lost_on_resume()
+        assert steps_of_iteration(algorithm) == 2 * STEPS
+        alone.set_training_state(algorithm.get_training_state())
+        assert "begins new episodes" in alone.lost_on_resume()
+        assert steps_of_iteration(alone) == STEPS
+
+
+def check_a_drifting_replica_is_overwritten(algorithm):
+    on_worker(algorithm, 1, lambda worker: worker.learner.policies["shared"].output.bias.data.add_(1.0))
+    curve(algorithm, 2)
+    check_weights_are_equal(algorithm)
+
+
+def check_divergence_in_one_worker_stops_training(algorithm):
+    before = algorithm.learner.get_state()
+    on_worker(algorithm, 1, lambda worker: setattr(worker.runner.env, "_poison", 0))
+    with pytest.raises(TrainingDivergedError):
+        algorithm.train()
+    assert_equal_states(algorithm.learner.get_state(), before)
+    on_worker(algorithm, 1, lambda worker: setattr(worker.runner.env, "_poison", None))
+    train_until_complete(algorithm)
+
+
+def check_a_hung_worker_is_left_out(algorithm, monkeypatch):
+    on_worker(algorithm, 0, lambda worker: setattr(worker.runner.env, "step", lambda _: time.sleep(600)))
+    monkeypatch.setattr(module, "STRAGGLER_TIMEOUT", 0.5)
+    assert steps_of_iteration(algorithm) == STEPS
+    monkeypatch.setattr(module, "STRAGGLER_TIMEOUT", 3600.0)  # it is not waited for again
+    assert steps_of_iteration(algorithm) == STEPS
+
+
+def test_the_policies_of_a_lost_owner_come_back_from_their_last_copy():
+    with running(toy_config(policies="per_agent")) as algorithm:
+        curve(algorithm, 2)
+        check_resuming_is_exact(algorithm)
+        check_a_worker_lost_while_learning_costs_one_iteration(algorithm)
+        check_resuming_is_exact(algorithm)
+
+
+@pytest.mark.parametrize("name", ["market", "evolution"])
+def test_resuming_is_exact_for_other_algorithms(name):
+    small = {"environment.max_episode_length": 12, "training.num_envs": 2, "training.num_workers": 2}
+    config = build_config(name, small)
+    with running(config, vector_factory(config)) as algorithm:
+        curve(algorithm, 3)
+        check_resuming_is_exact(algorithm)
+        check_weights_are_equal(algorithm)

@@ -1,0 +1,195 @@
+"""Learners that exchange gradients, rows or scores. They run in threads, and are connected by real groups."""
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+import pytest
+import torch
+
+from camac_dra.models.devices import copy_to_cpu
+from camac_dra.models.team import PolicyMapping
+from camac_dra.training.algorithms.learner import learner_class_for
+from camac_dra.training.distributed.group import (
+    INTERFACE_VARIABLE,
+    Group,
+    Membership,
+    listen_on,
+    open_rendezvous,
+)
+from camac_dra.training.distributed.sharing import make_peers
+from camac_dra.training.distributed.worker import weights_checksum
+from camac_dra.training.environments import vector_factory
+from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.sampling import EnvRunner
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError, PeerLostError
+from camac_dra.utils.time_limit import time_limit
+from tests.training.small_algorithms import config_of
+from tests.training.toy_environment import ToyVectorEnvironment
+
+TOY = partial(ToyVectorEnvironment, absent=True, terminate=True)
+# With one minibatch per epoch, the order of the rows does not matter. SGD shows the gradient's scale.
+FULL_BATCH = {
+    "batch_size": 10**6,
+    "optimizer": "sgd",
+    "grad_clip": None,
+    "learning_rate": 0.05,
+    "normalize_observations": True,
+    "normalize_returns": True,
+}
+
+
+@pytest.fixture(autouse=True)
+def _loopback(monkeypatch):
+    monkeypatch.setenv(INTERFACE_VARIABLE, "")
+    listen_on("127.0.0.1")
+
+
+def in_group(size, function, timeout=60.0):
+    """Return the results of ``function(group)`` in every member of a new group."""
+    store = open_rendezvous("127.0.0.1")
+    membership = Membership(tuple(range(1, size + 1)), store.host, store.port, timeout)
+
+    def member(index):
+        with closing(Group(membership, index)) as group:
+            return function(group)
+
+    with ThreadPoolExecutor(size) as pool:
+        return list(pool.map(member, membership.workers))
+
+
+def make_learner(config, factory):
+    team = PolicyMapping.of(factory(1, 0), config.training.policies)
+    return learner_class_for(config)(config, team)
+
+
+def sample(config, factory, learner, worker_index):
+    actors = [copy_to_cpu(policy) for policy in learner.policies.values()]
+    runner = EnvRunner(config, factory, type(learner), learner.team, actors, worker_index)
+    runner.set_weights(learner.inference_weights(), Counters())
+    return runner.sample()
+
+
+def learn_together(learners, fragments, seconds=None):
+    """Train each learner on its own fragment, within its own time limit, and return their metrics."""
+
+    def learn(group):
+        learner = learners[group.rank]
+        learner.peers = make_peers(learner, group)
+        with time_limit(seconds[group.rank] if seconds else float("inf")):
+            return learner.learn([fragments[group.rank]], 100)
+
+    return in_group(len(learners), learn)
+
+
+def assert_close_to(reference, learners):
+    for learner in learners:
+        for name in filter(learner.peers.owns, learner.policies):
+            expected = reference.policies[name].state_dict()
+            torch.testing.assert_close(learner.policies[name].state_dict(), expected, rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.parametrize("policies", ["shared", "per_agent"])
+@pytest.mark.parametrize(
+    ("kind", "settings"),
+    [
+        ("actor_critic", {}),
+        ("actor_critic", {"critic": "centralized"}),
+        ("policy_gradient", {}),
+        ("recurrent", {}),
+    ],
+)
+def test_workers_with_unequal_rows_take_the_steps_of_one_learner(kind, settings, policies):
+    config = config_of(kind, policies=policies, **FULL_BATCH, **settings)
+    alone, *learners = (make_learner(config, TOY) for _ in range(3))
+    short = config.with_value("training.num_envs", 1).with_value("training.fragment_length", 6)
+    fragments = [sample(config, TOY, alone, 1), sample(short, TOY, alone, 2)]
+    before = weights_checksum(alone)
+    alone.learn(fragments, 100)
+    learn_together(learners, fragments)
+    assert weights_checksum(alone) != before
+    assert_close_to(alone, learners)
+
+
+def test_each_policy_is_trained_by_exactly_one_owner():
+    config = config_of(policies="per_agent")
+    learners = [make_learner(config, TOY) for _ in range(4)]  # one more than there are policies
+    metrics = learn_together(learners, [sample(config, TOY, learners[0], k + 1) for k in range(4)])
+    assert [list(each) for each in metrics] == [["agent_0"], ["agent_1"], ["agent_2"], []]
+    assert weights_checksum(learners[3]) == weights_checksum(make_learner(config, TOY))
+
+
+@pytest.mark.parametrize("kind", ["actor_critic", "recurrent"])
+def test_a_replica_without_rows_keeps_up_with_its_peer(kind):
+    config = config_of(kind, normalize_observations=True, normalize_returns=True)
+    learners = [make_learner(config, TOY) for _ in range(2)]
+    fragment = sample(config, TOY, learners[0], 1)
+    before = weights_checksum(learners[0])
+    learn_together(learners, [fragment, replace(fragment, active=np.zeros_like(fragment.active))])
+    assert weights_checksum(learners[0]) == weights_checksum(learners[1]) != before
+
+
+def test_all_replicas_stop_at_the_time_limit_of_one():
+    config = config_of()
+    learners = [make_learner(config, TOY) for _ in range(2)]
+    fragments = [sample(config, TOY, learners[0], index) for index in (1, 2)]
+    learn_together(learners, fragments, seconds=[float("inf"), 0.0])
+    assert [int(each.optimizers["shared"].state_dict()["state"][0]["step"]) for each in learners] == [1, 1]
+    assert weights_checksum(learners[0]) == weights_checksum(learners[1])
+
+
+def shipped(name, size=None):
+    small = {"environment.max_episode_length": 12, "training.num_envs": 2, "training.batch_size": 64}
+    config = build_config(name, small, size)
+    return config, vector_factory(config)
+
+
+def test_evolution_takes_the_step_of_one_learner():
+    config, factory = shipped("evolution")
+    alone, *learners = (make_learner(config, factory) for _ in range(3))
+    fragments = [sample(config, factory, alone, index) for index in (1, 2)]
+    alone.learn(fragments, 100)
+    learn_together(learners, fragments)
+    assert_close_to(alone, learners)
+    assert weights_checksum(learners[0]) == weights_checksum(learners[1])
+
+
+@pytest.mark.parametrize(("name", "size"), [("market", None), ("gpu_carbon", None), ("cloud", "auction")])
+def test_bidding_replicas_stay_equal(name, size):
+    config, factory = shipped(name, size)
+    learners = [make_learner(config, factory) for _ in range(2)]
+    before = weights_checksum(learners[0])
+    for iteration in range(2):
+        learn_together(learners, [sample(config, factory, learners[0], 2 * iteration + k) for k in (1, 2)])
+    assert weights_checksum(learners[0]) == weights_checksum(learners[1]) != before
+
+
+def test_members_fail_when_a_peer_leaves_or_stays_silent():
+    def leave_early(group):
+        if group.rank:
+            group.all_reduce(torch.zeros(1))
+
+    with pytest.raises(PeerLostError):
+        in_group(2, leave_early)
+    store = open_rendezvous("127.0.0.1")
+    with pytest.raises(PeerLostError):
+        Group(Membership((1, 2), store.host, store.port, timeout=0.5), 1)
+
+
+def test_the_chosen_interface_applies_only_on_a_cluster(monkeypatch):
+    loopback = os.environ[INTERFACE_VARIABLE]
+    monkeypatch.setenv(INTERFACE_VARIABLE, "chosen")
+    listen_on("192.0.2.1")
+    assert os.environ[INTERFACE_VARIABLE] == "chosen"
+    listen_on("127.0.0.2")
+    assert os.environ[INTERFACE_VARIABLE] == loopback
+
+
+def test_an_address_without_an_interface_is_reported(monkeypatch):
+    monkeypatch.delenv(INTERFACE_VARIABLE)
+    with pytest.raises(ConfigurationError, match=rf"Ray address 203\.0\.113\.77\. Set {INTERFACE_VARIABLE}"):
+        listen_on("203.0.113.77")
