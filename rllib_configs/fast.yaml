@@ -1,0 +1,13 @@
+# yaml-language-server: $schema=schema.json
+# The default problem with PPO tuned for time to quality: a smaller network, shorter fragments and fewer epochs.
+# Results: docs/models.md. Other settings keep their defaults (docs/settings.md).
+
+model:
+  hidden_sizes: [64, 64]
+  learning_rate: 0.003
+
+training:
+  num_episodes: 480
+  fragment_length: 25
+  batch_size: 1024
+  num_epochs: 2
