@@ -44,14 +44,14 @@ environment:
 model:
   type: evolution  # the makespan is known only at the end, so whole episodes are scored
   hidden_sizes: []  # a bid is a weighted sum of an order's features
-  learning_rate: 0.1
+  learning_rate: 0.15
 
 training:
-  num_episodes: 20480
+  num_episodes: 7680
   num_envs: 256
   spread: 0.2
   normalize_observations: false  # already on a unit scale
-  evaluation_interval: 10
+  evaluation_interval: 5
   evaluation_episodes: 20
 
 sizes:
@@ -69,3 +69,6 @@ sizes:
                 la21, la22, la23, la24, la25, la26, la27, la28, la29, la30,
                 la31, la32, la33, la34, la35, la36, la37, la38, la39, la40,
               ]
+    # The short training above is tuned for the small shop only.
+    model: {learning_rate: 0.1}
+    training: {num_episodes: 20480, evaluation_interval: 10}
