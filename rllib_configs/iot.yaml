@@ -28,15 +28,28 @@ environment:
 model:
   type: choice
   hidden_sizes: [32, 32]
-  learning_rate: 0.004
+  learning_rate: 0.008
   gamma: 0.6  # queued packets are sent soon; later rewards are mostly noise from other nodes
 
 training:
-  num_episodes: 960
+  num_episodes: 512
   num_envs: 32
+  fragment_length: 16
+  batch_size: 1024
+  num_epochs: 2
   entropy_coeff: 0.003
+  evaluation_interval: 24
 
 sizes:
   full:
     environment: {num_agents: 50, num_resources: 16, action_size: 33}
-    training: {evaluation_episodes: 10, evaluation_time_limit: 900.0}  # mostly spent on finding the best schedule
+    # The short training above is tuned for the small network only.
+    model: {learning_rate: 0.004}
+    training:
+      num_episodes: 960
+      fragment_length: null
+      batch_size: 2048
+      num_epochs: null
+      evaluation_interval: 20
+      evaluation_episodes: 10
+      evaluation_time_limit: 900.0  # mostly spent on finding the best schedule
