@@ -37,16 +37,20 @@ environment:
 model:
   type: evolution  # orders are sold weeks later, so whole episodes are scored
   hidden_sizes: [16]
-  learning_rate: 0.03
+  learning_rate: 0.05
 
 training:
-  num_episodes: 102400
+  num_episodes: 46080
   num_envs: 512
-  spread: 0.1
+  population: 64
+  spread: 0.05
   normalize_observations: false  # already on a unit scale
-  evaluation_interval: 20
+  evaluation_interval: 15
   evaluation_episodes: 64
 
 sizes:
   backlog:  # InvManagement-v0: unmet demand is backlogged
     environment: {dynamics: {options: {lost_sales: false}}}
+    # The short training above is tuned for lost sales only.
+    model: {learning_rate: 0.03}
+    training: {num_episodes: 102400, population: null, spread: 0.1, evaluation_interval: 20}
