@@ -63,7 +63,7 @@ def test_actor_critic_uses_discrete_actions_in_a_scenario_written_for_market_age
 
 def test_algorithms_with_different_settings_are_evaluated_on_the_same_episodes(tmp_path: Path) -> None:
     _, own, other = grid(["supply_chain"], [OWN, "actor_critic"], 1, tmp_path, {"model.gamma": 0.9})
-    assert (own.config.model.type, own.config.model.learning_rate) == ("evolution", 0.03)
+    assert (own.config.model.type, own.config.model.learning_rate) == ("evolution", 0.05)
     assert (other.config.model.type, other.config.model.learning_rate) == ("actor_critic", 0.001)
     assert other.config.model.gamma == 0.9
     alike = own.config.environment.model_copy(update={"credit": None})  # evolution has its own
