@@ -31,14 +31,14 @@ environment:
 model:
   type: evolution  # the cost of a bad placement comes much later, so whole episodes are scored
   hidden_sizes: []  # a bid is a weighted sum of a host's features
-  learning_rate: 0.1
+  learning_rate: 0.15
 
 training:
-  num_episodes: 7680
-  num_envs: 256
+  num_episodes: 1920
+  num_envs: 96
   spread: 0.2
   normalize_observations: false  # already on a unit scale
-  evaluation_interval: 10
+  evaluation_interval: 5
   evaluation_episodes: 40
 
 sizes:
@@ -47,8 +47,11 @@ sizes:
       num_agents: 1213
       resource_limits: {cpu: 107018, memory: 492020, gpu: 6212}
       max_episode_length: 8800
-  # Hosts learn the value of winning a pod: nearly as good, in a quarter of the time. `spread` applies only
-  # to evolution, so it is reset to its default.
+    # The short training above is tuned for the small cluster only.
+    model: {learning_rate: 0.1}
+    training: {num_episodes: 7680, num_envs: 256, evaluation_interval: 10}
+  # Hosts learn the value of winning a pod, which is nearly as good. `spread` applies only to evolution, so it
+  # is reset to its default.
   auction:
     model: {type: auction, hidden_sizes: [32], learning_rate: 0.001, gamma: 1.0}
-    training: {num_episodes: 1280, num_envs: 128, gae_lambda: 1.0, spread: 0.1}
+    training: {num_episodes: 1280, num_envs: 128, gae_lambda: 1.0, spread: 0.1, evaluation_interval: 10}
