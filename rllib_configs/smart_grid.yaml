@@ -72,25 +72,29 @@ model:
   type: actor_critic
   hidden_sizes: [64, 64]
   gamma: 0.999
-  learning_rate: 1e-3
+  learning_rate: 0.002
 
 training:
-  num_episodes: 640
+  num_episodes: 128
   num_envs: 16
   fragment_length: 96
   batch_size: 1024
-  num_epochs: 4
+  num_epochs: 2
   gae_lambda: 0.9
   entropy_coeff: 0.003
   entropy_coeff_end: 0.0
   evaluation_interval: 30
   evaluation_episodes: 60
 
-sizes:
+sizes:  # these train longer: the short training above is tuned for the small transformer only
   full:
     environment:
       resource_limits: {power: 150.0}
       dynamics: {sessions: {evaluation: {capacity_range: [1.0, 1.0]}}}
+    model: {learning_rate: 0.001}
+    training: {num_episodes: 640, num_epochs: 4}
   tariff:  # Southern California Edison's charging tariff, June 2019, in dollars; a dollar counts as a kg of CO2
     environment:
       dynamics: {sessions: {tariff: {0: 0.13, 16: 0.5, 21: 0.13}}}
+    model: {learning_rate: 0.001}
+    training: {num_episodes: 640, num_epochs: 4}
