@@ -9,8 +9,8 @@ This is ``python -m camac_dra.run`` as a single file that can be submitted to a 
 
 Without ``--address``, it searches for a running cluster on this machine. A configuration path that does not
 exist in the current folder is resolved against the project's folder, since a submitted job starts in the home
-folder. The ``--num_workers`` sampling processes run on any nodes with free cores. Learning runs in this
-process or, with ``--num_gpus 1``, on a node with a free GPU.
+folder. The ``--num_workers`` workers run on any nodes with free cores. With ``--num_gpus 1``, the learner
+runs on a node with a free GPU.
 
 ``cluster/README.md`` explains how to quote URLs and lists for ``ray submit``.
 """

@@ -43,7 +43,7 @@ training:
   num_episodes: 1600
   time_limit: null  # seconds; null: none
   seed: 0
-  num_workers: 0  # sampling processes; 0: sample in the main process
+  num_workers: 0  # processes that sample and learn; 0: the main process does both
   num_gpus: 0  # for learning; 0: use the CPU
   batch_size: 2048  # agent-steps per update
   evaluation_interval: 20  # iterations

@@ -22,7 +22,7 @@ model:
 
 training:
   num_episodes: 30000
-  num_envs: 32
+  total_envs: 32
   fragment_length: 50
   batch_size: 1024
   num_epochs: 8

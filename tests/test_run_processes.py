@@ -269,7 +269,8 @@ def test_num_workers_option_starts_ray_without_writing_a_token_file(
     result = run_in_a_process(
         tmp_path, {**others, "HOME": str(tmp_path)}, "--config", small, "--num_workers", "1", *few
     )
-    assert "in 1 process" in result.stderr
+    assert "in one worker" in result.stderr
+    assert "This run was too short to gain from workers" in result.stderr
     metrics = json.loads((tmp_path / "runs" / "r" / "metrics.json").read_text())
     assert metrics["curves"]["env_steps"] == [80, 160]
     token = tmp_path / ".ray"

@@ -114,10 +114,13 @@ class ArrayAlgorithm:
         processes: the workers, or None if there are none.
     """
 
-    def __init__(self, config: Config, factory: EnvironmentFactory, learner: Learner) -> None:
+    def __init__(
+        self, config: Config, factory: EnvironmentFactory, learner: Learner, *, central: bool = False
+    ) -> None:
         """Start the env runners, and set this process's torch thread count.
 
-        The arguments are described in `build_algorithm`.
+        With ``central``, this process learns even if the workers could. ``config`` and ``factory`` are
+        described in `build_algorithm`.
         """
         workers = config.training.num_workers
         self.learner = learner
@@ -136,7 +139,7 @@ class ArrayAlgorithm:
         self._sampler: EnvRunner | SamplingProcesses | None = None  # if this process learns
         if not workers:
             self._sampler = self.env_runner = EnvRunner(*runner_args)
-        elif learner.sharing is None or learner.device != "cpu":
+        elif central or learner.sharing is None or learner.device != "cpu":
             from camac_dra.training.rollout import sampling_processes  # loads Ray
 
             self._sampler = self.processes = sampling_processes.SamplingProcesses(workers, *runner_args)
@@ -337,6 +340,7 @@ class ArrayAlgorithm:
         if self._resumable is None or not starts:
             return
         current = self.learner.get_state()
+        workers = self.learner.config.training.num_workers
         for iteration, start in enumerate(starts, self.counters.iterations - len(starts)):
             learner_state = {**current, **start["learner"]}
             self.learner.set_state(learner_state, self.counters.env_steps)
@@ -345,7 +349,7 @@ class ArrayAlgorithm:
             fragments = self._sample(replace(self.counters, iterations=iteration), learner_state)
             if self._workers is None:
                 self.learner.remember(*fragments)
-            elif not fragments or self._workers.learn(None) is None:
+            elif not fragments or self._workers.learn(None) is None or len(fragments) < workers:
                 self._experience_was_restored = False
             self._iteration_starts.append(start)
         self.learner.set_state(current, self.counters.env_steps)
@@ -372,25 +376,18 @@ def count_workers(sampling_state: dict[str, Any]) -> int:
     return len(sampling_state.get("workers", ()))
 
 
-def build_algorithm(
-    config: Config,
-    factory: EnvironmentFactory,
-    *,
-    learner: Learner | None = None,
-) -> ArrayAlgorithm:
+def build_algorithm(config: Config, factory: EnvironmentFactory) -> ArrayAlgorithm:
     """Return the algorithm for ``model.type``, ready to train. With ``num_workers``, Ray must be running.
 
     Args:
         config: the full configuration.
         factory: ``factory(num_envs, seed)`` returns a vector environment. With ``num_workers``, it must be
             picklable.
-        learner: the learner to use. By default, a new one is built for the factory's agents and spaces.
 
     Raises:
         ConfigurationError: no worker started.
     """
-    if learner is None:
-        learner = learner_class_for(config)(config, _probe_team(config, factory))
+    learner = learner_class_for(config)(config, _probe_team(config, factory))
     return ArrayAlgorithm(config, factory, learner)
 
 

@@ -22,7 +22,7 @@ from camac_dra.models.devices import device_of, move_to
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, PolicyMapping
-from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
+from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
 from camac_dra.training.custom.model import build_trainer_config, sync_config, upgrade_checkpoint, wrap_model
@@ -62,7 +62,7 @@ class Trainer:
     A `DQNAgent` is trained by Q-learning with replay. A `PolicyNetwork` is trained by PPO, with its own value
     network as the critic. Any other `BaseModel` that scores actions is trained by PPO on unscaled
     observations, with a critic of the same class. The model is trained in place: afterwards it holds the
-    trained weights, on its original device.
+    trained weights, on its original device. Workers only sample, so the model's hooks see every update.
 
     Normally, training runs many copies of ``env`` in parallel, and does not step ``env`` itself. The copies
     are built from the configuration of ``env``, with its current graph edges and allocation mechanism. The
@@ -314,7 +314,7 @@ class Trainer:
         with ExitStack() as session:
             session.enter_context(ray_session(training.num_workers))
             factory = vector_factory(config)
-            algorithm = build_algorithm(config, factory, learner=self._learner)
+            algorithm = ArrayAlgorithm(config, factory, self._learner, central=True)
             session.callback(algorithm.stop)
             # A trainer needs no explicit close. At exit, Ray shuts down before this finalizer would run.
             self._stop = stop = weakref.finalize(self, session.pop_all().close)

@@ -13,7 +13,7 @@ JOB_LOGS ?=
 # These measure results, not time, and run two at a time.
 shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast
 # These measure time, so they run one at a time.
-alone := training_cost online_actors rllib_speed tables whole_jobs year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
+alone := time_to_report time_to_quality learner training_cost online_actors rllib_speed tables whole_jobs year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
 online_summer := online_learning.py --only summer
 online_shifts := online_learning.py --only shifts
@@ -40,6 +40,9 @@ whole_jobs := whole_jobs.py $(JOB_LOGS)
 messaging := messaging.py
 cluster := cluster.py
 scaling := scaling.py
+time_to_report := time_to_report.py
+time_to_quality := time_to_quality.py
+learner := learner.py
 training_cost := training_cost.py --against 4672541e
 memory := deployment.py --only memory
 sizes := deployment.py --only sizes

@@ -1,143 +1,172 @@
-"""Measure weak and strong scaling of training over sampling processes and nodes, and fit a cost model.
+"""Compare training with two workers and without workers, and extrapolate the speedup to 512 cores.
 
-Run it as root with ``python experiments/benchmarks/scaling.py [--quick] [--json FILE]``; it takes about eight
-minutes. The three nodes are real Ray nodes that share this machine's cores, so the simulator's cost is
-emulated: it sleeps for each agent-step, as if every process had a dedicated core. Learning, Ray and
-serialisation are real. An iteration of P processes with n rows each takes
+Run it with ``python experiments/benchmarks/scaling.py [--only PROBLEM] [--quick] [--json FILE]`` on two idle
+cores. Both settings train for the same number of steps, in iterations of the same size. The final policies
+are scored on the same validation episodes, which no checkpoint selection has used.
 
-    max(sample * n, fixed + per_process * P + learn * n * P)
+The extrapolation splits an iteration into three measured parts:
 
-seconds, since processes sample while the learner learns. The default problem's real costs are measured last.
+- ``fixed``: the work that does not shrink with a worker's share, from iterations of full and of half size.
+- ``divisible``: the rest of a full iteration.
+- ``overhead``: the time by which two workers exceed an iteration of half size, for exchanges and waiting.
+
+With P workers, the overhead is multiplied by between log2(P), as in a tree, and P - 1, as in a ring.
 """
 
 from __future__ import annotations
 
+import os
+
+os.environ.setdefault("OMP_NUM_THREADS", "1")
+
 import argparse
 import json
-import pickle
-import sys
+import math
 import time
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-from scipy.optimize import least_squares
+from scipy import stats
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-
-from camac_dra.training.algorithm import build_algorithm
-from camac_dra.training.environments import vector_factory
+from camac_dra.training.algorithm import make_algorithm
+from camac_dra.training.algorithms.learner import total_env_steps
+from camac_dra.training.evaluation.comparison import validate
+from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import build_config
-from tests.cluster.jobs import ON_CLUSTER, STEPS, Training
-from tests.cluster.nodes import PROJECT, Nodes, nodes, why_unavailable
+from camac_dra.utils.schema import Config
 
-AGENTS = 4
-ENVS_PER_PROCESS = 4  # in weak scaling
-TOTAL_ENVS = 24  # in strong scaling
-PROCESSES = (1, 2, 4, 8, 12)
-SLOW = """
-import time
-
-def reward(agent_id, allocation, resources):
-    time.sleep(0.0002)
-    return 1.0
-"""
-TERMS = ("sample", "fixed", "per_process", "learn")
-
-
-def iteration_seconds(
-    cluster: Nodes, address_option: str, processes: int, num_envs: int, seconds: float
-) -> float:
-    """Return the seconds per training iteration, on the cluster or on a single-node Ray instance."""
-    problem = f"--environment.num_agents {AGENTS} --environment.reward_fn slow.reward"
-    problem += " --environment.credit individual"  # one call for each agent-step
-    with Training(
-        cluster, f"{problem} --num_workers {processes} {address_option}", num_envs=num_envs
-    ) as training:
-        training.sampled_by(processes)
-        return processes * num_envs * STEPS / training.speed(seconds)
-
-
-def predict_seconds(costs: Any, processes: Any, rows: Any) -> Any:
-    """Return the predicted seconds per iteration for ``processes`` processes with ``rows`` rows each."""
-    sample, fixed, per_process, learn = costs
-    return np.maximum(sample * rows, fixed + per_process * processes + learn * rows * processes)
+TARGET = 1.5
+SEEDS = 3
+CORES = (8, 64, 512)
+HALF_SIZE_ITERATIONS = 4
+# Per problem: the configuration, and overrides that make it train for less than a minute without workers.
+PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
+    "1000_agents": (
+        None,
+        {
+            "environment.num_agents": 1000,
+            "training.total_envs": 4,
+            "training.fragment_length": 10,
+            "training.batch_size": 8000,
+            "training.num_episodes": 4,
+            "training.evaluation_episodes": 2,
+        },
+    ),
+    "pettingzoo": ("simple_spread", {"training.total_envs": 32, "training.num_episodes": 960}),
+    "evolution": ("evolution", {"training.total_envs": 256, "training.num_episodes": 2560}),
+    "default": (None, {"training.total_envs": 32, "training.num_episodes": 128}),
+    "per_agent": (
+        None,
+        {"training.total_envs": 32, "training.num_episodes": 96, "training.policies": "per_agent"},
+    ),
+    "market": ("market", {"training.total_envs": 10, "training.num_episodes": 50}),
+}
+WITH_TARGET = ("1000_agents", "pettingzoo", "evolution")
 
 
-def fit(points: list[dict[str, Any]]) -> tuple[np.ndarray, float]:
-    """Fit the cost model, and return its coefficients in seconds and its largest relative error."""
-    processes, rows, seconds = (
-        np.array([sample_point[key] for sample_point in points]) for key in ("processes", "rows", "seconds")
-    )
-    guess = np.array([(seconds / rows).min(), 0.01, 0.005, (seconds / rows / processes).min() / 2])
-    solution = least_squares(
-        lambda x: predict_seconds(x * guess, processes, rows) / seconds - 1, np.ones(4), bounds=(0, 50)
-    )
-    return solution.x * guess, float(np.abs(solution.fun).max())
+@dataclass(frozen=True)
+class Run:
+    """The times in seconds of one training run, and the score of its final policy."""
+
+    startup: float  # until the end of the first iteration
+    iteration: float  # mean of the others
+    iterations: int
+    env_steps: int
+    score: float
 
 
-def measure_default_problem() -> dict[str, float]:
-    """Return the default problem's per-row sampling time, learning time and serialized size."""
-    config = build_config(None)
-    algorithm = build_algorithm(config, vector_factory(config))
-    sample = learn = np.inf
-    for _ in range(5):
-        start = time.process_time()
-        assert algorithm.env_runner is not None
-        fragment = algorithm.env_runner.sample()
-        sampled = time.process_time()
-        algorithm.learner.learn([fragment], 0)
-        sample = min(sample, sampled - start)
-        learn = min(learn, time.process_time() - sampled)
-    rows = fragment.agent_steps
-    return {"sample": sample / rows, "learn": learn / rows, "bytes": len(pickle.dumps(fragment)) / rows}
+def train(config: Config, max_iterations: float = math.inf) -> Run:
+    """Train one seed for at least two iterations. Only a complete run is scored."""
+    ends = [time.perf_counter()]
+    algorithm = make_algorithm(config)
+    try:
+        counters = algorithm.counters
+        while counters.iterations < 2 or (
+            counters.env_steps < total_env_steps(config) and counters.iterations < max_iterations
+        ):
+            algorithm.train()
+            ends.append(time.perf_counter())
+        complete = counters.env_steps >= total_env_steps(config)
+        score = validate(config, algorithm.joint_policy())["score"] if complete else math.nan
+    finally:
+        algorithm.stop()
+    first, *others = np.diff(ends)
+    return Run(first, float(np.mean(others)), counters.iterations, counters.env_steps, score)
+
+
+def half_size(config: Config) -> Config:
+    """Return a configuration whose iterations hold the work of one of two workers."""
+    training = config.training
+    assert training.total_envs is not None
+    halved = config.with_value("training.total_envs", training.total_envs // 2)
+    return halved.with_value("training.batch_size", training.batch_size // 2)
+
+
+def measure(problem: str, *, quick: bool) -> dict[str, list[Run]]:
+    """Return the runs of every seed: without workers, with two, and without workers at half size."""
+    name, overrides = PROBLEMS[problem]
+    limit = 2 if quick else math.inf
+    runs: dict[str, list[Run]] = {"none": [], "two": [], "half": []}
+    for seed in range(1 if quick else SEEDS):
+        config = build_config(name, {**overrides, "training.seed": seed})
+        runs["none"].append(train(config, limit))
+        runs["two"].append(train(config.with_value("training.num_workers", 2), limit))
+        runs["half"].append(train(half_size(config), min(limit, HALF_SIZE_ITERATIONS)))
+        assert runs["none"][-1].env_steps == runs["two"][-1].env_steps
+    return runs
+
+
+def extrapolate(runs: dict[str, list[Run]], workers: int, *, growing: bool) -> tuple[float, float]:
+    """Return the range of the speedup in steps per second. If ``growing``, each worker has a full share."""
+    full, two, half = (np.median([run.iteration for run in runs[key]]) for key in ("none", "two", "half"))
+    fixed = max(2.0 * half - full, 0.0)
+    work = full if growing else fixed + (full - fixed) / workers
+    overheads = max(two - half, 0.0) * np.array([workers - 1, math.log2(workers)])
+    low, high = (workers if growing else 1) * full / (work + overheads)
+    return float(low), float(high)
+
+
+def with_interval(values: list[float], digits: int) -> str:
+    """Format the mean of ``values`` with its 95 % Student's t interval."""
+    margin = stats.t.ppf(0.975, len(values) - 1) * stats.sem(values) if len(values) > 1 else math.nan
+    return f"{np.mean(values):.{digits}f} ± {margin:.{digits}f}"
+
+
+def report(problem: str, runs: dict[str, list[Run]], *, quick: bool) -> None:
+    """Print a problem's measured and computed figures."""
+    pairs = list(zip(runs["none"], runs["two"], strict=True))
+    speedups = [none.iteration / two.iteration for none, two in pairs]
+    missed = not quick and problem in WITH_TARGET and np.mean(speedups) < TARGET
+    remark = f"; missed the target of {TARGET}" * bool(missed)
+    print(f"{problem}: {with_interval(speedups, 2)} times the steps per second{remark}")
+    for key in ("none", "two"):
+        total = np.mean([run.startup + (run.iterations - 1) * run.iteration for run in runs[key]])
+        score = with_interval([run.score for run in runs[key]], 1)
+        print(f"  {key:4} workers: score {score} after {total:.1f} s, including the workers' start")
+    for growing, label in ((False, "same iterations"), (True, "growing iterations")):
+        ranges = ("{}: {:.1f} to {:.1f}".format(n, *extrapolate(runs, n, growing=growing)) for n in CORES)
+        print(f"  computed for {label}, by cores:", "; ".join(ranges), flush=True)
 
 
 def main() -> None:
-    """Measure the scaling, fit the cost model, and report the results."""
+    """Measure the selected problems, print the results, and optionally write them as JSON."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument(
-        "--quick", action="store_true", help="Make short measurements with one and two processes only."
-    )
+    parser.add_argument("--only", choices=PROBLEMS, nargs="+", help="Measure only these problems.")
+    parser.add_argument("--quick", action="store_true", help="Run two iterations of the default problem.")
     parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()
-    if reason := why_unavailable():
-        print(f"Not run: {reason}")
-        return
-    sizes, seconds = (PROCESSES[:2], 5.0) if options.quick else (PROCESSES, 12.0)
-    series = {"weak, 3 nodes": ON_CLUSTER, "weak, 1 node": "", "strong, 3 nodes": ON_CLUSTER}
-    points: list[dict[str, Any]] = []
-    with nodes() as cluster:
-        cluster.start_ray(dict.fromkeys((1, 2, 3), "--num-cpus=4"))
-        (cluster.home() / PROJECT / "slow.py").write_text(SLOW)
-        for name, address_option in series.items():
-            rates = []
-            for processes in sizes:
-                num_envs = ENVS_PER_PROCESS if name.startswith("weak") else TOTAL_ENVS // processes
-                rows = num_envs * STEPS * AGENTS
-                elapsed = iteration_seconds(cluster, address_option, processes, num_envs, seconds)
-                points.append({"series": name, "processes": processes, "rows": rows, "seconds": elapsed})
-                rates.append(processes * rows / elapsed)
-                print(f"{name}, {processes:2} processes: {rates[-1] / rates[0]:4.1f} x speedup", flush=True)
-    costs, error = fit([point for point in points if "3 nodes" in point["series"]])
-    print(
-        "Fitted:", ", ".join(f"{term} {1e6 * cost:,.0f} us" for term, cost in zip(TERMS, costs, strict=True))
-    )
-    print(f"The model is within {error:.0%} of every point on 3 nodes")
-    real = measure_default_problem()
-    print(
-        f"Default problem: sample {1e6 * real['sample']:.1f} us, learn {1e6 * real['learn']:.1f} us", end=""
-    )
-    print(f", {real['bytes']:.0f} bytes for each row")
-    for count in (10, 100, 1000):
-        processes = 4 * count
-        rows = ENVS_PER_PROCESS * STEPS * AGENTS
-        min_sample_seconds = predict_seconds([0.0, *costs[1:]], processes, rows) / rows
-        print(
-            f"{count} nodes of 4 cores stay busy if a row takes {1e3 * min_sample_seconds:.3g} ms to sample"
-        )
+    results = {}
+    quiet_ray()
+    started = time.perf_counter()
+    with ray_session(2):
+        print(f"Ray started in {time.perf_counter() - started:.1f} s")
+        for problem in options.only or (["default"] if options.quick else PROBLEMS):
+            runs = measure(problem, quick=options.quick)
+            report(problem, runs, quick=options.quick)
+            results[problem] = {key: [asdict(run) for run in each] for key, each in runs.items()}
     if options.json is not None:
-        results = {"points": points, "costs": dict(zip(TERMS, costs, strict=True)), "default": real}
         options.json.write_text(json.dumps(results, indent=2))
 
 

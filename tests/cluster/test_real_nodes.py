@@ -74,6 +74,7 @@ def test_training_survives_a_network_partition_and_the_loss_of_a_node(cluster):
         assert training.wait() == 143
     assert training.output().endswith(f"Results:     n1:/root/{PROJECT}/runs/{training.name}\n")
     assert "Traceback" not in training.output()
+    assert "weights differ" not in training.output()
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,12 @@ import pytest
 import ray
 
 from camac_dra.training.algorithm import build_algorithm
+from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.distributed import workers as module
 from camac_dra.training.distributed.worker import weights_checksum
 from camac_dra.training.environments import vector_factory
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import TrainingDivergedError
+from camac_dra.utils.errors import ClusterError, TrainingDivergedError
 from tests.training.small_algorithms import EVERYTHING, config_of, curve
 from tests.training.small_runs import assert_equal_states
 from tests.training.toy_environment import ToyVectorEnvironment
@@ -93,7 +94,7 @@ def check_weights_are_equal(algorithm):
     assert checksums == [weights_checksum(algorithm.learner)] * 2
 
 
-def test_replicas_stay_equal_through_resumes_and_failures(monkeypatch):
+def test_replicas_stay_equal_through_resumes_and_failures(monkeypatch, caplog):
     with running(toy_config()) as algorithm:
         for _ in range(2):
             assert algorithm.train()["off_policy_lag"] == 0.0
@@ -102,7 +103,7 @@ def test_replicas_stay_equal_through_resumes_and_failures(monkeypatch):
         check_only_loopback_is_listened_on(algorithm)
         check_resuming_is_exact(algorithm)
         check_a_run_without_workers_is_resumed(algorithm)
-        check_a_drifting_replica_is_overwritten(algorithm)
+        check_a_drifting_replica_is_overwritten(algorithm, caplog)
         check_divergence_in_one_worker_stops_training(algorithm)
         check_a_worker_lost_while_learning_costs_one_iteration(algorithm)
         check_weights_are_equal(algorithm)
@@ -128,16 +129,18 @@ def check_a_run_without_workers_is_resumed(algorithm):
         assert steps_of_iteration(alone) == STEPS
 
 
-def check_a_drifting_replica_is_overwritten(algorithm):
+def check_a_drifting_replica_is_overwritten(algorithm, caplog):
+    assert "weights differ" not in caplog.text
     on_worker(algorithm, 1, lambda worker: worker.learner.policies["shared"].output.bias.data.add_(1.0))
     curve(algorithm, 2)
+    assert "weights differ" in caplog.text
     check_weights_are_equal(algorithm)
 
 
 def check_divergence_in_one_worker_stops_training(algorithm):
     before = algorithm.learner.get_state()
     on_worker(algorithm, 1, lambda worker: setattr(worker.runner.env, "_poison", 0))
-    with pytest.raises(TrainingDivergedError):
+    with pytest.raises(TrainingDivergedError, match=r"policy 'shared': .*NaN"):
         algorithm.train()
     assert_equal_states(algorithm.learner.get_state(), before)
     on_worker(algorithm, 1, lambda worker: setattr(worker.runner.env, "_poison", None))
@@ -150,6 +153,19 @@ def check_a_hung_worker_is_left_out(algorithm, monkeypatch):
     assert steps_of_iteration(algorithm) == STEPS
     monkeypatch.setattr(module, "STRAGGLER_TIMEOUT", 3600.0)  # it is not waited for again
     assert steps_of_iteration(algorithm) == STEPS
+
+
+def test_training_ends_if_every_update_kills_its_worker(monkeypatch):
+    def die_in_every_update(num_envs, seed):
+        if num_envs > 1:  # in a worker, whereas the main process probes a single environment
+            Learner.after_step = lambda self: os.kill(os.getpid(), signal.SIGKILL)
+        return TOY(num_envs, seed)
+
+    monkeypatch.setattr(module, "MAX_FAILURES", 2)
+    with running(toy_config(num_workers=1), die_in_every_update) as algorithm:
+        assert algorithm.train() == {}
+        with pytest.raises(ClusterError, match=r"2 updates in a row have failed.* enough memory"):
+            train_until_complete(algorithm)
 
 
 def test_the_policies_of_a_lost_owner_come_back_from_their_last_copy():

@@ -11,6 +11,7 @@ import pytest
 import torch
 
 from camac_dra.models.devices import copy_to_cpu
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.training.distributed.group import (
@@ -115,6 +116,21 @@ def test_workers_with_unequal_rows_take_the_steps_of_one_learner(kind, settings,
     assert_close_to(alone, learners)
 
 
+def test_a_transposed_parameter_is_updated_and_restored_like_any_other():
+    config = config_of(**FULL_BATCH)
+    alone, *learners = (make_learner(config, TOY) for _ in range(3))
+    for learner in learners:
+        weight = learner.policies["shared"].output.weight
+        weight.data = weight.data.t().contiguous().t()
+    fragments = [sample(config, TOY, alone, index) for index in (1, 2)]
+    for _ in range(2):
+        alone.learn(fragments, 100)
+        learn_together(learners, fragments)
+        assert_close_to(alone, learners)
+        for learner in learners:
+            learner.set_state(to_plain(tensors_to_arrays(learner.get_state())), 100)
+
+
 def test_each_policy_is_trained_by_exactly_one_owner():
     config = config_of(policies="per_agent")
     learners = [make_learner(config, TOY) for _ in range(4)]  # one more than there are policies
@@ -173,10 +189,10 @@ def test_members_fail_when_a_peer_leaves_or_stays_silent():
         if group.rank:
             group.all_reduce(torch.zeros(1))
 
-    with pytest.raises(PeerLostError):
+    with pytest.raises(PeerLostError, match="by peer"):
         in_group(2, leave_early)
     store = open_rendezvous("127.0.0.1")
-    with pytest.raises(PeerLostError):
+    with pytest.raises(PeerLostError, match="timeout"):
         Group(Membership((1, 2), store.host, store.port, timeout=0.5), 1)
 
 

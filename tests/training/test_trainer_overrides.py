@@ -195,6 +195,17 @@ def test_training_in_one_environment_gives_a_reproducible_series_of_distinct_epi
     assert len(set(first["episode_rewards"])) == 3
 
 
+@pytest.mark.ray
+def test_gradient_hooks_apply_when_workers_sample(ray_cluster: Any) -> None:
+    model = policy()
+    before = [parameter.detach().clone() for parameter in model.parameters()]
+    next(model.parameters()).register_hook(torch.zeros_like)
+    Trainer(Environment(PROBLEM), model, {"training": {"num_workers": 1}}).train(2)
+    frozen, *others = map(torch.equal, model.parameters(), before)
+    assert frozen
+    assert not all(others)
+
+
 def test_overridden_observations_and_their_space_are_used() -> None:
     class Blind(Environment):
         def observations(self, everybody: bool = False) -> Any:

@@ -209,3 +209,19 @@ def test_evaluation_memory_estimate_scales_with_the_number_of_concurrent_environ
 def test_checking_a_configuration_does_not_call_its_factory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{__name__}.Pictures", lambda: pytest.fail("the factory was called"))
     assert sampled(pictures({})) == (32, 50)
+
+
+@pytest.mark.parametrize(
+    ("training", "per_worker"),
+    [
+        ({}, 32),
+        ({"num_workers": 2}, 16),
+        ({"num_workers": 64}, 1),
+        ({"num_workers": 4, "total_envs": 10}, 3),
+        ({"num_workers": 4, "total_envs": 10, "num_envs": 7}, 7),
+        ({"num_workers": 2, "trainer": "rllib"}, 32),
+        ({"num_workers": 2, "trainer": "rllib", "total_envs": 10}, 5),
+    ],
+)
+def test_workers_divide_the_environments(training: dict[str, Any], per_worker: int) -> None:
+    assert sampled(build_config({"training": training}))[0] == per_worker

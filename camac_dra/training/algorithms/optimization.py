@@ -116,6 +116,17 @@ class Optimizer:
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore a state from `state_dict`."""
         self._optimizer.load_state_dict(to_plain(state))  # copied, since torch would share the tensors
+        for parameter, entries in self._optimizer.state.items():
+            for name, value in entries.items():
+                if torch.is_tensor(value) and value.ndim > 1:
+                    entries[name] = in_layout_of(parameter, value)
+
+
+def in_layout_of(parameter: torch.Tensor, values: torch.Tensor) -> torch.Tensor:
+    """Return ``values`` with a parameter's type and strides. Fused optimisers assume both without a check."""
+    if values.dtype == parameter.dtype and values.stride() == parameter.stride():
+        return values
+    return torch.empty_like(parameter).copy_(values)
 
 
 def _total_norm(gradients: list[torch.Tensor]) -> float:

@@ -9,6 +9,7 @@ import torch
 from numpy.typing import ArrayLike
 
 from camac_dra.training.algorithms.learner import Learner
+from camac_dra.training.algorithms.optimization import in_layout_of
 from camac_dra.training.algorithms.peers import Columns, Peers
 from camac_dra.training.distributed.group import Group
 
@@ -57,7 +58,7 @@ class SharedGradients(SharedScores):
         self._out_of_time = late > 0
         means = sums.div_(max(total_rows, 1.0)).split([p.numel() for p in parameters])
         for parameter, mean, is_used in zip(parameters, means, used, strict=True):
-            parameter.grad = mean.view(parameter.shape).to(parameter.dtype) if is_used else None
+            parameter.grad = in_layout_of(parameter, mean.view(parameter.shape)) if is_used else None
         return total_rows > 0
 
     def out_of_time(self) -> bool:

@@ -63,7 +63,8 @@ class LearningResult:
     metrics: dict[str, UpdateMetrics]
     state: State | None  # of the policies that this worker reports
     checksum: int  # of the weights, to compare replicas
-    seconds: float
+    log_records: list[logging.LogRecord]
+    seconds: float  # after a failure, only the CPU time, which leaves out the wait for the lost peer
     failure: str | None = None  # the reason why an exchange failed, if one did
 
 
@@ -78,7 +79,7 @@ class Worker:
     def __init__(
         self, config: Config, factory: EnvironmentFactory, learner: Learner, worker_index: int
     ) -> None:
-        self._log_records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()  # emptied by `sample`
+        self._log_records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()  # sent with results
         logging.getLogger("camac_dra").addHandler(QueueHandler(self._log_records))
         listen_on(ray.util.get_node_ip_address())
         self.learner = learner
@@ -108,9 +109,12 @@ class Worker:
             returns=fragment.returns,
             weights_version=fragment.weights_version,
             sampling=tensors_to_arrays(self.runner.get_sampling_state()),
-            log_records=[self._log_records.get() for _ in range(self._log_records.qsize())],
+            log_records=self._take_log_records(),
             seconds=time.monotonic() - started,
         )
+
+    def _take_log_records(self) -> list[logging.LogRecord]:
+        return [self._log_records.get() for _ in range(self._log_records.qsize())]
 
     def _restore(self, update: Update, counters: Counters) -> None:
         """Return to the state in which the iteration starts, which may be the start of the previous call."""
@@ -155,6 +159,7 @@ class Worker:
             seconds: the time limit.
         """
         started = time.monotonic()
+        cpu_started = time.process_time()
         learner = self.learner
         for name, optimizer_state in optimizers.items():
             learner.optimizers[name].load_state_dict(optimizer_state)
@@ -168,12 +173,12 @@ class Worker:
                     metrics = learner.learn(self._fragments, env_steps)
                     learner.check_weights_finite()
         except PeerLostError as error:
-            return LearningResult({}, None, 0, 0.0, str(error))
+            return LearningResult({}, None, 0, [], time.process_time() - cpu_started, str(error))
         owned = [name for name in learner.policies if learner.peers.owns(name)]
         reports = has_owners(learner) or self.runner.worker_index == membership.workers[0]
         state = tensors_to_arrays(learner.get_state(owned)) if reports else None
         checksum = 0 if has_owners(learner) else weights_checksum(learner)
-        return LearningResult(metrics, state, checksum, time.monotonic() - started)
+        return LearningResult(metrics, state, checksum, self._take_log_records(), time.monotonic() - started)
 
     @contextmanager
     def _joined(self, membership: Membership) -> Iterator[None]:

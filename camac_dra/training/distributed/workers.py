@@ -38,8 +38,8 @@ from camac_dra.utils.time_limit import seconds_left
 LEARN_TIMEOUT = 3600.0  # maximum seconds to wait for an update
 FAILURE_GRACE = 3.0  # seconds for the other members to notice that an exchange has failed
 POLL_SECONDS = 0.5  # between checks for an interruption
-MAX_UNEXPLAINED_FAILURES = 4  # consecutive failed exchanges, although all members are alive
-TIMEOUT_GROWTH = 3.0  # factor on the group's timeout after each such failure
+MAX_FAILURES = 4  # consecutive failed updates
+TIMEOUT_GROWTH = 3.0  # factor on the group's timeout after a failed exchange between live members
 
 logger = logging.getLogger(__name__)
 
@@ -70,8 +70,10 @@ class LearningWorkers(WorkerPool):
         self._rendezvous: Any = None
         self._late: dict[int, tuple[str, ray.ObjectRef]] = {}  # overdue calls, by index
         self._slowest = {"sample": 0.0, "learn": 0.0}  # longest call so far, in seconds
-        self._failures = 0  # consecutive unexplained ones
+        self._slowest_before_failure = 0.0  # most CPU seconds that a member used before an exchange failed
+        self._failures = 0  # consecutive ones
         self._timeout_factor = 1.0
+        self._reported_drift = False
         super().__init__(count, Worker, config, factory, learner)
 
     # State
@@ -119,9 +121,6 @@ class LearningWorkers(WorkerPool):
         self._current_learners.clear()  # until `learn` succeeds
         self._current_runners.clear()
         self._sampled = self._collect("sample", calls, SAMPLE_TIMEOUT)
-        for summary in self._sampled.values():
-            for record in summary.log_records:
-                logging.getLogger(record.name).handle(record)
         return list(self._sampled.values())
 
     def learn(self, env_steps: int | None) -> dict[str, UpdateMetrics] | None:
@@ -131,7 +130,7 @@ class LearningWorkers(WorkerPool):
         `Worker.learn`.
 
         Raises:
-            ClusterError: the workers are alive, but cannot exchange data.
+            ClusterError: several updates in a row have failed.
         """
         membership, optimizers = self._form_group(tuple(index + 1 for index in self._sampled))
         calls = {
@@ -142,9 +141,13 @@ class LearningWorkers(WorkerPool):
         results: dict[int, LearningResult] = self._collect("learn", calls, LEARN_TIMEOUT)
         failure = next((result.failure for result in results.values() if result.failure), None)
         if len(results) < len(calls):
+            if not self._interrupted():
+                self._count_failure("a worker was lost or did not answer. Check that it has enough memory")
             return None
         if failure is not None:
-            self._count_unexplained_failure(failure)
+            self._count_failure(f"an exchange failed ({failure}). Nodes must reach each other's TCP ports")
+            self._timeout_factor *= TIMEOUT_GROWTH  # in case a member was merely slow
+            logger.warning("An exchange between workers failed, so the iteration is repeated: %s", failure)
             return None
         self._membership = membership
         self._failures = 0
@@ -161,19 +164,14 @@ class LearningWorkers(WorkerPool):
                 optimizers[rank][name] = tensors_to_arrays(self._learner.optimizers[name].state_dict())
         # The old store is closed only afterwards, so that the new group has another port.
         store = self._rendezvous = open_rendezvous(ray.util.get_node_ip_address())
-        timeout = self._timeout_factor * (STRAGGLER_TIMEOUT + 3.0 * self._slowest["sample"])
+        slowest = max(self._slowest["sample"], self._slowest_before_failure)
+        timeout = self._timeout_factor * (STRAGGLER_TIMEOUT + 3.0 * slowest)
         return Membership(workers, store.host, store.port, timeout), optimizers
 
-    def _count_unexplained_failure(self, reason: str) -> None:
-        """Give the next group more time, in case a member was merely slow. Fail if that does not help."""
+    def _count_failure(self, reason: str) -> None:
         self._failures += 1
-        self._timeout_factor *= TIMEOUT_GROWTH
-        if self._failures >= MAX_UNEXPLAINED_FAILURES:
-            raise ClusterError(
-                f"the workers are running, but failed to exchange data {self._failures} times in a row: "
-                f"{reason}. Every node must be able to reach all TCP ports of the other nodes"
-            )
-        logger.warning("An exchange between the workers failed, so the iteration is repeated: %s", reason)
+        if self._failures >= MAX_FAILURES:
+            raise ClusterError(f"{self._failures} updates in a row have failed. In the last one, {reason}")
 
     def _adopt(self, results: dict[int, LearningResult], env_steps: int) -> None:
         """Copy the workers' new state to the main process.
@@ -192,6 +190,12 @@ class LearningWorkers(WorkerPool):
         self._current_runners = set(results)
         first = next(iter(results.values())).checksum
         self._current_learners = {index for index, result in results.items() if result.checksum == first}
+        if len(self._current_learners) < len(results) and not self._reported_drift:
+            self._reported_drift = True
+            logger.warning(
+                "The workers' weights differ after an update, perhaps because their processors round "
+                "differently. Whenever that happens, the first worker's weights replace the others"
+            )
 
     # Waiting
 
@@ -218,7 +222,7 @@ class LearningWorkers(WorkerPool):
                 else:
                     deadline = min(deadline, time.monotonic() + self._patience(method, results[index], limit))
         for result in results.values():
-            self._slowest[method] = max(self._slowest[method], result.seconds)
+            self._record(method, result)
         for ref, index in pending.items():
             self._late[index] = (method, ref)
             if self._interrupted():
@@ -226,6 +230,15 @@ class LearningWorkers(WorkerPool):
             else:
                 self._mark_down(index, f"no answer in {time.monotonic() - started:.0f} s")
         return dict(sorted(results.items()))
+
+    def _record(self, method: str, result: FragmentSummary | LearningResult) -> None:
+        """Log a call's messages in this process, and adapt the timeouts to its duration."""
+        for record in result.log_records:
+            logging.getLogger(record.name).handle(record)
+        if isinstance(result, LearningResult) and result.failure is not None:
+            self._slowest_before_failure = max(self._slowest_before_failure, result.seconds)
+        else:
+            self._slowest[method] = max(self._slowest[method], result.seconds)
 
     def _patience(self, method: str, result: FragmentSummary | LearningResult, limit: float) -> float:
         """Return the seconds to wait for the other workers, once one of them has returned ``result``."""
@@ -237,17 +250,18 @@ class LearningWorkers(WorkerPool):
 
     def _settle_late_call(self, index: int, seconds: float) -> None:
         """Record the duration of an overdue call, so that a slow worker gets enough time from now on."""
+        self._membership = None  # a replacement has the same index, but another address
         if index not in self._late:
             return
         method, ref = self._late.pop(index)
         try:
-            self._slowest[method] = max(self._slowest[method], ray.get(ref, timeout=seconds).seconds)
+            self._record(method, ray.get(ref, timeout=seconds))
         except RayError:
             logger.debug("The overdue call of worker %d has no result", index + 1)
 
 
 def _mean_metrics(by_worker: Sequence[dict[str, UpdateMetrics]]) -> dict[str, UpdateMetrics]:
-    """Return each policy's metrics, averaged over the workers that trained it."""
+    """Return each policy's metrics, averaged with equal weights over the workers that trained it."""
     rows: dict[str, list[UpdateMetrics]] = {}
     for metrics in by_worker:
         for name, row in metrics.items():

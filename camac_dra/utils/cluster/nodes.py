@@ -23,7 +23,10 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TrainingConfig
 from camac_dra.utils.time_limit import duration
 
-PACKAGES = "ray torch numpy scipy pandas pyarrow pydantic gymnasium networkx pyyaml rich".split()  # noqa: SIM905
+PACKAGES = [
+    *("ray", "torch", "numpy", "scipy", "highspy", "pandas", "pyarrow", "psutil"),
+    *("pydantic", "gymnasium", "networkx", "pyyaml", "rich"),
+]
 PROBE_SECONDS = 30.0  # time for all nodes to unpack the code and respond
 WAIT_SECONDS = 600.0  # default wait for resources; the cluster may have to scale up first
 GRACE_SECONDS = 2.0  # wait for resources that are free, or being released by processes that just exited

@@ -40,7 +40,6 @@ STEP_COPIES = 4  # of one step's observations: the environment's, the last, the 
 LEARNED_COPIES = 3  # of a fragment in the learner: itself, scaled, and as a batch
 SAMPLED_COPIES = 3  # of a fragment in a worker: by step, stacked, and in Ray's object store
 MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest lowering
-    "training.total_envs": 1,
     "training.num_envs": 1,
     "training.fragment_length": 1,
     "training.num_workers": 0,
@@ -173,14 +172,14 @@ def estimate_training(
     num_envs, steps = (sizes or sampled)(config)
     stepping = _estimate_environments(config, num_envs)
     rows = num_envs * steps * problem.agents
+    networks = {"shared": 1, "by_group": problem.groups, "per_agent": problem.agents}[training.policies]
     fragments = max(1, training.num_workers)  # that one learner trains on
     learners = 0  # besides the main process
     if training.num_workers and _workers_learn(config):
-        fragments = 1
+        fragments = 1 if networks == 1 else math.ceil(fragments / networks)  # owners receive others' rows
         learners = training.num_workers
     rows *= fragments
     weights, units = _network_size(config, problem)
-    networks = {"shared": 1, "by_group": problem.groups, "per_agent": problem.agents}[training.policies]
     fragment = (steps + 1) * num_envs * problem.agents * _row_bytes(problem)
     learning = (
         _learning_bytes(config, problem, fragments * fragment, rows)
