@@ -29,15 +29,28 @@ environment:
 model:
   type: choice
   hidden_sizes: [32, 32]
-  learning_rate: 0.004
+  learning_rate: 0.008
   gamma: 0.0  # actions have little effect on later steps
 
 training:
-  num_episodes: 80
+  num_episodes: 64
   num_envs: 4
+  fragment_length: 10
+  batch_size: 1024
+  num_epochs: 1
   entropy_coeff: 0.003
+  evaluation_interval: 80
 
 sizes:
   full:
     environment: {num_agents: 816, num_resources: 125}
-    training: {evaluation_episodes: 10, evaluation_time_limit: 900.0}
+    # The short training above is tuned for the small city only.
+    model: {learning_rate: 0.004}
+    training:
+      num_episodes: 80
+      fragment_length: null
+      batch_size: 2048
+      num_epochs: null
+      evaluation_interval: 20
+      evaluation_episodes: 10
+      evaluation_time_limit: 900.0
