@@ -35,7 +35,7 @@ model:
 
 training:
   num_episodes: 1920
-  num_envs: 96
+  total_envs: 96
   spread: 0.2
   normalize_observations: false  # already on a unit scale
   evaluation_interval: 5
@@ -49,9 +49,9 @@ sizes:
       max_episode_length: 8800
     # The short training above is tuned for the small cluster only.
     model: {learning_rate: 0.1}
-    training: {num_episodes: 7680, num_envs: 256, evaluation_interval: 10}
+    training: {num_episodes: 7680, total_envs: 256, evaluation_interval: 10}
   # Hosts learn the value of winning a pod, which is nearly as good. `spread` applies only to evolution, so it
   # is reset to its default.
   auction:
     model: {type: auction, hidden_sizes: [32], learning_rate: 0.001, gamma: 1.0}
-    training: {num_episodes: 1280, num_envs: 128, gae_lambda: 1.0, spread: 0.1, evaluation_interval: 10}
+    training: {num_episodes: 1280, total_envs: 128, gae_lambda: 1.0, spread: 0.1, evaluation_interval: 10}

@@ -34,7 +34,7 @@ model:
 
 training:
   num_episodes: 64
-  num_envs: 4
+  total_envs: 4
   fragment_length: 10
   batch_size: 1024
   num_epochs: 1

@@ -33,7 +33,7 @@ model:
 
 training:
   num_episodes: 512
-  num_envs: 32
+  total_envs: 32
   fragment_length: 16
   batch_size: 1024
   num_epochs: 2

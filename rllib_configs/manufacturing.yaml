@@ -48,7 +48,7 @@ model:
 
 training:
   num_episodes: 7680
-  num_envs: 256
+  total_envs: 256
   spread: 0.2
   normalize_observations: false  # already on a unit scale
   evaluation_interval: 5

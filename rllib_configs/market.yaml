@@ -9,7 +9,7 @@ model:
 
 training:
   num_episodes: 180
-  num_envs: 10
+  total_envs: 10
   batch_size: 768
   num_epochs: 2
 

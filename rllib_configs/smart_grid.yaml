@@ -76,7 +76,7 @@ model:
 
 training:
   num_episodes: 128
-  num_envs: 16
+  total_envs: 16
   fragment_length: 96
   batch_size: 1024
   num_epochs: 2

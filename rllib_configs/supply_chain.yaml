@@ -41,7 +41,7 @@ model:
 
 training:
   num_episodes: 46080
-  num_envs: 512
+  total_envs: 512
   population: 64
   spread: 0.05
   normalize_observations: false  # already on a unit scale

@@ -2,8 +2,8 @@
 
 Run it with ``python experiments/benchmarks/time_to_quality.py [--quick] [--json FILE]``. The times are the
 CPU seconds of sampling and learning on one thread. Between iterations, and off the clock, the policy is
-evaluated on the held-out episodes. RLlib runs with the settings of ``--config fast``, and is stopped after ten
-times our time. Its default settings run for one seed only, since their first iteration takes minutes.
+evaluated on the held-out episodes. RLlib runs with the settings of ``--config fast``, and is stopped after
+ten times our time. Its default settings run for one seed only, since their first iteration takes minutes.
 """
 
 from __future__ import annotations
