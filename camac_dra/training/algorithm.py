@@ -376,18 +376,25 @@ def count_workers(sampling_state: dict[str, Any]) -> int:
     return len(sampling_state.get("workers", ()))
 
 
-def build_algorithm(config: Config, factory: EnvironmentFactory) -> ArrayAlgorithm:
+def build_algorithm(
+    config: Config,
+    factory: EnvironmentFactory,
+    *,
+    learner: Learner | None = None,
+) -> ArrayAlgorithm:
     """Return the algorithm for ``model.type``, ready to train. With ``num_workers``, Ray must be running.
 
     Args:
         config: the full configuration.
         factory: ``factory(num_envs, seed)`` returns a vector environment. With ``num_workers``, it must be
             picklable.
+        learner: the learner to use. By default, a new one is built for the factory's agents and spaces.
 
     Raises:
         ConfigurationError: no worker started.
     """
-    learner = learner_class_for(config)(config, _probe_team(config, factory))
+    if learner is None:
+        learner = learner_class_for(config)(config, _probe_team(config, factory))
     return ArrayAlgorithm(config, factory, learner)
 
 

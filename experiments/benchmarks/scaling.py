@@ -4,11 +4,15 @@ Run it with ``python experiments/benchmarks/scaling.py [--only PROBLEM] [--quick
 cores. Both settings train for the same number of steps, in iterations of the same size. The final policies
 are scored on the same validation episodes, which no checkpoint selection has used.
 
-The extrapolation splits an iteration into three measured parts:
+The ceiling is the speedup of two independent trainings of half size that run at once. It shows what is left
+after the work that cannot be divided, and after the cores' competition for caches and memory.
+
+The extrapolation splits an iteration into three measured parts, and slows the first two down by as much as
+a second process does:
 
 - ``fixed``: the work that does not shrink with a worker's share, from iterations of full and of half size.
 - ``divisible``: the rest of a full iteration.
-- ``overhead``: the time by which two workers exceed an iteration of half size, for exchanges and waiting.
+- ``overhead``: the time by which two workers exceed those independent trainings, for exchanges and waiting.
 
 With P workers, the overhead is multiplied by between log2(P), as in a tree, and P - 1, as in a ring.
 """
@@ -28,6 +32,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import ray
 from scipy import stats
 
 from camac_dra.training.algorithm import make_algorithm
@@ -39,6 +44,7 @@ from camac_dra.utils.schema import Config
 
 TARGET = 1.5
 SEEDS = 3
+PAIR_TIMEOUT = 600.0
 CORES = (8, 64, 512)
 HALF_SIZE_ITERATIONS = 4
 # Per problem: the configuration, and overrides that make it train for less than a minute without workers.
@@ -55,6 +61,10 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
         },
     ),
     "pettingzoo": ("simple_spread", {"training.total_envs": 32, "training.num_episodes": 960}),
+    "evolution_large": (
+        "evolution",
+        {"training.total_envs": 1024, "training.population": 128, "training.num_episodes": 5120},
+    ),
     "evolution": ("evolution", {"training.total_envs": 256, "training.num_episodes": 2560}),
     "default": (None, {"training.total_envs": 32, "training.num_episodes": 128}),
     "per_agent": (
@@ -63,7 +73,7 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
     ),
     "market": ("market", {"training.total_envs": 10, "training.num_episodes": 50}),
 }
-WITH_TARGET = ("1000_agents", "pettingzoo", "evolution")
+WITH_TARGET = ("1000_agents", "pettingzoo", "evolution_large", "evolution")
 
 
 @dataclass(frozen=True)
@@ -105,25 +115,33 @@ def half_size(config: Config) -> Config:
 
 
 def measure(problem: str, *, quick: bool) -> dict[str, list[Run]]:
-    """Return the runs of every seed: without workers, with two, and without workers at half size."""
+    """Return the runs of every seed: without workers, with two, at half size, and at half size in pairs."""
     name, overrides = PROBLEMS[problem]
     limit = 2 if quick else math.inf
-    runs: dict[str, list[Run]] = {"none": [], "two": [], "half": []}
+    runs: dict[str, list[Run]] = {"none": [], "two": [], "half": [], "pair": []}
     for seed in range(1 if quick else SEEDS):
         config = build_config(name, {**overrides, "training.seed": seed})
         runs["none"].append(train(config, limit))
         runs["two"].append(train(config.with_value("training.num_workers", 2), limit))
-        runs["half"].append(train(half_size(config), min(limit, HALF_SIZE_ITERATIONS)))
+        half = half_size(config), min(limit, HALF_SIZE_ITERATIONS)
+        runs["half"].append(train(*half))
+        runs["pair"] += ray.get([ray.remote(train).remote(*half) for _ in range(2)], timeout=PAIR_TIMEOUT)
         assert runs["none"][-1].env_steps == runs["two"][-1].env_steps
     return runs
 
 
+def mean_iteration(runs: list[Run]) -> float:
+    """Return the mean seconds per iteration."""
+    return float(np.mean([run.iteration for run in runs]))
+
+
 def extrapolate(runs: dict[str, list[Run]], workers: int, *, growing: bool) -> tuple[float, float]:
     """Return the range of the speedup in steps per second. If ``growing``, each worker has a full share."""
-    full, two, half = (np.median([run.iteration for run in runs[key]]) for key in ("none", "two", "half"))
+    full, two, half, pair = (mean_iteration(runs[key]) for key in ("none", "two", "half", "pair"))
     fixed = max(2.0 * half - full, 0.0)
-    work = full if growing else fixed + (full - fixed) / workers
-    overheads = max(two - half, 0.0) * np.array([workers - 1, math.log2(workers)])
+    competition = max(pair / half, 1.0)
+    work = competition * (full if growing else fixed + (full - fixed) / workers)
+    overheads = max(two - pair, 0.0) * np.array([workers - 1, math.log2(workers)])
     low, high = (workers if growing else 1) * full / (work + overheads)
     return float(low), float(high)
 
@@ -140,7 +158,10 @@ def report(problem: str, runs: dict[str, list[Run]], *, quick: bool) -> None:
     speedups = [none.iteration / two.iteration for none, two in pairs]
     missed = not quick and problem in WITH_TARGET and np.mean(speedups) < TARGET
     remark = f"; missed the target of {TARGET}" * bool(missed)
-    print(f"{problem}: {with_interval(speedups, 2)} times the steps per second{remark}")
+    ceiling = mean_iteration(runs["none"]) / mean_iteration(runs["pair"])
+    print(
+        f"{problem}: {with_interval(speedups, 2)} times the steps per second, ceiling {ceiling:.2f}{remark}"
+    )
     for key in ("none", "two"):
         total = np.mean([run.startup + (run.iterations - 1) * run.iteration for run in runs[key]])
         score = with_interval([run.score for run in runs[key]], 1)
