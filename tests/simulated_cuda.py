@@ -20,6 +20,8 @@ import torch
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 from torch.overrides import TorchFunctionMode
 
+from camac_dra.training.algorithms.optimization import Optimizer
+
 CUDA = torch.device("cuda:0")
 
 _PROPERTIES = {"device": CUDA, "is_cuda": True, "is_cpu": False}
@@ -170,6 +172,12 @@ def simulate_cuda(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCuda]:
         thread.run = simulated
         start(thread)
 
+    def apply_recorded(optimizer: Optimizer) -> float:
+        simulator.optimizer_steps.append(all(map(simulator.holds, optimizer.parameters)))
+        return apply_gradients(optimizer)
+
+    apply_gradients = Optimizer.apply_gradients
+    monkeypatch.setattr(Optimizer, "apply_gradients", apply_recorded)
     monkeypatch.setattr(threading.Thread, "start", start_simulated)
     with simulator, register_optimizer_step_pre_hook(simulator.record_step):
         yield simulator

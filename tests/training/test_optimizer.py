@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from typing import Any
 
 import pytest
 import torch
 from torch import nn
 
-from camac_dra.training.algorithms.optimization import OPTIMIZERS, Optimizer
+from camac_dra.training.algorithms.optimization import Optimizer
+from camac_dra.training.algorithms.update_rules import OPTIMIZERS
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 
 TORCH_OPTIMIZERS: dict[str, Any] = {
@@ -41,6 +44,56 @@ def test_each_optimizer_matches_its_torch_counterpart(kind: str) -> None:
         stock.step()
     for one, other in zip(actual.parameters(), expected.parameters(), strict=True):
         torch.testing.assert_close(one, other, rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.parametrize("kind", OPTIMIZERS)
+def test_each_optimizer_continues_from_the_state_of_its_torch_counterpart(kind: str) -> None:
+    """Released checkpoints hold the states of torch's classes."""
+    actual = network()
+    expected = network()
+    optimizer = Optimizer(actual, kind, 0.5)
+    stock = TORCH_OPTIMIZERS[kind](expected.parameters())
+    for step in range(6):
+        if step == 3:
+            actual.load_state_dict(expected.state_dict())
+            optimizer.load_state_dict(stock.state_dict())
+        optimizer.step(loss_of(actual))
+        stock.zero_grad()
+        loss_of(expected).backward()
+        stock.step()
+    torch.testing.assert_close(actual.state_dict(), expected.state_dict(), rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    ("module", "kind", "message"),
+    [
+        (nn.Linear(3, 5), "adam", "is for 4 parameters, not 2"),
+        (nn.Sequential(nn.Linear(3, 6), nn.Linear(6, 1)), "adam", r"lacks exp_avg of shape \(6, 3\)"),
+        (network(), "sgd", "lacks momentum_buffer"),
+    ],
+)
+def test_state_of_another_optimizer_is_rejected(module: nn.Module, kind: str, message: str) -> None:
+    trained = network()
+    optimizer = Optimizer(trained)
+    optimizer.step(loss_of(trained))
+    with pytest.raises(ValueError, match=message):
+        Optimizer(module, kind).load_state_dict(optimizer.state_dict())
+
+
+@pytest.mark.slow
+def test_training_does_not_import_the_compiler_of_torch() -> None:
+    """That import takes seconds, in the main process and in every worker."""
+    program = (
+        "import sys\n"
+        "from camac_dra.training.algorithm import make_algorithm\n"
+        "from camac_dra.utils.config.config_loader import build_config\n"
+        "algorithm = make_algorithm(build_config('test'))\n"
+        "algorithm.train()\n"
+        "algorithm.learner.set_state(algorithm.learner.get_state(), 0)\n"
+        "print('torch._dynamo' in sys.modules)"
+    )
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120)
+    assert result.stdout.strip() == "False", result.stderr
 
 
 def test_only_gradients_above_the_limit_are_clipped() -> None:

@@ -8,27 +8,22 @@ from itertools import chain
 from typing import Any
 
 import torch
-from torch import nn, optim
+from torch import nn
 
 from camac_dra.models.files import to_plain
+from camac_dra.training.algorithms.update_rules import OPTIMIZERS, ParameterState
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError, check_one_of
-
-OPTIMIZERS: dict[str, Any] = {
-    "adam": lambda parameters, rate: optim.Adam(parameters, rate, eps=1e-5, fused=True),
-    "adamw": lambda parameters, rate: optim.AdamW(parameters, rate, eps=1e-5, fused=True),
-    "sgd": lambda parameters, rate: optim.SGD(parameters, rate, momentum=0.9, fused=True),
-    "rmsprop": lambda parameters, rate: optim.RMSprop(parameters, rate, alpha=0.99, eps=1e-5, foreach=True),
-}
 
 
 class Optimizer:
-    """Wraps a torch optimiser, adding gradient clipping and divergence checks.
+    """One of torch's optimisers, with gradient clipping and divergence checks.
 
     Each step backpropagates the loss, checks that the loss and gradients are finite, clips the gradients, and
     updates the parameters.
 
     Attributes:
         parameters: the trainable parameters.
+        learning_rate: the current step size.
     """
 
     def __init__(
@@ -59,16 +54,9 @@ class Optimizer:
         self._groups = [[p for p in group if p.requires_grad] for group in groups]
         self._grad_clip = grad_clip
         self.parameters = list(chain(*self._groups))
-        self._optimizer: optim.Optimizer = OPTIMIZERS[kind](self.parameters, learning_rate)
-
-    @property
-    def learning_rate(self) -> float:
-        """The current learning rate."""
-        return float(self._optimizer.param_groups[0]["lr"])
-
-    @learning_rate.setter
-    def learning_rate(self, value: float) -> None:
-        self._optimizer.param_groups[0]["lr"] = value
+        self.learning_rate = learning_rate
+        self._rule = OPTIMIZERS[kind]
+        self._states: dict[int, ParameterState] = {}  # by index in `parameters`, from the first gradient on
 
     def step(self, loss: torch.Tensor) -> float:
         """Take one gradient step on ``loss``, and return the gradient norm before clipping.
@@ -106,20 +94,54 @@ class Optimizer:
         for group, group_norm in zip(gradients, norms, strict=True):
             if self._grad_clip is not None and group_norm > self._grad_clip:
                 torch._foreach_mul_(group, self._grad_clip / group_norm)
-        self._optimizer.step()
+        self._update_parameters()
         return norm
 
+    @torch.no_grad()
+    def _update_parameters(self) -> None:
+        """Apply the update rule to the parameters that have a gradient."""
+        parameters, gradients, states = [], [], []
+        for index, parameter in enumerate(self.parameters):
+            if parameter.grad is None:
+                continue
+            if index not in self._states:
+                self._states[index] = self._rule.initial_state(parameter)
+            parameters.append(parameter)
+            gradients.append(parameter.grad)
+            states.append(self._states[index])
+        self._rule.apply(parameters, gradients, states, self.learning_rate)
+
     def state_dict(self) -> dict[str, Any]:
-        """Return a copy of the optimiser's state, without the parameters."""
-        return to_plain(self._optimizer.state_dict())
+        """Return a copy of the optimiser's state, without the parameters, in the layout of torch's."""
+        group = {"lr": self.learning_rate, "params": [*range(len(self.parameters))]}
+        return to_plain({"state": self._states, "param_groups": [group]})
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Restore a state from `state_dict`."""
-        self._optimizer.load_state_dict(to_plain(state))  # copied, since torch would share the tensors
-        for parameter, entries in self._optimizer.state.items():
-            for name, value in entries.items():
-                if torch.is_tensor(value) and value.ndim > 1:
-                    entries[name] = in_layout_of(parameter, value)
+        """Restore a state from `state_dict`.
+
+        Raises:
+            ValueError: the state belongs to other parameters or to another kind of optimiser.
+        """
+        (group,) = state["param_groups"]
+        if len(group["params"]) != len(self.parameters):
+            raise ValueError(
+                f"the optimiser's state is for {len(group['params'])} parameters, not {len(self.parameters)}"
+            )
+        self._states = {index: self._restored(index, stored) for index, stored in state["state"].items()}
+        self.learning_rate = float(group["lr"])
+
+    def _restored(self, index: int, stored: ParameterState) -> ParameterState:
+        """Return a copy of a parameter's stored state, on the parameter's device and in its layout."""
+        parameter = self.parameters[index]
+        restored = self._rule.initial_state(parameter)
+        restored["step"].fill_(float(stored.get("step", 0.0)))  # torch's SGD does not count its steps
+        for name in self._rule.moments:
+            if name not in stored or stored[name].shape != parameter.shape:
+                raise ValueError(
+                    f"the optimiser's state lacks {name} of shape {tuple(parameter.shape)} for parameter {index}"
+                )
+            restored[name].copy_(stored[name])
+        return restored
 
 
 def in_layout_of(parameter: torch.Tensor, values: torch.Tensor) -> torch.Tensor:

@@ -83,8 +83,6 @@ class Worker:
         logging.getLogger("camac_dra").addHandler(QueueHandler(self._log_records))
         listen_on(ray.util.get_node_ip_address())
         self.learner = learner
-        # The first use of an optimiser imports modules for seconds, which must not lengthen the timeouts.
-        learner.set_state(learner.get_state(), learner.env_steps)
         actors = [copy_to_cpu(policy) for policy in learner.policies.values()]
         self.runner = EnvRunner(config, factory, type(learner), learner.team, actors, worker_index)
         self._membership: Membership | None = None
