@@ -74,8 +74,7 @@ class RobustMoments:
         rows = rows.cpu()
         if not self.count:
             return self._add_first_rows(rows)
-        step = max(_MIN_ROWS, _CHUNK // max(1, len(self.pivot)))
-        return reduce(RobustMoments._add_chunk, rows.split(step), self)
+        return reduce(RobustMoments._add_chunk, rows.split(self._chunk_rows), self)
 
     def merge(self, other: RobustMoments) -> RobustMoments:
         """Return the moments of the observations in ``self`` and ``other`` together."""
@@ -111,6 +110,10 @@ class RobustMoments:
         variance = np.maximum(second - first * first, 0.0)
         return RunningMoments(self.count, self.pivot + first, variance * self.count)
 
+    @property
+    def _chunk_rows(self) -> int:
+        return max(_MIN_ROWS, _CHUNK // max(1, len(self.pivot)))
+
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
         """Two arrays (K, F): the number of values in each bin, and the number in that bin or above it.
@@ -140,8 +143,11 @@ class RobustMoments:
         """
         is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
         sample = rows[is_sampled]
-        started = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)
-        return started._add_chunk(sample).add(rows[~is_sampled])
+        moments = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)
+        moments = moments._add_chunk(sample)
+        for others in torch.nonzero(~is_sampled)[:, 0].split(self._chunk_rows):  # a full copy would be slow
+            moments = moments.add(rows.index_select(0, others))
+        return moments
 
     def _add_chunk(self, rows: torch.Tensor) -> RobustMoments:
         """Return a copy of these moments with ``rows`` (n, F) added.

@@ -4,6 +4,9 @@ Run it with ``python experiments/benchmarks/learner.py [--quick] [--json FILE]``
 whole update: advantages, normalisers, and all minibatches. The matrix products are those that this update
 executes, repeated on ready-made operands of the same shapes and layouts. Both are the best CPU times of
 alternating rounds on one thread.
+
+A profile of further updates shows where the time goes. There, the products take longer than alone, because
+their operands and results are not already in the processor's cache.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 import torch
+from torch.profiler import ProfilerActivity, profile
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from camac_dra.training.algorithm import build_algorithm
@@ -29,6 +33,12 @@ from camac_dra.utils.config.config_loader import build_config
 
 TARGET = 2.0  # for the default configuration
 ROUNDS = 10
+# The operations whose cost grows with the width of the hidden layers, by their names in torch's profiler.
+PARTS = {
+    "products in place": ("aten::mm", "aten::addmm"),
+    "tanh": ("_NumPyTanh", "aten::tanh", "aten::tanh_backward"),
+    "copies and sums, chiefly for biases": ("aten::copy_", "aten::sum"),
+}
 Layout = tuple[tuple[int, ...], tuple[int, ...]]  # shape and strides
 
 
@@ -61,8 +71,16 @@ def products_of(work: Callable[[], Any]) -> Callable[[], None]:
     return multiply
 
 
+def profile_parts(work: Callable[[], Any]) -> dict[str, float]:
+    """Return the seconds that ``work`` spends in each of `PARTS`."""
+    with profile(activities=[ProfilerActivity.CPU]) as profiler:
+        work()
+    seconds = Counter({event.key: event.self_cpu_time_total / 1e6 for event in profiler.key_averages()})
+    return {part: sum(seconds[name] for name in names) for part, names in PARTS.items()}
+
+
 def measure(name: str, rounds: int) -> dict[str, float]:
-    """Return the CPU seconds of one update of a configuration, and of its matrix products."""
+    """Return the CPU seconds of one update of a configuration, of its matrix products, and of its parts."""
     config = build_config(name)
     algorithm = build_algorithm(config, vector_factory(config))
     assert algorithm.env_runner is not None
@@ -75,8 +93,9 @@ def measure(name: str, rounds: int) -> dict[str, float]:
             started = time.process_time()
             work()
             best[part] = min(best[part], time.process_time() - started)
+    profiles = [profile_parts(works["learner"]) for _ in range(rounds)]
     algorithm.stop()
-    return best
+    return best | {part: min(each[part] for each in profiles) for part in PARTS}
 
 
 def main() -> None:
@@ -90,6 +109,7 @@ def main() -> None:
         ratio = seconds["learner"] / seconds["products"]
         remark = f"; missed the target of {TARGET}" * (name == "default" and ratio > TARGET)
         print(f"{name}: {seconds['learner']:.3f} s, {ratio:.2f} times its matrix products{remark}")
+        print("  of which", "; ".join(f"{part}: {seconds[part] / seconds['products']:.2f}" for part in PARTS))
     if options.json is not None:
         options.json.write_text(json.dumps(results, indent=2))
 

@@ -60,7 +60,17 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
             "training.evaluation_episodes": 2,
         },
     ),
-    "pettingzoo": ("simple_spread", {"training.total_envs": 32, "training.num_episodes": 960}),
+    "pettingzoo_large": (
+        "simple_spread",
+        {
+            "environment.factory_options": {"N": 8},
+            "training.total_envs": 32,
+            "training.batch_size": 4096,
+            "training.num_episodes": 256,
+            "training.evaluation_episodes": 20,
+        },
+    ),
+    "pettingzoo": ("simple_spread", {"training.total_envs": 32, "training.num_episodes": 640}),
     "evolution_large": (
         "evolution",
         {"training.total_envs": 1024, "training.population": 128, "training.num_episodes": 5120},
@@ -73,7 +83,7 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
     ),
     "market": ("market", {"training.total_envs": 10, "training.num_episodes": 50}),
 }
-WITH_TARGET = ("1000_agents", "pettingzoo", "evolution_large", "evolution")
+WITH_TARGET = ("1000_agents", "pettingzoo_large", "evolution_large")
 
 
 @dataclass(frozen=True)

@@ -83,7 +83,9 @@ class EpisodeManager:
         head = policy.actors[0].head
         recurrent = policy.actors[0].memory_size > 0
         memory = policy.hidden_state(self.env.num_envs).cpu().numpy().copy() if recurrent else None
-        observations = [self._copy_observations()]
+        current = self._copy_observations()
+        observations = current.new_empty(steps + 1, *current.shape)
+        observations[0] = current
         masks = [self._action_masks()]
         samples = []
         seen = []
@@ -91,29 +93,28 @@ class EpisodeManager:
         returns = [self.earned[:0]]
         hidden_resets: list[np.ndarray] = []
         while len(results) < steps and (not results or seconds_left() > 0.0):
-            samples.append(policy.sample(observations[-1], generator, masks[-1]))
+            samples.append(policy.sample(current, generator, masks[-1]))
             seen.append(watch(self.env))
             results.append(self.step(head.to_environment(samples[-1][0])))
             returns.append(self.returns)
             if recurrent:
                 hidden_resets.append(results[-1].done[:, None] | policy.to_forget(results[-1].active))
                 policy.forget(hidden_resets[-1])
-            observations.append(self._copy_observations())
+            current = self._copy_observations()
+            observations[len(results)] = current
             masks.append(self._action_masks())
         actions, log_probs = (torch.stack(column).numpy() for column in zip(*samples, strict=True))
         finals = [r.final_observations for r in results if r.final_observations is not None]
         final_masks = [r.final_masks for r in results if r.final_masks is not None]
         return Fragment(
-            observations=torch.stack(observations).numpy(),
+            observations=observations[: len(results) + 1].numpy(),
             actions=actions,
             log_probs=log_probs,
             rewards=np.stack([_rewards(result, head.by_component) for result in results], dtype=np.float32),
             terminated=np.stack([result.terminated for result in results]),
             active=np.stack([result.active for result in results]),
             done=np.stack([result.done for result in results]),
-            final_observations=np.concatenate(
-                [np.zeros((0, *observations[0].shape[1:]), np.float32), *finals]
-            ),
+            final_observations=np.concatenate([np.zeros((0, *current.shape[1:]), np.float32), *finals]),
             episodes=[episode for result in results for episode in result.episodes],
             returns=np.concatenate(returns),
             masks=None if masks[0] is None else torch.stack(masks).numpy(),
