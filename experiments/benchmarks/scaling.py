@@ -2,7 +2,8 @@
 
 Run it with ``python experiments/benchmarks/scaling.py [--only PROBLEM] [--quick] [--json FILE]`` on two idle
 cores. Both settings train for the same number of steps, in iterations of the same size. The final policies
-are scored on the same validation episodes, which no checkpoint selection has used.
+are scored on the same validation episodes, which no checkpoint selection has used. All settings take
+turns by iteration, so that a change in the machine's speed affects them equally.
 
 The ceiling is the speedup of two independent trainings of half size that run at once. It shows what is left
 after the work that cannot be divided, and after the cores' competition for caches and memory.
@@ -46,7 +47,6 @@ TARGET = 1.5
 SEEDS = 3
 PAIR_TIMEOUT = 600.0
 CORES = (8, 64, 512)
-HALF_SIZE_ITERATIONS = 4
 # Per problem: the configuration, and overrides that make it train for less than a minute without workers.
 PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
     "1000_agents": (
@@ -97,23 +97,38 @@ class Run:
     score: float
 
 
-def train(config: Config, max_iterations: float = math.inf) -> Run:
-    """Train one seed for at least two iterations. Only a complete run is scored."""
-    ends = [time.perf_counter()]
-    algorithm = make_algorithm(config)
-    try:
-        counters = algorithm.counters
-        while counters.iterations < 2 or (
-            counters.env_steps < total_env_steps(config) and counters.iterations < max_iterations
-        ):
-            algorithm.train()
-            ends.append(time.perf_counter())
-        complete = counters.env_steps >= total_env_steps(config)
-        score = validate(config, algorithm.joint_policy())["score"] if complete else math.nan
-    finally:
-        algorithm.stop()
-    first, *others = np.diff(ends)
-    return Run(first, float(np.mean(others)), counters.iterations, counters.env_steps, score)
+class TimedTraining:
+    """One seed's training, which advances by one iteration at a time."""
+
+    def __init__(self, config: Config) -> None:
+        """Start the training, and run its first iteration."""
+        started = time.perf_counter()
+        self._config = config
+        self._algorithm = make_algorithm(config)
+        self._algorithm.train()
+        self._startup = time.perf_counter() - started
+        self._seconds: list[float] = []
+
+    def is_complete(self) -> bool:
+        """Return whether all steps have been trained."""
+        return self._algorithm.counters.env_steps >= total_env_steps(self._config)
+
+    def iterate(self) -> None:
+        """Run and time one iteration."""
+        started = time.perf_counter()
+        self._algorithm.train()
+        self._seconds.append(time.perf_counter() - started)
+
+    def finish(self) -> Run:
+        """Stop the training, and return its times. Only a complete run is scored."""
+        score = math.nan
+        if self.is_complete():
+            score = validate(self._config, self._algorithm.joint_policy())["score"]
+        self._algorithm.stop()
+        counters = self._algorithm.counters
+        return Run(
+            self._startup, float(np.mean(self._seconds)), counters.iterations, counters.env_steps, score
+        )
 
 
 def half_size(config: Config) -> Config:
@@ -124,20 +139,34 @@ def half_size(config: Config) -> Config:
     return halved.with_value("training.batch_size", training.batch_size // 2)
 
 
+def measure_seed(config: Config, *, quick: bool) -> dict[str, list[Run]]:
+    """Return one seed's runs: without workers, with two, at half size, and a pair at half size."""
+    trainings = {
+        "none": TimedTraining(config),
+        "two": TimedTraining(config.with_value("training.num_workers", 2)),
+        "half": TimedTraining(half_size(config)),
+    }
+    pair: list[Any] = [ray.remote(num_cpus=0)(TimedTraining).remote(half_size(config)) for _ in range(2)]
+    ray.get([each.is_complete.remote() for each in pair], timeout=PAIR_TIMEOUT)  # waits for their start
+    while True:
+        for training in trainings.values():
+            training.iterate()
+        ray.get([each.iterate.remote() for each in pair], timeout=PAIR_TIMEOUT)
+        if quick or trainings["none"].is_complete():
+            break
+    runs = {key: [training.finish()] for key, training in trainings.items()}
+    assert runs["none"][0].env_steps == runs["two"][0].env_steps
+    return {**runs, "pair": ray.get([each.finish.remote() for each in pair], timeout=PAIR_TIMEOUT)}
+
+
 def measure(problem: str, *, quick: bool) -> dict[str, list[Run]]:
-    """Return the runs of every seed: without workers, with two, at half size, and at half size in pairs."""
+    """Return the runs of all seeds, with the keys of `measure_seed`."""
     name, overrides = PROBLEMS[problem]
-    limit = 2 if quick else math.inf
-    runs: dict[str, list[Run]] = {"none": [], "two": [], "half": [], "pair": []}
-    for seed in range(1 if quick else SEEDS):
-        config = build_config(name, {**overrides, "training.seed": seed})
-        runs["none"].append(train(config, limit))
-        runs["two"].append(train(config.with_value("training.num_workers", 2), limit))
-        half = half_size(config), min(limit, HALF_SIZE_ITERATIONS)
-        runs["half"].append(train(*half))
-        runs["pair"] += ray.get([ray.remote(train).remote(*half) for _ in range(2)], timeout=PAIR_TIMEOUT)
-        assert runs["none"][-1].env_steps == runs["two"][-1].env_steps
-    return runs
+    by_seed = [
+        measure_seed(build_config(name, {**overrides, "training.seed": seed}), quick=quick)
+        for seed in range(1 if quick else SEEDS)
+    ]
+    return {key: [run for runs in by_seed for run in runs[key]] for key in by_seed[0]}
 
 
 def mean_iteration(runs: list[Run]) -> float:

@@ -138,7 +138,8 @@ class Optimizer:
         for name in self._rule.moments:
             if name not in stored or stored[name].shape != parameter.shape:
                 raise ValueError(
-                    f"the optimiser's state lacks {name} of shape {tuple(parameter.shape)} for parameter {index}"
+                    f"the optimiser's state lacks {name} of shape {tuple(parameter.shape)} for parameter "
+                    f"{index}"
                 )
             restored[name].copy_(stored[name])
         return restored
