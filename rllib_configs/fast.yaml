@@ -4,10 +4,11 @@
 
 model:
   hidden_sizes: [64, 64]
-  learning_rate: 0.003
+  learning_rate: 0.004
 
 training:
-  num_episodes: 480
+  num_episodes: 192
   fragment_length: 25
   batch_size: 1024
   num_epochs: 2
+  evaluation_interval: 16

@@ -120,9 +120,9 @@ def check_cores(workers: int, torch_threads: int) -> Check:
     Training is very slow when there are more threads than cores.
     """
     cores = available_cores()
-    found = f"{cores} available for this process and {workers} workers, with {torch_threads} threads each"
+    found = f"{cores} available; workers: {workers}; threads per process: {torch_threads}"
     if torch_threads > cores or (workers > 0 and (workers + 1) * torch_threads > cores + 1):
-        remedy = f"--training.num_workers {max(0, cores - 1)} --training.torch_threads 1"
+        remedy = f"--training.num_workers {min(workers, cores)} --training.torch_threads 1"
         return Check("cores", Severity.WARNING, found, remedy)
     return Check("cores", Severity.OK, found)
 

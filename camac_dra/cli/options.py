@@ -10,8 +10,9 @@ from camac_dra.utils.schema.model import ACTION_MODES
 CONFIG = {
     "--config": path_option(
         "FILE",
-        "Load this YAML or JSON configuration. By default, a command that loads a checkpoint uses the "
-        "checkpoint's configuration. Other commands use the default configuration.",
+        "Load this YAML or JSON configuration, or a built-in one such as market or fast. By default, a "
+        "command that loads a checkpoint uses the checkpoint's configuration. Other commands use the default "
+        "configuration.",
     ),
     "--scenario": path_option(
         "NAME",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import deque
 from collections.abc import Sequence
@@ -31,6 +32,10 @@ if TYPE_CHECKING:
     from camac_dra.training.distributed.worker import FragmentSummary
     from camac_dra.training.distributed.workers import LearningWorkers
     from camac_dra.training.rollout.sampling_processes import SamplingProcesses
+
+MAX_SILENT_GROWTH = 1.25  # factor by which workers may enlarge an iteration without a warning
+
+logger = logging.getLogger(__name__)
 
 
 class TrainingAlgorithm(Protocol):
@@ -132,6 +137,7 @@ class ArrayAlgorithm:
         self.off_policy_lag = 0.0
         self.stopping = False
         self.num_envs = learner.sampled(config)[0]
+        _warn_of_larger_iterations(config, learner)
         runner_args = config, factory, type(learner), self.team, self._actors()
         self.env_runner: EnvRunner | None = None
         self.processes: LearningWorkers | SamplingProcesses | None = None
@@ -364,11 +370,30 @@ class ArrayAlgorithm:
         lost = None if self._experience_was_restored else self.learner.lost_on_resume()
         if not self._episodes_were_reset:
             return lost
-        warning = (
-            "Sampling begins new episodes, because episodes in progress can be resumed only with the same "
-            "training.num_workers, and not if the workers sample for a central learner"
-        )
+        cause = "training.num_workers has changed, or the checkpoint lacks the episodes in progress"
+        if self._resumable is None:
+            cause = "the episodes of workers that sample for a central learner are not saved"
+        warning = f"Sampling begins new episodes, because {cause}"
         return warning if lost is None else f"{warning}. {lost}"
+
+
+def _warn_of_larger_iterations(config: Config, learner: Learner) -> None:
+    """Warn if rounding up the workers' shares of the environments enlarges an iteration noticeably."""
+    workers = config.training.num_workers
+    if workers < 2 or config.training.num_envs is not None:
+        return
+    undivided = learner.sampled(config.with_value("training.num_workers", 1))[0]
+    total = workers * learner.sampled(config)[0]
+    if total > MAX_SILENT_GROWTH * undivided:
+        logger.warning(
+            "%d workers run %d environments instead of %d, because each one's share is rounded up. The run "
+            "therefore makes fewer updates. Use fewer workers, or raise training.num_episodes by a factor "
+            "of %.1f",
+            workers,
+            total,
+            undivided,
+            total / undivided,
+        )
 
 
 def count_workers(sampling_state: dict[str, Any]) -> int:
@@ -388,14 +413,15 @@ def build_algorithm(
         config: the full configuration.
         factory: ``factory(num_envs, seed)`` returns a vector environment. With ``num_workers``, it must be
             picklable.
-        learner: the learner to use. By default, a new one is built for the factory's agents and spaces.
+        learner: the learner to use. It learns in this process, and any workers only sample. By default, a
+            new one is built for the factory's agents and spaces.
 
     Raises:
         ConfigurationError: no worker started.
     """
-    if learner is None:
-        learner = learner_class_for(config)(config, _probe_team(config, factory))
-    return ArrayAlgorithm(config, factory, learner)
+    if learner is not None:
+        return ArrayAlgorithm(config, factory, learner, central=True)
+    return ArrayAlgorithm(config, factory, learner_class_for(config)(config, _probe_team(config, factory)))
 
 
 def make_algorithm(config: Config, team: PolicyMapping | None = None) -> TrainingAlgorithm:

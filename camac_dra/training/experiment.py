@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -49,13 +50,15 @@ from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
-from camac_dra.utils.machine import provenance
+from camac_dra.utils.machine import available_cores, provenance
 from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, data_files
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -106,6 +109,14 @@ class Experiment:
             if training.num_workers:
                 options.display.say(
                     f"Starting {training.num_workers} worker{'s' * (training.num_workers > 1)} on Ray"
+                )
+            if options.address is None and training.num_workers > available_cores():
+                logger.warning(
+                    "There are more workers (%d) than cores (%d), which slows training down. Use "
+                    "--num_workers %d or fewer",
+                    training.num_workers,
+                    available_cores(),
+                    available_cores(),
                 )
             seed_global_generators(training.seed)
             self.algorithm: TrainingAlgorithm

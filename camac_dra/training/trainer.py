@@ -477,12 +477,21 @@ class Trainer:
         ):  # the optimiser's state belongs on that device
             checkpoint = upgrade_checkpoint(checkpoint, self.model, self._learner)
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
-            self._learner.set_state({**state["learner"], **parts}, state["trainer"]["env_steps"])
+            self._restore_learner({**state["learner"], **parts}, state["trainer"]["env_steps"])
             self._learner.set_memory(None)
             self.metrics_tracker.load_dict(checkpoint.metrics)
             self.episodes = state["trainer"]["episodes"]
             self.env_steps = state["trainer"]["env_steps"]
             self._calls = state["trainer"]["calls"]
+
+    def _restore_learner(self, state: dict[str, Any], env_steps: int) -> None:
+        """Load a learner's state, or keep the current one if any part of it does not fit."""
+        previous = self._learner.get_state(), self._learner.env_steps
+        try:
+            self._learner.set_state(state, env_steps)
+        except Exception:
+            self._learner.set_state(*previous)
+            raise
 
     def _model_description(self) -> dict[str, Any]:
         return {"class": class_path(type(self.model)), "config": self.model.get_config()}

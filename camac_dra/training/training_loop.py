@@ -200,8 +200,8 @@ class TrainingLoop:
         if workers and self.startup_seconds > saved:
             self._display.say(
                 "This run was too short to gain from workers: starting them took "
-                f"{duration(self.startup_seconds)}, and they saved at most {duration(saved)}. It is faster "
-                "with --num_workers 0"
+                f"{duration(self.startup_seconds)}, and even perfect scaling would have saved only "
+                f"{duration(saved)}. It is faster with --num_workers 0"
             )
 
     def train(self, ended: Callable[[], Status | None]) -> Status:

@@ -11,6 +11,7 @@ import psutil
 import pytest
 import ray
 
+from camac_dra.training import experiment
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.distributed import workers as module
@@ -29,8 +30,8 @@ STEPS = 30  # per worker and iteration
 
 
 @contextmanager
-def running(config, factory=TOY):
-    algorithm = build_algorithm(config, factory)
+def running(config, factory=TOY, learner=None):
+    algorithm = build_algorithm(config, factory, learner=learner)
     try:
         yield algorithm
     finally:
@@ -184,3 +185,26 @@ def test_resuming_is_exact_for_other_algorithms(name):
         curve(algorithm, 3)
         check_resuming_is_exact(algorithm)
         check_weights_are_equal(algorithm)
+
+
+def test_a_given_learner_learns_in_this_process():
+    config = toy_config(num_workers=1)
+    with running(config.with_value("training.num_workers", 0)) as local:
+        learner = local.learner
+    calls = []
+    learner.after_step = lambda: calls.append(os.getpid())
+    with running(config, learner=learner) as algorithm:
+        algorithm.train()
+    assert set(calls) == {os.getpid()}
+
+
+def test_more_workers_than_environments_cause_a_warning(caplog):
+    with running(toy_config(num_envs=None, total_envs=1)):
+        assert "2 workers run 2 environments instead of 1" in caplog.text
+
+
+def test_more_workers_than_cores_cause_a_warning(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(experiment, "available_cores", lambda: 1)
+    config = build_config("test", {"training.num_workers": 2, "training.output_dir": str(tmp_path)})
+    with experiment.Experiment.start(config):
+        assert "more workers (2) than cores (1)" in caplog.text

@@ -10,6 +10,7 @@ import pytest
 import torch
 from torch import nn
 
+from camac_dra.models.files import tensors_to_arrays
 from camac_dra.training.algorithms.optimization import Optimizer
 from camac_dra.training.algorithms.update_rules import OPTIMIZERS
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
@@ -47,8 +48,8 @@ def test_each_optimizer_matches_its_torch_counterpart(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", OPTIMIZERS)
-def test_each_optimizer_continues_from_the_state_of_its_torch_counterpart(kind: str) -> None:
-    """Released checkpoints hold the states of torch's classes."""
+def test_each_optimizer_exchanges_its_state_with_its_torch_counterpart(kind: str) -> None:
+    """Released checkpoints hold the states of torch's classes, and workers receive states as arrays."""
     actual = network()
     expected = network()
     optimizer = Optimizer(actual, kind, 0.5)
@@ -56,7 +57,9 @@ def test_each_optimizer_continues_from_the_state_of_its_torch_counterpart(kind: 
     for step in range(6):
         if step == 3:
             actual.load_state_dict(expected.state_dict())
-            optimizer.load_state_dict(stock.state_dict())
+            optimizer.load_state_dict(tensors_to_arrays(stock.state_dict()))
+        if step == 5:
+            stock.load_state_dict(optimizer.state_dict())
         optimizer.step(loss_of(actual))
         stock.zero_grad()
         loss_of(expected).backward()
@@ -65,19 +68,18 @@ def test_each_optimizer_continues_from_the_state_of_its_torch_counterpart(kind: 
 
 
 @pytest.mark.parametrize(
-    ("module", "kind", "message"),
+    ("module", "message"),
     [
-        (nn.Linear(3, 5), "adam", "is for 4 parameters, not 2"),
-        (nn.Sequential(nn.Linear(3, 6), nn.Linear(6, 1)), "adam", r"lacks exp_avg of shape \(6, 3\)"),
-        (network(), "sgd", "lacks momentum_buffer"),
+        (nn.Linear(3, 5), "is for 4 parameters, not 2"),
+        (nn.Sequential(nn.Linear(3, 6), nn.Linear(6, 1)), r"must have the shape \(6, 3\), got \(5, 3\)"),
     ],
 )
-def test_state_of_another_optimizer_is_rejected(module: nn.Module, kind: str, message: str) -> None:
+def test_state_of_other_parameters_is_rejected(module: nn.Module, message: str) -> None:
     trained = network()
     optimizer = Optimizer(trained)
     optimizer.step(loss_of(trained))
     with pytest.raises(ValueError, match=message):
-        Optimizer(module, kind).load_state_dict(optimizer.state_dict())
+        Optimizer(module).load_state_dict(optimizer.state_dict())
 
 
 @pytest.mark.slow

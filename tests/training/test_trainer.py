@@ -407,6 +407,20 @@ def test_incompatible_checkpoints_are_rejected_without_side_effects(
     assert same(before, weights(model))
 
 
+def test_checkpoint_of_another_optimizer_is_rejected_without_side_effects(
+    settings: dict[str, Any], tmp_path: Path
+) -> None:
+    with_adam = trainer_of(settings, normalizing())
+    with_adam.train(2)
+    with_adam.save_checkpoint(tmp_path / "checkpoint")
+    model = normalizing()
+    trainer = trainer_of({**settings, "training": {**settings["training"], "optimizer": "sgd"}}, model)
+    before = weights(model)
+    with pytest.raises(CheckpointError, match=r"another kind of optimiser\. Set training\.optimizer"):
+        trainer.load_checkpoint(tmp_path / "checkpoint")
+    assert same(before, weights(model))
+
+
 # Bad input
 
 

@@ -19,6 +19,7 @@ from camac_dra.utils.config.requirements import (
     estimate_training,
     sampled,
 )
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
 
 GIB = 2**30
@@ -225,3 +226,19 @@ def test_checking_a_configuration_does_not_call_its_factory(monkeypatch: pytest.
 )
 def test_workers_divide_the_environments(training: dict[str, Any], per_worker: int) -> None:
     assert sampled(build_config({"training": training}))[0] == per_worker
+
+
+@pytest.mark.parametrize("total_envs", [None, 32])
+def test_workers_do_not_enlarge_the_iterations_of_many_agents(total_envs):
+    def steps_per_iteration(workers):
+        settings = {"training.num_workers": workers, "training.total_envs": total_envs}
+        num_envs, length = sampled(build_config(None, {"environment.num_agents": 200, **settings}))
+        return max(1, workers) * num_envs * length
+
+    assert steps_per_iteration(2) == steps_per_iteration(0)
+
+
+def test_total_envs_is_reported_as_ignored_beside_num_envs(caplog):
+    say_once.cache_clear()
+    build_config(None, {"training.total_envs": 64, "training.num_envs": 4})
+    assert "training.total_envs: 64 has no effect with training.num_envs 4" in caplog.text

@@ -12,7 +12,7 @@ from torch import nn
 
 from camac_dra.models.files import to_plain
 from camac_dra.training.algorithms.update_rules import OPTIMIZERS, ParameterState
-from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError, check_one_of
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, TrainingDivergedError, check_one_of
 
 
 class Optimizer:
@@ -109,18 +109,19 @@ class Optimizer:
             parameters.append(parameter)
             gradients.append(parameter.grad)
             states.append(self._states[index])
-        self._rule.apply(parameters, gradients, states, self.learning_rate)
+        self._rule.function(parameters, gradients, states, lr=self.learning_rate, **self._rule.options)
 
     def state_dict(self) -> dict[str, Any]:
         """Return a copy of the optimiser's state, without the parameters, in the layout of torch's."""
-        group = {"lr": self.learning_rate, "params": [*range(len(self.parameters))]}
+        group = {"lr": self.learning_rate, **self._rule.options, "params": [*range(len(self.parameters))]}
         return to_plain({"state": self._states, "param_groups": [group]})
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Restore a state from `state_dict`.
+        """Restore the moments and the learning rate from a `state_dict`, whose tensors may be arrays.
 
         Raises:
-            ValueError: the state belongs to other parameters or to another kind of optimiser.
+            CheckpointError: the state lacks the moments of this kind of optimiser.
+            ValueError: the state belongs to other parameters.
         """
         (group,) = state["param_groups"]
         if len(group["params"]) != len(self.parameters):
@@ -136,12 +137,17 @@ class Optimizer:
         restored = self._rule.initial_state(parameter)
         restored["step"].fill_(float(stored.get("step", 0.0)))  # torch's SGD does not count its steps
         for name in self._rule.moments:
-            if name not in stored or stored[name].shape != parameter.shape:
-                raise ValueError(
-                    f"the optimiser's state lacks {name} of shape {tuple(parameter.shape)} for parameter "
-                    f"{index}"
+            if name not in stored:
+                raise CheckpointError(
+                    f"the saved optimiser state lacks {name}, so it is from another kind of optimiser. Set "
+                    "training.optimizer to the kind that it was saved with"
                 )
-            restored[name].copy_(stored[name])
+            if stored[name].shape != parameter.shape:
+                raise ValueError(
+                    f"{name} of parameter {index} must have the shape {tuple(parameter.shape)}, got "
+                    f"{tuple(stored[name].shape)}"
+                )
+            restored[name].copy_(to_plain(stored[name]))
         return restored
 
 

@@ -6,16 +6,14 @@ functions behind them do not. A parameter's state has the same entries as in tho
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
+from typing import Any
 
 import torch
 from torch.optim.adam import adam
 from torch.optim.rmsprop import rmsprop
 from torch.optim.sgd import sgd
-
-EPSILON = 1e-5  # added to the denominator of adaptive steps
 
 ParameterState = dict[str, torch.Tensor]
 Tensors = list[torch.Tensor]
@@ -27,11 +25,13 @@ class UpdateRule:
 
     Attributes:
         moments: the names of the running statistics that have a parameter's shape.
-        apply: updates parameters and their states in place, given the gradients and the learning rate.
+        function: updates parameters and their states in place. Its keywords are ``lr`` and the options.
+        options: the hyperparameters besides the learning rate, as in a parameter group of torch.
     """
 
     moments: tuple[str, ...]
-    apply: Callable[[Tensors, Tensors, Sequence[ParameterState], float], None]
+    function: Callable[..., None]
+    options: Mapping[str, Any]
 
     def initial_state(self, parameter: torch.Tensor) -> ParameterState:
         """Return a parameter's state before its first step."""
@@ -40,7 +40,11 @@ class UpdateRule:
 
 
 def _adam(
-    parameters: Tensors, gradients: Tensors, states: Sequence[ParameterState], rate: float, decay: float
+    parameters: Tensors,
+    gradients: Tensors,
+    states: Sequence[ParameterState],
+    betas: tuple[float, float],
+    **options: Any,
 ) -> None:
     adam(
         parameters,
@@ -49,34 +53,19 @@ def _adam(
         exp_avg_sqs=[state["exp_avg_sq"] for state in states],
         max_exp_avg_sqs=[],
         state_steps=[state["step"] for state in states],
-        fused=True,
-        decoupled_weight_decay=decay > 0.0,
-        amsgrad=False,
-        beta1=0.9,
-        beta2=0.999,
-        lr=rate,
-        weight_decay=decay,
-        eps=EPSILON,
-        maximize=False,
+        beta1=betas[0],
+        beta2=betas[1],
+        **options,
     )
 
 
-def _sgd(parameters: Tensors, gradients: Tensors, states: Sequence[ParameterState], rate: float) -> None:
-    sgd(
-        parameters,
-        gradients,
-        momentum_buffer_list=[state["momentum_buffer"] for state in states],
-        fused=True,
-        weight_decay=0.0,
-        momentum=0.9,
-        lr=rate,
-        dampening=0.0,
-        nesterov=False,
-        maximize=False,
-    )
+def _sgd(parameters: Tensors, gradients: Tensors, states: Sequence[ParameterState], **options: Any) -> None:
+    sgd(parameters, gradients, [state["momentum_buffer"] for state in states], **options)
 
 
-def _rmsprop(parameters: Tensors, gradients: Tensors, states: Sequence[ParameterState], rate: float) -> None:
+def _rmsprop(
+    parameters: Tensors, gradients: Tensors, states: Sequence[ParameterState], **options: Any
+) -> None:
     rmsprop(
         parameters,
         gradients,
@@ -84,19 +73,20 @@ def _rmsprop(parameters: Tensors, gradients: Tensors, states: Sequence[Parameter
         grad_avgs=[],
         momentum_buffer_list=[],
         state_steps=[state["step"] for state in states],
-        foreach=False,  # on a GPU, the batched version expects the step counts on the CPU
-        lr=rate,
-        alpha=0.99,
-        eps=EPSILON,
-        weight_decay=0.0,
-        momentum=0.0,
-        centered=False,
+        **options,
     )
 
 
+_COMMON = {"weight_decay": 0.0, "maximize": False}
+_ADAM = {**_COMMON, "betas": (0.9, 0.999), "eps": 1e-5, "amsgrad": False, "fused": True}
+_ADAMW = {**_ADAM, "weight_decay": 0.01, "decoupled_weight_decay": True}
+_SGD = {**_COMMON, "momentum": 0.9, "dampening": 0.0, "nesterov": False, "fused": True}
+# The batched version of RMSprop would expect the step counts on the CPU.
+_RMSPROP = {**_COMMON, "alpha": 0.99, "eps": 1e-5, "momentum": 0.0, "centered": False, "foreach": False}
+
 OPTIMIZERS = {
-    "adam": UpdateRule(("exp_avg", "exp_avg_sq"), partial(_adam, decay=0.0)),
-    "adamw": UpdateRule(("exp_avg", "exp_avg_sq"), partial(_adam, decay=0.01)),
-    "sgd": UpdateRule(("momentum_buffer",), _sgd),
-    "rmsprop": UpdateRule(("square_avg",), _rmsprop),
+    "adam": UpdateRule(("exp_avg", "exp_avg_sq"), _adam, _ADAM),
+    "adamw": UpdateRule(("exp_avg", "exp_avg_sq"), _adam, _ADAMW),
+    "sgd": UpdateRule(("momentum_buffer",), _sgd, _SGD),
+    "rmsprop": UpdateRule(("square_avg",), _rmsprop, _RMSPROP),
 }

@@ -2,6 +2,9 @@
 
 Gloo neither authenticates nor encrypts. Its ports are bound to the address of the Ray node, which is loopback
 for a local Ray instance.
+
+Each group is a ``ProcessGroupGloo`` of its own. Torch's default group is global to a process, so it is left
+to the user's code, and a group that has lost a member can be replaced without affecting that code.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ class LearningWorkers(WorkerPool):
         self._membership: Membership | None = None
         self._rendezvous: Any = None
         self._late: dict[int, tuple[str, ray.ObjectRef]] = {}  # overdue calls, by index
-        self._slowest = {"sample": 0.0, "learn": 0.0}  # longest call so far, in seconds
+        self._slowest = {"sample": 0.0, "remember": 0.0, "learn": 0.0}  # longest call so far, in seconds
         self._slowest_before_failure = 0.0  # most CPU seconds that a member used before an exchange failed
         self._failures = 0  # consecutive ones
         self._timeout_factor = 1.0
@@ -138,7 +138,8 @@ class LearningWorkers(WorkerPool):
             for rank, index in enumerate(self._sampled)
         }
         self._membership = None  # until every member has finished
-        results: dict[int, LearningResult] = self._collect("learn", calls, LEARN_TIMEOUT)
+        method = "remember" if env_steps is None else "learn"  # their durations differ
+        results: dict[int, LearningResult] = self._collect(method, calls, LEARN_TIMEOUT)
         failure = next((result.failure for result in results.values() if result.failure), None)
         if len(results) < len(calls):
             if not self._interrupted():
@@ -244,7 +245,7 @@ class LearningWorkers(WorkerPool):
         """Return the seconds to wait for the other workers, once one of them has returned ``result``."""
         if isinstance(result, LearningResult) and result.failure is not None:
             return FAILURE_GRACE
-        if method == "learn" and not self._slowest[method]:
+        if method != "sample" and not self._slowest[method]:
             return limit  # an owner may have much more work than its peers
         return STRAGGLER_TIMEOUT + 3.0 * max(self._slowest[method], result.seconds)
 

@@ -54,9 +54,8 @@ def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
     path = Path(path)
     if path.suffix.lower() not in (".yaml", ".yml", ".json"):
         raise ConfigurationError(
-            f"{path}: a configuration file must end in .yaml, .yml or .json, got {path.name!r}. To use a "
-            "built-in scenario, pass a name listed by the `scenarios` "
-            f"command.{did_you_mean(str(path), SHIPPED)}"
+            f"{path}: a configuration file must end in .yaml, .yml or .json, got {path.name!r}. The built-in "
+            f"configurations are {', '.join(SHIPPED)}.{did_you_mean(str(path), SHIPPED)}"
         )
     text = _read_text(path)
     places = dict[str, str]()

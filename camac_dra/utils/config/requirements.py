@@ -38,7 +38,7 @@ MAX_OWN_INPUTS = 4096  # inputs that are assumed for the first dense layer of a 
 WEIGHT = 60  # bytes: a weight, its gradient and Adam's moments, and their copies to undo, to act and to save
 STEP_COPIES = 4  # of one step's observations: the environment's, the last, the next and the scaled ones
 LEARNED_COPIES = 3  # of a fragment in the learner: itself, scaled, and as a batch
-SAMPLED_COPIES = 3  # of a fragment in a worker: by step, stacked, and in Ray's object store
+SAMPLED_COPIES = 3  # of a fragment in a worker: itself, and this and the previous one in Ray's object store
 MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest lowering
     "training.num_envs": 1,
     "training.fragment_length": 1,
@@ -213,11 +213,13 @@ def sampled(config: Config) -> tuple[int, int]:
     Both numbers depend only on the settings, not on the hardware. A run therefore gives the same results on
     any machine, and can be resumed on any machine.
     """
-    length = config.training.fragment_length
+    training = config.training
+    length = training.fragment_length
     sizes = allocation_sizes(config.environment)
     steps = min(MAX_ROWS, MAX_OBSERVED_VALUES // sizes.observation) // sizes.agents
-    num_envs = envs_per_worker(config, min(32, max(1, steps // (length or 50))))
-    return num_envs, length or min(50, max(10, steps // num_envs))
+    default_total = min(32, max(1, steps // (length or 50)))
+    undivided = training.num_envs or training.total_envs or default_total  # workers do not change the length
+    return envs_per_worker(config, default_total), length or min(50, max(10, steps // undivided))
 
 
 def envs_per_worker(config: Config, default_total: int) -> int:

@@ -47,6 +47,7 @@ class If(Enum):
     CLIPS = "training.algorithm", "is", "PPO", "APPO"
     EPOCHS = "training.algorithm", "is", "PPO", "APPO", "IMPALA"
     MINIBATCHES = "training.algorithm", "is", "PPO", "DQN", "SAC"
+    DIVIDED_ENVS = "training.num_envs", "is", None
     # The learner
     NOT_MARKET = "model.type", "is not", "market"
     DISCOUNTS = "model.type", "is not", "market", "evolution"

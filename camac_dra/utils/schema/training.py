@@ -63,6 +63,7 @@ class TrainingConfig(Section):
         None,
         "Set the number of environments that the workers divide among themselves, rounding up. If null, it "
         "is 32, or fewer when there are many agents; with RLlib's trainer, every worker gets that many.",
+        If.DIVIDED_ENVS,
     )
     num_envs: Count | None = setting(
         None,
