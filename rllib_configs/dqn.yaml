@@ -4,6 +4,7 @@
 
 model:
   type: dqn
+  learning_rate: 0.002
 
 training:
-  num_episodes: 800
+  num_episodes: 400

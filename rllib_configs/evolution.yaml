@@ -6,7 +6,9 @@
 model:
   type: evolution
   hidden_sizes: [16]
-  learning_rate: 0.03
+  learning_rate: 0.06
 
 training:
-  num_episodes: 12800
+  num_episodes: 5120
+  total_envs: 128
+  evaluation_interval: 10

@@ -4,3 +4,5 @@
 
 model:
   type: policy_gradient
+training:
+  num_episodes: 800

@@ -4,6 +4,7 @@
 
 model:
   type: sac
+  learning_rate: 0.002
 
 training:
-  num_episodes: 3200
+  num_episodes: 800

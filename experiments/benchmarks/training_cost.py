@@ -28,7 +28,7 @@ PARTS = ("sampling and learning", "with validation and checkpoints")
 PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
     "default": (None, {}, 20),
     "per_agent": (None, {"training.policies": "per_agent"}, 20),
-    "dqn": ("dqn", {}, 40),
+    "dqn": (None, {"model.type": "dqn", "training.num_episodes": 800}, 40),
     "gpu_carbon": ("gpu_carbon", {}, 10),
     "simple_spread": ("simple_spread", {}, 50),
 }
