@@ -11,7 +11,7 @@ OPENB ?=
 JOB_LOGS ?=
 
 # These measure results, not time, and run two at a time.
-shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast
+shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
 alone := time_to_report time_to_quality learner training_cost online_actors rllib_speed tables whole_jobs year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
@@ -22,7 +22,11 @@ online_actors := online_learning.py --only actors
 online_memory := online_learning.py --only memory
 market := learning.py --config market --seeds 3
 consensus := learning.py --config consensus --seeds 3 --heuristics greedy
-fast := learning.py --config fast --seeds 3 --heuristics greedy
+fast := learning.py --config fast --seeds 3 --heuristics price
+dqn := learning.py --config dqn --seeds 3 --heuristics price
+policy_gradient := learning.py --config policy_gradient --seeds 3 --heuristics price
+evolution := learning.py --config evolution --seeds 3 --heuristics price
+sac := learning.py --config sac --seeds 3 --heuristics price
 cloud := scenarios/cloud.py $(if $(OPENB),"$(OPENB)") --picture $(OUT)/cloud.png
 edge := scenarios/edge.py --picture $(OUT)/edge.png
 iot := scenarios/iot.py --picture $(OUT)/iot.png

@@ -30,10 +30,15 @@ QUICK = ("--training.num_episodes", "8", "--training.evaluation_episodes", "2")
 
 @dataclass(frozen=True)
 class Run:
-    """The wall time of a command, and its policy's fraction of the optimum on the held-out episodes."""
+    """The wall time of a command, and its policy's results on the held-out episodes."""
 
     seconds: float
-    share: float
+    share: float | None  # of the optimum, unless that is not positive
+    reward: float
+
+    def __str__(self) -> str:
+        quality = f"a reward of {self.reward:.5g}" if self.share is None else f"{self.share:.1%}"
+        return f"{self.seconds:.0f} s for {quality}"
 
 
 def run_command(source: Path, name: str, seed: int, *options: str) -> Run:
@@ -54,17 +59,15 @@ def run_command(source: Path, name: str, seed: int, *options: str) -> Run:
         subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.DEVNULL, check=True)
         seconds = time.perf_counter() - started
         (metrics,) = Path(folder).glob("runs/*/metrics.json")
-        return Run(seconds, json.loads(metrics.read_text())["evaluation"]["share_of_oracle"])
+        evaluation = json.loads(metrics.read_text())["evaluation"]
+        return Run(seconds, evaluation["share_of_oracle"], evaluation["avg_reward"])
 
 
 def describe(name: str, earlier: Run, current: Run) -> str:
     """Return a line that compares two runs with each other and with the target."""
     target = TARGET_SECONDS.get(name, TARGET_RATIO * earlier.seconds)
     remark = f"; missed the target of {target:.0f} s" * (current.seconds > target)
-    return (
-        f"{current.seconds:.0f} s for {current.share:.1%}, against {earlier.seconds:.0f} s for "
-        f"{earlier.share:.1%}: {current.seconds / earlier.seconds:.2f} of the time{remark}"
-    )
+    return f"{current}, against {earlier}: {current.seconds / earlier.seconds:.2f} of the time{remark}"
 
 
 def main() -> None:
