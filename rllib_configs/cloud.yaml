@@ -5,7 +5,7 @@
 about:
   problem: Hosts bid for every pod that arrives, so that the cluster's GPUs do not become fragmented.
   data: drawn with the published statistics of Alibaba's GPU cluster
-  minutes: 2  # of training, on one core
+  minutes: 1  # of training, on one core
 
 environment:
   num_agents: 32

@@ -5,7 +5,7 @@
 about:
   problem: Users who move through a city choose servers that are close and not overloaded.
   data: drawn like the centre of Melbourne
-  minutes: 1.5  # of training, on one core
+  minutes: 1  # of training, on one core
 
 environment:
   num_agents: 208

@@ -5,7 +5,7 @@
 about:
   problem: Battery-powered sensors choose radio channels on which their packets neither collide nor fade.
   data: drawn like a testbed in Grenoble
-  minutes: 2  # of training, on one core
+  minutes: 0.5  # of training, on one core
 
 environment:
   num_agents: 13

@@ -7,7 +7,7 @@
 about:
   problem: Charging stations share a site's power and wait for cleaner hours, while cars may leave any time.
   data: charging sessions of Caltech and their grid's emissions
-  minutes: 2  # of training, on one core
+  minutes: 0.5  # of training, on one core
 
 environment:
   agent_names:  # the stations of the garage

@@ -5,7 +5,7 @@
 about:
   problem: Stages of a supply chain order from each other, long before they know what customers will buy.
   data: or-gym's published problem
-  minutes: 1  # of training, on one core
+  minutes: 0.5  # of training, on one core
 
 environment:
   agent_names: [retailer, distributor, manufacturer]
