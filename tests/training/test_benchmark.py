@@ -74,7 +74,7 @@ def test_algorithms_with_different_settings_are_evaluated_on_the_same_episodes(t
 @pytest.mark.parametrize(
     ("scenarios", "algorithms", "overrides", "message"),
     [
-        ("tset", OWN, {}, r"tset: .* must .* pass a name listed by .* Did you mean 'test'\?"),
+        ("tset", OWN, {}, r"tset: .* must .* built-in configurations are .*market.* Did you mean 'test'\?"),
         (
             "test",
             "actor_critc",
