@@ -288,6 +288,47 @@ def convert_training_state(
     Raises:
         InexactError: the state cannot be converted exactly, for example if policies need different scalers.
     """
+    _check_convertible(policies)
+    layout = next(iter(policies.values())).layout
+    parts: dict[str, Any] = {
+        "optimizers": {
+            name: policy.optimizer(optimizers[f"{name}_default_optimizer"])
+            for name, policy in policies.items()
+        }
+    }
+    if "trainer" in state:
+        counts = state["trainer"]
+        model = convert_model_spec(state["model"])
+        if state["learner"].get("critic"):
+            raise InexactError(
+                "the saved critic weights cannot be restored. Trainer now uses a different critic "
+                f"architecture for {model['class']}"
+            )
+        learner = _convert_learner_state(state["learner"]["moments"], state["learner"]["learner"], layout)
+        trainer = {
+            "episodes": counts["episodes"],
+            "env_steps": counts["env_steps"],
+            "calls": counts["stretches"],
+        }
+        return {
+            **parts,
+            "state": {"trainer": trainer, "model": model, "learner": learner},
+        }
+    algorithm = state["algorithm"]
+    learner = _convert_learner_state(algorithm, algorithm["learner"], layout)
+    dropped = "Running episodes and the replay buffer" if "updates" in learner else "Running episodes"
+    fresh_state = {"memory": None, "env_runner": None, "counters": algorithm["counters"]}
+    generators = _convert_generators(state["global_generators"])
+    return {
+        **parts,
+        "state": {"algorithm": {"learner": learner, **fresh_state}, "global_generators": generators},
+        "metrics": _convert_history(metrics),
+        "lost": f"{dropped} begin anew: version 1 kept them in another form",
+    }
+
+
+def _check_convertible(policies: Mapping[str, LegacyPolicy]) -> None:
+    """Raise ``InexactError`` if the policies' normaliser or critic has no exact current equivalent."""
     first = next(iter(policies.values()))
     layouts = [policy.layout for policy in policies.values()]
     if any(layout != layouts[0] for layout in layouts):
@@ -303,36 +344,11 @@ def convert_training_state(
             "the critic of the saved communication model has 4 heads and a width of 64 in its attention "
             "layer, but model.num_heads or model.attention_width specifies a different size"
         )
-    parts: dict[str, Any] = {
-        "optimizers": {
-            name: policy.optimizer(optimizers[f"{name}_default_optimizer"])
-            for name, policy in policies.items()
-        }
-    }
-    if "trainer" in state:
-        counts = state["trainer"]
-        model = convert_model_spec(state["model"])
-        if state["learner"].get("critic"):
-            raise InexactError(
-                "the saved critic weights cannot be restored. Trainer now uses a different critic "
-                f"architecture for {model['class']}"
-            )
-        learner = _convert_learner_state(state["learner"]["moments"], state["learner"]["learner"], layouts[0])
-        trainer = {
-            "episodes": counts["episodes"],
-            "env_steps": counts["env_steps"],
-            "calls": counts["stretches"],
-        }
-        return {
-            **parts,
-            "state": {"trainer": trainer, "model": model, "learner": learner},
-        }
-    algorithm = state["algorithm"]
-    rng_state = state["global_generators"]
-    learner = _convert_learner_state(algorithm, algorithm["learner"], layouts[0])
-    dropped = "Running episodes and the replay buffer" if "updates" in learner else "Running episodes"
-    fresh_state = {"memory": None, "env_runner": None, "counters": algorithm["counters"]}
-    generators = {
+
+
+def _convert_generators(rng_state: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the version 1 states of the global random generators."""
+    return {
         "python": (rng_state["python"][0], tuple(rng_state["python"][1]), rng_state["python"][2]),
         "numpy": (
             rng_state["numpy"][0],
@@ -340,12 +356,6 @@ def convert_training_state(
             *rng_state["numpy"][2:],
         ),
         "torch": rng_state["torch"],
-    }
-    return {
-        **parts,
-        "state": {"algorithm": {"learner": learner, **fresh_state}, "global_generators": generators},
-        "metrics": _convert_history(metrics),
-        "lost": f"{dropped} begin anew: version 1 kept them in another form",
     }
 
 

@@ -210,7 +210,7 @@ def _workers_learn(config: Config) -> bool:
 def sampled(config: Config) -> tuple[int, int]:
     """Return the number of environments per worker, and the rollout fragment length.
 
-    Both numbers depend only on the settings, not on the hardware. A run therefore gives the same results on
+    Both numbers depend only on the settings, not on the hardware. A run therefore has the same iterations on
     any machine, and can be resumed on any machine.
     """
     training = config.training
