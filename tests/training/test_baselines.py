@@ -160,6 +160,12 @@ def test_no_process_starts_for_tiny_problems_or_without_a_spare_core(
         assert background is None
 
 
+def test_process_starts_for_few_evaluation_steps_if_training_is_long(folder: Path, spare_core: None) -> None:
+    config = build_config("test", {"training.num_episodes": 10_000})
+    with baselines_in_background(config, NAMES) as background:
+        assert background is not None
+
+
 def test_no_process_starts_if_memory_is_scarce(spare_core: None, monkeypatch: pytest.MonkeyPatch) -> None:
     config = build_config("default")
     memory = 2 * requirements.estimate_evaluation(config).memory

@@ -175,4 +175,5 @@ def compute_episode_metrics(totals: Totals, constraints: Constraints, steps: int
         "objective_fairness": jain * sums["served"] / resources,
         **sums,
     }
-    return [{name: float(column[b]) for name, column in columns.items()} for b in range(len(ratios))]
+    rows = np.stack(list(columns.values()), axis=1, dtype=float).tolist()
+    return [dict(zip(columns, row, strict=True)) for row in rows]

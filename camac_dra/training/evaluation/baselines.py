@@ -22,8 +22,8 @@ from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.time_limit import time_limit
 
-# Below this product of episodes, steps, agents and resources, a process takes longer to start than it saves.
-MIN_BACKGROUND_CELLS = 10_000
+# Below this size of a run (see `_run_cells`), a process takes longer to start than it saves.
+MIN_BACKGROUND_CELLS = 150_000
 # Above this share of the memory limit, the baselines wait until training has ended.
 MAX_BACKGROUND_SHARE = 0.25
 
@@ -47,13 +47,14 @@ def baselines_in_background(
 ) -> Iterator[BaselineProcess | None]:
     """Compute the optimum and the named heuristics in another process, which ends with the block.
 
-    Pass the yielded value to `run_baselines`. It is None if the results are cached, the problem is tiny or
-    large or uses the user's own code, or this process and its ``local_workers`` leave no core free.
+    Pass the yielded value to `run_baselines`. It is None if the results are cached, the run is tiny or large
+    or uses the user's own code, or this process and its ``local_workers`` leave no core free.
     """
     process = None
     if available_cores() > 1 + local_workers and _suits_background(config):
         tasks = _tasks(config, names)
-        if not all(is_cached(task, config) for task in tasks):
+        is_tiny = _run_cells(config, len(tasks)) < MIN_BACKGROUND_CELLS
+        if not is_tiny and not all(is_cached(task, config) for task in tasks):
             process = BaselineProcess.start(config, tasks)
     if process is None:
         yield None
@@ -65,11 +66,20 @@ def baselines_in_background(
 def _suits_background(config: Config) -> bool:
     if uses_own_code(config) or not config.training.evaluation_time_limit:
         return False
-    if estimate_evaluation(config).excess() > MAX_BACKGROUND_SHARE:
-        return False
-    problem = config.environment.held_out()
-    steps = config.training.evaluation_episodes * problem.max_episode_length
-    return steps * problem.num_agents * problem.num_resources >= MIN_BACKGROUND_CELLS
+    return estimate_evaluation(config).excess() <= MAX_BACKGROUND_SHARE
+
+
+def _run_cells(config: Config, num_tasks: int) -> int:
+    """Return the product of steps, agents and resources, summed over the training and all tasks."""
+    training = config.training
+    parts = (
+        (config.environment, training.num_episodes),
+        (config.environment.held_out(), num_tasks * training.evaluation_episodes),
+    )
+    return sum(
+        episodes * problem.max_episode_length * problem.num_agents * problem.num_resources
+        for problem, episodes in parts
+    )
 
 
 def run_baselines(
