@@ -27,6 +27,7 @@ pytestmark = [pytest.mark.ray, pytest.mark.usefixtures("ray_cluster")]
 
 TOY = partial(ToyVectorEnvironment, absent=True, terminate=True)
 STEPS = 30  # per worker and iteration
+SMALL = {"environment.max_episode_length": 12, "training.num_envs": 2, "training.num_workers": 2}
 
 
 @contextmanager
@@ -177,10 +178,28 @@ def test_the_policies_of_a_lost_owner_come_back_from_their_last_copy():
         check_resuming_is_exact(algorithm)
 
 
+def test_a_short_replay_does_not_shorten_the_first_updates_timeout():
+    def delay_the_result(worker):
+        get_state = worker.learner.get_state
+        delays = [module.STRAGGLER_TIMEOUT + 5.0]
+
+        def slow_get_state(names):
+            time.sleep(delays.pop() if delays else 0.0)
+            return get_state(names)
+
+        worker.learner.after_step = lambda: setattr(worker.learner, "get_state", slow_get_state)
+
+    config = build_config("market", {**SMALL, "training.policies": "per_agent"})
+    with running(config, vector_factory(config)) as algorithm:
+        algorithm.processes.sample(algorithm.counters, algorithm.learner.get_state())
+        assert algorithm.processes.learn(None) is not None  # as on resuming
+        on_worker(algorithm, 1, delay_the_result)
+        assert algorithm.train() != {}
+
+
 @pytest.mark.parametrize("name", ["market", "evolution"])
 def test_resuming_is_exact_for_other_algorithms(name):
-    small = {"environment.max_episode_length": 12, "training.num_envs": 2, "training.num_workers": 2}
-    config = build_config(name, small)
+    config = build_config(name, SMALL)
     with running(config, vector_factory(config)) as algorithm:
         curve(algorithm, 3)
         check_resuming_is_exact(algorithm)
