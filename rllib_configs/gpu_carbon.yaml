@@ -46,10 +46,10 @@ model:
   learning_rate: 0.003
 
 training:
-  num_episodes: 80
+  num_episodes: 80  # half as many lose a point of the optimum's saving
   num_epochs: 6
   batch_size: 256
-  evaluation_interval: 1
+  evaluation_interval: 5  # a validation takes as long as an iteration
   evaluation_episodes: 1
 
 coordination:
