@@ -46,7 +46,7 @@ model:
   learning_rate: 0.003
 
 training:
-  num_episodes: 80  # half as many lose a point of the optimum's saving
+  num_episodes: 80  # half as many lose up to 3 points of the optimum's saving, depending on the seed
   num_epochs: 6
   batch_size: 256
   evaluation_interval: 5  # a validation takes as long as an iteration

@@ -47,8 +47,9 @@ def baselines_in_background(
 ) -> Iterator[BaselineProcess | None]:
     """Compute the optimum and the named heuristics in another process, which ends with the block.
 
-    Pass the yielded value to `run_baselines`. It is None if the results are cached, the run is tiny or large
-    or uses the user's own code, or this process and its ``local_workers`` leave no core free.
+    Pass the yielded value to `run_baselines`. It is None if the results are cached, the run is tiny, the
+    baselines need much memory or the user's own code, or this process and its ``local_workers`` leave no
+    core free.
     """
     process = None
     if available_cores() > 1 + local_workers and _suits_background(config):
