@@ -12,7 +12,7 @@ from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, path_option
-from camac_dra.utils.config.code_settings import find_code_settings
+from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
@@ -86,7 +86,7 @@ def run_training(experiment: Experiment, display: Display, resume: str | None = 
     status = experiment.train()
     if status is Status.INTERRUPTED:
         latest = experiment.run.checkpoints.latest()
-        resume_command = resume or format_command("resume", path, *_trust_flag(experiment))
+        resume_command = resume or format_command("resume", path, *trust_arguments(experiment.config))
         print(f"Stopped with a checkpoint in {latest}\nResume:      {resume_command}")
         return EXIT_SIGNAL_BASE + (experiment.loop.signal_number or 0)
     display.say(f"Training is {status.value} after {experiment.loop.history.iterations} iterations.")
@@ -120,24 +120,16 @@ def format_run_summary(experiment: Experiment) -> str:
     from camac_dra.training.persistence.run_directory import COMPARISON, REPORT
 
     run = experiment.run.path
+    trust = trust_arguments(experiment.config)
     return "\n".join(
         [
             *([f"Report:      {run / REPORT}"] if (run / REPORT).exists() else []),
             f"Run:         {run} (all metrics: {COMPARISON})",
             f"Best policy: {experiment.best_checkpoint()}",
             f"Curves:      {curves_command(run)}",
-            f"Evaluate:    {format_command('evaluate', '--checkpoint', run, *_trust_flag(experiment))}",
+            f"Evaluate:    {format_command('evaluate', '--checkpoint', run, *trust)}",
         ]
     )
-
-
-def _trust_flag(experiment: Experiment) -> list[str]:
-    """Return ``["--trust"]`` if the run's configuration refers to user code, and an empty list otherwise.
-
-    The result is added to the follow-up commands that are suggested to the user, such as ``evaluate``. Those
-    commands need the flag to import the user's code.
-    """
-    return ["--trust"] if find_code_settings(experiment.config) else []
 
 
 COMMAND = Command(

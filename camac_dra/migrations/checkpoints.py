@@ -105,7 +105,7 @@ def _keep_plain_inputs(settings: dict[str, Any]) -> None:
         return  # validation reports it
     if environment.get("factory") is not None:
         training.setdefault("agent_ids", False)
-        model.setdefault("convolution", training.get("trainer") == "rllib")  # its default, where it is unused
+        model.setdefault("convolution", False)
 
 
 def split_policies(

@@ -27,6 +27,8 @@ from camac_dra.training.metrics import (
     training_score,
 )
 from camac_dra.training.persistence.run_directory import RunDirectory
+from camac_dra.utils.command_line import module_command
+from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeError, TrainingDivergedError
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
@@ -381,7 +383,10 @@ class TrainingLoop:
     def _remarks(self) -> str:
         if not self.history.evaluations:
             return self._remark
-        return f"{self._remark}  validation {self.history.evaluations[-1]['score']:.4g}".strip()
+        latest = self.history.evaluations[-1]
+        if "against_random" in latest:  # the reward in self-play says nothing about strength
+            return f"against random {latest['against_random']:.4g}"
+        return f"{self._remark}  validation {latest['score']:.4g}".strip()
 
     def _title(self) -> str:
         environment = self.config.environment
@@ -411,10 +416,10 @@ class TrainingLoop:
 
     def _failure_error(self, error: ConfigurationError | ModelError) -> ConfigurationError | ModelError:
         cause = getattr(error, "cause", error)  # Ray wraps errors raised in other processes
+        resume = module_command("camac_dra.run", "resume", self._run.path, *trust_arguments(self.config))
         return type(cause)(
             f"{cause}. Training failed in iteration {self.history.iterations + 1}; "
-            f"{self._describe_checkpoints()}. Fix the error, then resume: python -m camac_dra.run resume "
-            f"{self._run.path}"
+            f"{self._describe_checkpoints()}. Fix the error, then resume: {resume}"
         )
 
     def _describe_checkpoints(self) -> str:

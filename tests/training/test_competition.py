@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import io
 import json
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -14,10 +16,13 @@ from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.competition import Champion, competitive_metrics, find_sides
-from camac_dra.training.experiment import Experiment
+from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.rollout.turns import credit_moves
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.training.studies import benchmark, search
+from camac_dra.training.studies.benchmark_report import BenchmarkResults
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.reporting.progress import Display
 from tests.environment.other_apis import HERE
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
 from tests.training.test_foreign_training import foreign
@@ -120,6 +125,47 @@ def test_competitive_run_resumes_exactly(tmp_path):
     _, parts = train(nim(tmp_path, training__name="parts", training__evaluation_interval=1), SignalAfter(2))
     resume(parts)
     assert_same_training(whole, parts)
+
+
+def test_progress_shows_the_return_against_random_play(tmp_path):
+    output = io.StringIO()
+    with Experiment.start(nim(tmp_path), SessionOptions(Display(output))) as experiment:
+        experiment.train()
+        shown = experiment.loop.history.evaluations[-2]["against_random"]  # the last one follows the line
+    assert f"100.0%  against random {shown:.4g}  " in output.getvalue()
+
+
+@pytest.mark.slow
+def test_benchmark_scores_a_competitive_game_against_random_play(tmp_path, monkeypatch):
+    settings = {
+        "model__learning_rate": 0.01,
+        "training__num_episodes": 200,
+        "training__evaluation_interval": 10,
+        "training__evaluation_episodes": 50,
+    }
+    scenario = tmp_path / "nim.yaml"
+    scenario.write_text(as_yaml(nim(tmp_path, **settings)))
+    runs = benchmark.grid([str(scenario)], [benchmark.OWN], 1, tmp_path / "all", {})
+    configs = {run.name: as_yaml(run.config) for run in runs}
+    monkeypatch.setattr(benchmark.tune, "report", lambda figures: None)
+    for run in runs:
+        benchmark.execute_run({"run": {"name": run.name, "algorithm": run.algorithm}}, configs=configs)
+    results = BenchmarkResults.of(runs)
+    random, trained = results.runs
+    assert abs(random["against_random"]) < 0.2
+    assert trained["against_random"] > 0.5
+    assert (random["score"], trained["score"]) == (0.0, 1.0)
+
+
+def test_search_ranks_trials_by_their_return_against_random_play(tmp_path, monkeypatch):
+    reports = []
+    monkeypatch.setattr(search.tune, "report", reports.append)
+    monkeypatch.setattr(search.tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: "trial"))
+    config = nim(tmp_path, model__learning_rate=0.01, training__evaluation_episodes=50)
+    search.run_trial({}, config=as_yaml(config), folder=str(tmp_path))
+    evaluations = json.loads((tmp_path / "trial" / "metrics.json").read_text())["evaluations"]
+    assert any(row["lead"] for row in evaluations)  # a lead depends on the trial's own earlier policies
+    assert [report[search.SCORE] for report in reports] == [row["against_random"] for row in evaluations]
 
 
 @pytest.mark.parametrize(

@@ -219,7 +219,7 @@ def test_reward_failure_during_training_keeps_the_last_good_checkpoint(small: An
         pytest.raises(
             ConfigurationError,
             match=r"reward_fn: .*got nan\. .*failed in iteration 2; the last good checkpoint is .*_000001\. "
-            "Fix the error, then resume: python -m camac_dra.run resume ",
+            r"Fix the error, then resume: \S+ -m camac_dra.run resume ",
         ),
         Experiment.start(rewarded_by(config, Failing(calls))) as experiment,
     ):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import shlex
 import shutil
 from pathlib import Path
 from typing import Any
@@ -540,3 +541,13 @@ def test_config_for_the_wrong_kind_of_environment_is_rejected(tmp_path: Path) ->
 def test_baseline_error_names_the_expected_signature():
     with pytest.raises(ConfigurationError, match=r"'rule' raised TypeError.*must take \(env, observations\)"):
         run_baseline("rule", lambda observations: {}, ForeignFactory(f"{HERE}.Signals"), 1, 0)
+
+
+def test_command_in_the_message_of_a_failed_run_resumes_it(tmp_path: Path, monkeypatch: Any) -> None:
+    with Experiment.start(foreign(tmp_path / "my runs")) as experiment, monkeypatch.context() as patch:
+        patch.setattr(Signals, "step", lambda self, actions: 1 / 0)
+        with pytest.raises(ConfigurationError, match="then resume: ") as failure:
+            experiment.train()
+    _, arguments = str(failure.value).split(" -m camac_dra.run ")
+    assert main(shlex.split(arguments)) == 0
+    assert json.loads((experiment.run.path / "metrics.json").read_text())["status"] == "complete"

@@ -60,6 +60,7 @@ def test_run_without_agent_ids_resumes_under_a_command_that_does_not_mention_the
     train(*command, "--training.agent_ids", "false", "--model.convolution", "false")
     assert "Resuming from" in train(*command)
     assert "training.agent_ids" in train(*command, "--training.agent_ids", "true", code=2)
+    assert "model.convolution" in train(*command, "--model.convolution", "true", code=2)
 
 
 @pytest.mark.slow

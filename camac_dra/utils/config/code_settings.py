@@ -41,6 +41,11 @@ def find_code_settings(config: Config) -> dict[str, Any]:
     return settings
 
 
+def trust_arguments(config: Config) -> list[str]:
+    """Return ``["--trust"]`` if a command needs that flag to load a run with this configuration, or []."""
+    return ["--trust"] if find_code_settings(config) else []
+
+
 def iter_strings(value: Any) -> Iterator[str]:
     """Yield every string in a nested value, except mapping keys."""
     if isinstance(value, str):

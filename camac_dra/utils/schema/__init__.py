@@ -145,7 +145,7 @@ class Config(Section):
     def reads_pictures(self) -> bool:
         """Whether a convolutional network reads the observations if they are pictures."""
         applies = self.environment.factory is not None and self.training.trainer == "own"
-        return applies and self.model.convolution and self.model.type in CONVOLUTIONAL_MODELS
+        return applies and self.model.convolution is not False and self.model.type in CONVOLUTIONAL_MODELS
 
     def held_out(self) -> Config:
         """Return a copy of this configuration with the held-out environment that is used for evaluation."""

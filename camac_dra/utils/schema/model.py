@@ -73,10 +73,11 @@ class ModelConfig(Section):
     activation: Literal["relu", "elu", "tanh"] = setting(
         "tanh", "Choose the activation function of the hidden layers."
     )
-    convolution: bool = setting(
-        True,
+    convolution: bool | None = setting(
+        None,
         "Read observations that are pictures with a small convolutional network, before the hidden layers. "
-        "If false, or with evolution or a custom network, pictures are treated like other observations.",
+        "If null, a new run does so, and a resumed run keeps its network. If false, or with evolution or a "
+        "custom network, pictures are treated like other observations.",
         If.FACTORY,
         If.OWN_TRAINER,
     )
