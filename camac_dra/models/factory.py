@@ -190,7 +190,9 @@ def _build_policy_layers(
         ), None
     if model.by_resource:
         sizes = math.prod(shape), PARTIAL_PER_RESOURCE, head.action_shape[0]
-        by_resource = ResourceTorso(*sizes, model.hidden_sizes, model.activation, generator)
+        by_resource = ResourceTorso(
+            *sizes, model.hidden_sizes, model.activation, generator, layer_norm=model.layer_norm
+        )
         return by_resource, by_resource.linear(head.num_outputs, POLICY_GAIN, generator)
     torso = _build_torso(model, shape, generator, team.picture)
     return torso, linear(torso.output_size, head.num_outputs, POLICY_GAIN, generator)
@@ -224,7 +226,7 @@ def _build_torso(
     if model.type not in ENTITY_MODELS:
         if model.recurrent_size is not None:
             return RecurrentTorso(size, layers, activation, model.recurrent_size, generator, picture)
-        return feedforward_torso(size, layers, activation, generator, picture)
+        return feedforward_torso(size, layers, activation, generator, picture, layer_norm=model.layer_norm)
     common: dict[str, Any] = {"num_heads": model.num_heads, "hidden_sizes": layers}
     common |= {"activation": activation, "seed": generator}
     if model.type == "attention":

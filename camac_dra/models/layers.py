@@ -53,12 +53,20 @@ class MLP(nn.Sequential):
         hidden_sizes: Sequence[int],
         activation_name: str,
         generator: torch.Generator | None = None,
+        *,
+        layer_norm: bool = False,
     ) -> None:
-        """Build layers that map (..., input_size) to (..., output_size)."""
+        """Build layers that map (..., input_size) to (..., output_size).
+
+        With ``layer_norm``, each layer's outputs are normalised before the activation (Ba et al. 2016).
+        """
         super().__init__()
         sizes = [input_size, *hidden_sizes]
         for inputs, outputs in itertools.pairwise(sizes):
-            self.extend([linear(inputs, outputs, HIDDEN_GAIN, generator), make_activation(activation_name)])
+            layer: nn.Module = linear(inputs, outputs, HIDDEN_GAIN, generator)
+            if layer_norm:
+                layer = nn.Sequential(layer, nn.LayerNorm(outputs))
+            self.extend([layer, make_activation(activation_name)])
         self.output_size = sizes[-1]
 
     def set_activation(self, name: str) -> None:
@@ -86,12 +94,15 @@ def feedforward_torso(
     generator: torch.Generator | None,
     picture: Picture | None,
     count: int = 1,
+    *,
+    layer_norm: bool = False,
 ) -> MLP | PictureTorso:
     """Return an `MLP`, behind a `PictureEncoder` if each of the ``count`` inputs starts with a picture."""
     if picture is None:
-        return MLP(input_size, hidden_sizes, activation_name, generator)
+        return MLP(input_size, hidden_sizes, activation_name, generator, layer_norm=layer_norm)
     encoder = PictureEncoder(picture, input_size, generator, count)
-    return PictureTorso(encoder, MLP(encoder.output_size, hidden_sizes, activation_name, generator))
+    mlp = MLP(encoder.output_size, hidden_sizes, activation_name, generator, layer_norm=layer_norm)
+    return PictureTorso(encoder, mlp)
 
 
 class ResourceTorso(nn.Module):
@@ -114,12 +125,14 @@ class ResourceTorso(nn.Module):
         hidden_sizes: Sequence[int],
         activation_name: str,
         generator: torch.Generator | None = None,
+        *,
+        layer_norm: bool = False,
     ) -> None:
         super().__init__()
         self.columns = columns
         self.resources = resources
         size = columns + input_size - columns * resources
-        self.each = MLP(size, hidden_sizes, activation_name, generator)
+        self.each = MLP(size, hidden_sizes, activation_name, generator, layer_norm=layer_norm)
         self.output_size = self.each.output_size * resources
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:

@@ -87,7 +87,8 @@ class QNetwork(_FullyConnected):
     first in each observation, and there must be one action component per resource. With ``columns``, a
     `ResourceTorso` evaluates each resource separately, using the same weights for all resources.
 
-    If each state starts with a ``picture``, convolutions read that part first.
+    If each state starts with a ``picture``, convolutions read that part first. ``layer_norm`` normalises the
+    outputs of each hidden layer.
     """
 
     def __init__(
@@ -101,6 +102,7 @@ class QNetwork(_FullyConnected):
         branches: int = 1,
         columns: int | None = None,
         picture: Picture | Mapping[str, Any] | None = None,
+        layer_norm: bool = False,
         seed: Seed = None,
     ) -> None:
         """Build the layers; ``seed`` determines the initial weights.
@@ -110,6 +112,8 @@ class QNetwork(_FullyConnected):
         sizes = {"hidden_sizes": list(hidden_sizes), "activation": activation}
         shared = {} if columns is None else {"columns": columns}  # older model files lack this key
         super().__init__(input_size, output_size, **sizes, dueling=dueling, branches=branches, **shared)
+        if layer_norm:  # older model files lack this key
+            self._options["layer_norm"] = True
         if output_size % branches:
             raise ConfigurationError(
                 f"output_size must be a multiple of branches ({branches}), got {output_size}. Each branch "
@@ -120,10 +124,14 @@ class QNetwork(_FullyConnected):
         layer: Callable[[int, float, torch.Generator | None], nn.Linear]
         if columns is None:
             picture = self._record_picture(picture)
-            self.torso = feedforward_torso(input_size, hidden_sizes, activation, generator, picture)
+            self.torso = feedforward_torso(
+                input_size, hidden_sizes, activation, generator, picture, layer_norm=layer_norm
+            )
             layer = partial(linear, self.torso.output_size)
         else:
-            self.torso = ResourceTorso(input_size, columns, branches, hidden_sizes, activation, generator)
+            self.torso = ResourceTorso(
+                input_size, columns, branches, hidden_sizes, activation, generator, layer_norm=layer_norm
+            )
             layer = self.torso.linear
         self.advantage = layer(output_size, 1.0, generator)
         self.value = layer(branches, 1.0, generator) if dueling else None

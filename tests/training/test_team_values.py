@@ -7,6 +7,7 @@ import pytest
 import torch
 
 from camac_dra.models import load_policy
+from camac_dra.models.base import load_model
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.qmix import QMIX, Mixer
 from camac_dra.training.algorithms.transitions import team_transitions
@@ -106,6 +107,16 @@ def test_rescaling_returns_keeps_the_targets(tmp_path, kind):
         "shared", 50 + 9 * torch.arange(99.0), learner.output_layers(learner.policies["shared"])
     )
     torch.testing.assert_close(learner.targets("shared", batch), before, atol=1e-3, rtol=0)
+
+
+@pytest.mark.parametrize(("kind", "bounded"), [("dqn", False), ("vdn", True), ("qmix", True)])
+def test_team_values_stay_bounded_far_from_the_data_and_in_a_model_file(tmp_path, kind, bounded):
+    config = team_config(tmp_path, "Favour", kind, model__activation="relu")
+    network = make_algorithm(config).learner.policies["shared"].online
+    far = torch.full((1, network.input_size), 1e6)
+    assert (network(far).abs().max() < 100) == bounded
+    network.save(tmp_path / "network.pt")
+    torch.testing.assert_close(load_model(tmp_path / "network.pt")(far), network(far))
 
 
 def test_mixer_reads_the_environments_state(tmp_path):

@@ -121,6 +121,7 @@ class DQN(ReplayLearner[QNetworks]):
             branches=len(head.sizes),
             columns=PARTIAL_PER_RESOURCE if model.by_resource else None,
             picture=self.team.picture,
+            layer_norm=model.layer_norm,
             seed=generator,
         )
         scales_observations = training.normalize_observations and self.team.picture is None

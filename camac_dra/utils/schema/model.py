@@ -145,6 +145,11 @@ class ModelConfig(Section):
         """The network architecture: ``body`` if it is set, otherwise ``type``."""
         return self.body or self.type
 
+    @property
+    def layer_norm(self) -> bool:
+        """Whether the hidden layers are normalised, which stabilises TD learning (Gallici et al. 2024)."""
+        return self.type in TEAM_VALUE_MODELS
+
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check that ``type`` and ``body`` are valid, and that ``num_heads`` divides the layer widths."""
         if "<locals>" in self.type:
