@@ -6,6 +6,3 @@ environment:
   factory: pettingzoo.make
   factory_options: {env_type: parallel, id: butterfly/cooperative_pong-v6}
   max_episode_length: 125
-
-training:
-  num_episodes: 160  # a tenth of the default

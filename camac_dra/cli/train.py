@@ -57,7 +57,8 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             run = stack.enter_context(stored(config, args.storage))
             experiment = stack.enter_context(Experiment.begin_or_resume(run.config, options, run.changes))
             background = stack.enter_context(start_baselines(experiment.config, address))
-            code = train_and_evaluate(experiment, display, background, current_command())
+            experiment.loop.resume_command = current_command()  # the resume command would not upload
+            code = train_and_evaluate(experiment, display, background)
             url = run.url
     if address or args.storage:
         print_location(experiment.run.path, url)
@@ -72,12 +73,10 @@ def start_baselines(config: Config, address: str | None) -> AbstractContextManag
     return baselines_in_background(config, select_heuristics(config), local_workers)
 
 
-def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
+def run_training(experiment: Experiment, display: Display) -> int:
     """Run the training, and return the exit code.
 
     If training is interrupted, this function prints a shell command with which the user can continue the run.
-    The ``resume`` argument is the text of that command. If the argument is None, the printed command is
-    ``python -m camac_dra.run resume <run folder>``.
     """
     from camac_dra.training.training_loop import Status
 
@@ -86,18 +85,15 @@ def run_training(experiment: Experiment, display: Display, resume: str | None = 
     status = experiment.train()
     if status is Status.INTERRUPTED:
         latest = experiment.run.checkpoints.latest()
-        resume_command = resume or format_command("resume", path, *trust_arguments(experiment.config))
-        print(f"Stopped with a checkpoint in {latest}\nResume:      {resume_command}")
+        print(f"Stopped with a checkpoint in {latest}\nResume:      {experiment.loop.resume_command}")
         return EXIT_SIGNAL_BASE + (experiment.loop.signal_number or 0)
     display.say(f"Training is {status.value} after {experiment.loop.history.iterations} iterations.")
     return 0
 
 
-def train_and_evaluate(
-    experiment: Experiment, display: Display, background: BaselineProcess | None, resume: str | None = None
-) -> int:
+def train_and_evaluate(experiment: Experiment, display: Display, background: BaselineProcess | None) -> int:
     """Train, compare the policy with the baselines, print the result locations, and return the exit code."""
-    if code := run_training(experiment, display, resume):
+    if code := run_training(experiment, display):
         return code
     from camac_dra.training.evaluation.baselines import select_heuristics
     from camac_dra.training.evaluation.comparison import describe_baselines

@@ -61,6 +61,7 @@ class TrainingLoop:
         history: the metrics recorded so far.
         signal_number: the signal that ended ``run``, if any.
         startup_seconds: the time that it took to start Ray and the workers.
+        resume_command: the shell command that messages suggest for continuing the run.
         measure: an optional evaluation function that replaces `validate`. Its result must include ``score``.
         on_iteration: called with each iteration's metrics, after they have been recorded.
         on_evaluation: called with each evaluation's result, after it has been recorded.
@@ -74,10 +75,12 @@ class TrainingLoop:
         self.history = TrainingHistory()
         self.signal_number: int | None = None
         self.startup_seconds = 0.0
+        self.resume_command = "" if run is None else _resume_command(run, config)
         self.measure: Callable[[], dict[str, Any]] | None = None
         self.on_iteration: Callable[[Row], None] = lambda row: None
         self.on_evaluation: Callable[[dict[str, Any]], None] = lambda evaluation: None
         self._folder = run
+        self._competitive = run is not None and bool(find_sides(config.environment))
         self._display = display
         self._total = total_env_steps(config)
         self._events: EventWriter | None = None
@@ -292,7 +295,7 @@ class TrainingLoop:
             | self._preview(before["env_steps"]),
             counters["env_steps"],
         )
-        if score is not None:
+        if score is not None and not self._competitive:  # self-play rewards say nothing about strength
             self._remark = f"reward {score:.4g}"
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
 
@@ -352,7 +355,7 @@ class TrainingLoop:
 
     def _champion(self) -> Champion | None:
         """Return the run's best policy so far, if the game is competitive and one has been evaluated."""
-        if self._folder is None or not find_sides(self.config.environment):
+        if not self._competitive:
             return None
         best = self._run.checkpoints.best()
         if best is None:
@@ -384,7 +387,7 @@ class TrainingLoop:
         if not self.history.evaluations:
             return self._remark
         latest = self.history.evaluations[-1]
-        if "against_random" in latest:  # the reward in self-play says nothing about strength
+        if "against_random" in latest:
             return f"against random {latest['against_random']:.4g}"
         return f"{self._remark}  validation {latest['score']:.4g}".strip()
 
@@ -416,10 +419,9 @@ class TrainingLoop:
 
     def _failure_error(self, error: ConfigurationError | ModelError) -> ConfigurationError | ModelError:
         cause = getattr(error, "cause", error)  # Ray wraps errors raised in other processes
-        resume = module_command("camac_dra.run", "resume", self._run.path, *trust_arguments(self.config))
         return type(cause)(
             f"{cause}. Training failed in iteration {self.history.iterations + 1}; "
-            f"{self._describe_checkpoints()}. Fix the error, then resume: {resume}"
+            f"{self._describe_checkpoints()}. Fix the error, then resume: {self.resume_command}"
         )
 
     def _describe_checkpoints(self) -> str:
@@ -427,3 +429,7 @@ class TrainingLoop:
         latest = self._run.checkpoints.latest()
         kept = f"the last good checkpoint is {latest}"
         return kept if best is None or best.path == latest else f"{kept}, and the best is {best.path}"
+
+
+def _resume_command(run: RunDirectory, config: Config) -> str:
+    return module_command("camac_dra.run", "resume", run.path, *trust_arguments(config))

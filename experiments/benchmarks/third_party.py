@@ -46,10 +46,11 @@ Result = dict[str, Any]
 
 @dataclass(frozen=True)
 class Task:
-    """A row of the table. ``target`` is the score that every seed should reach."""
+    """A row of the table. Every seed should reach the score ``target``, and stay within ``max_gb``."""
 
     published: str
     target: float | None = None
+    max_gb: float | None = None
     test_episodes: int = 1000
     per_agent: bool = False  # whether the score is the mean return of an agent, not that of the team
 
@@ -60,8 +61,8 @@ TASKS = {
     "speaker_listener": Task("QMIX -25.7 and MAPPO -16.3 at 2 M steps, v3 [2]", -25.0),
     "penalty_game": Task("250 in 2.5 M steps [1]", 250.0, test_episodes=100),
     "vmas_navigation": Task("none found; see BenchMARL's row", per_agent=True),
-    "rware": Task("IPPO 20.2 ± 1.8 in 40 M steps, v1 [1]", test_episodes=64),
-    "cooperative_pong": Task("none found", test_episodes=32),
+    "rware": Task("IPPO 20.2 ± 1.8 in 40 M steps, v1 [1]", max_gb=4, test_episodes=64),
+    "cooperative_pong": Task("none found", max_gb=4, test_episodes=32),
     "tictactoe": Task("none", 0.8),
 }
 
@@ -148,6 +149,9 @@ def table_row(name: str, results: list[Result], task: Task) -> str:
     target = "–"
     if task.target is not None:
         target = f"{task.target:g}: {'met' if min(scores) >= task.target else 'missed'}"
+    peak_gb = max(result.get("peak_bytes", 0) for result in results) / 1e9
+    if task.max_gb is not None:
+        target = f"{task.max_gb:g} GB: {'met' if peak_gb <= task.max_gb else 'missed'}"
     ours = "random" in results[0]
     cells = [
         name,
@@ -157,7 +161,7 @@ def table_row(name: str, results: list[Result], task: Task) -> str:
         target,
         f"{max(result['steps'] for result in results):,}",
         f"{np.mean([result['cpu_seconds'] for result in results]) / 60:.1f}",
-        f"{max(result['peak_bytes'] for result in results) / 1e9:.1f}" if ours else "–",
+        f"{peak_gb:.1f}" if ours else "–",
         task.published,
     ]
     return f"| {' | '.join(cells)} |"

@@ -10,7 +10,7 @@ import pytest
 from camac_dra.run import main
 from camac_dra.training.persistence import mirror
 from camac_dra.training.persistence.stores import Store
-from camac_dra.utils.errors import CheckpointError, OutputError
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 from camac_dra.utils.file_handler import atomic_write_text
 from tests.real_kubernetes import eventually
 
@@ -61,6 +61,15 @@ def test_run_without_agent_ids_resumes_under_a_command_that_does_not_mention_the
     assert "Resuming from" in train(*command)
     assert "training.agent_ids" in train(*command, "--training.agent_ids", "true", code=2)
     assert "model.convolution" in train(*command, "--model.convolution", "true", code=2)
+
+
+def test_failed_run_is_resumed_by_repeating_the_command(train, monkeypatch):
+    def fail(loop):
+        raise ConfigurationError("broken")
+
+    monkeypatch.setattr("camac_dra.training.training_loop.TrainingLoop.iterate", fail)
+    monkeypatch.setattr("sys.argv", ["run.py", "--storage", "kept"])
+    assert train("--storage", "kept", code=2).strip().endswith("-m camac_dra.run --storage kept")
 
 
 @pytest.mark.slow

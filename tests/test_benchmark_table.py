@@ -1,0 +1,54 @@
+"""The command that makes the table of results on third-party environments."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import json
+import sys
+
+import pytest
+
+from tests.test_benchmarks import FOLDER
+
+
+@pytest.fixture
+def script(monkeypatch):
+    monkeypatch.setattr(sys, "path", [str(FOLDER), *sys.path])
+    return importlib.import_module("third_party")
+
+
+def results(*scores):
+    return [
+        {"score": score, "random": 0.0, "steps": 2000, "cpu_seconds": 90.0, "peak_bytes": score * 1e9}
+        for score in scores
+    ]
+
+
+def test_row_has_the_student_interval_of_the_mean(script):
+    row = script.table_row("game", results(1, 2, 3), script.Task("none"))
+    assert row == "| game | 2 ± 2.5 | 1, 2, 3 | 0 | – | 2,000 | 1.5 | 3.0 | none |"  # 4.30 / sqrt(3)
+
+
+@pytest.mark.parametrize(
+    ("limit", "verdict"),
+    [
+        ({"target": 1}, "1: met"),
+        ({"target": 1.5}, "1.5: missed"),
+        ({"max_gb": 3}, "3 GB: met"),
+        ({"max_gb": 2.5}, "2.5 GB: missed"),
+    ],
+)
+def test_target_is_met_only_if_every_seed_meets_it(script, limit, verdict):
+    assert f"| {verdict} |" in script.table_row("game", results(1, 2, 3), script.Task("none", **limit))
+
+
+@pytest.mark.slow
+def test_finished_run_is_repeated_only_if_its_settings_change(script, tmp_path, monkeypatch):
+    args = argparse.Namespace(only=["penalty_game"], quick=True, jobs=1, benchmarl=None)
+    (first,) = script.run_missing(args, tmp_path)["penalty_game"]
+    (path,) = tmp_path.iterdir()
+    path.write_text(json.dumps({**first, "score": -1}))
+    assert script.run_missing(args, tmp_path)["penalty_game"][0]["score"] == -1
+    monkeypatch.setitem(script.QUICK, "model.gamma", 0.5)
+    assert script.run_missing(args, tmp_path)["penalty_game"][0]["score"] >= 0
