@@ -9,7 +9,9 @@ import pytest
 
 from camac_dra.run import main
 from camac_dra.training.persistence import mirror
+from camac_dra.training.persistence.storage import stored
 from camac_dra.training.persistence.stores import Store
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 from camac_dra.utils.file_handler import atomic_write_text
 from tests.real_kubernetes import eventually
@@ -61,6 +63,26 @@ def test_run_without_agent_ids_resumes_under_a_command_that_does_not_mention_the
     assert "Resuming from" in train(*command)
     assert "training.agent_ids" in train(*command, "--training.agent_ids", "true", code=2)
     assert "model.convolution" in train(*command, "--model.convolution", "true", code=2)
+
+
+SIGNALS = {"factory": "tests.training.foreign_environments.Signals", "max_episode_length": 5}
+
+
+@pytest.mark.parametrize(
+    ("settings", "name"),
+    [
+        ({}, "run_36b9003d47"),
+        ({"model": {"type": "dqn"}}, "run_d9c0643726"),
+        ({"model": {"type": "market"}}, "run_51ac504498"),
+        ({"training": {"trainer": "rllib"}}, "run_b9f1296c2d"),
+        ({"environment": SIGNALS}, "run_cf2a62f606"),
+        ({"environment": SIGNALS, "model": {"convolution": True}}, "run_cf2a62f606"),
+    ],
+)
+def test_settings_keep_the_name_that_release_3118b66_gave_their_run(tmp_path, settings, name):
+    """A new setting belongs in ``_ADDED_SETTINGS``, or stored runs would silently start again."""
+    with stored(build_config(settings), str(tmp_path)) as run:
+        assert run.config.training.name == name
 
 
 def test_failed_run_is_resumed_by_repeating_the_command(train, monkeypatch):

@@ -298,6 +298,7 @@ def lock_directory(path: Path) -> IO[str]:
 
 _ADDED_SETTINGS = (
     "environment.competitive",
+    "model.bidding",
     "model.convolution",
     "training.agent_ids",
     "training.team_reward",
@@ -311,6 +312,8 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     The training settings named in ``left_out`` are omitted. So are the settings that were added after the
     first release, if they have their defaults, so that earlier work keeps its identity.
     """
+    if config.model.convolution:  # builds the same network as the default
+        config = config.with_value("model.convolution", None)
     data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config)))
     for name in left_out:
         del data["training"][name]

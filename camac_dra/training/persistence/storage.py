@@ -138,7 +138,7 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
     before = comparable_settings(saved, LOCATION_SETTINGS)
     now = comparable_settings(config, LOCATION_SETTINGS)
     for section, name in (("training", "agent_ids"), ("model", "convolution")):
-        if name not in now[section] and before[section].get(name) is False:
+        if config.value_at(f"{section}.{name}") is None and before[section].get(name) is False:
             del before[section][name]  # resuming a run of an earlier release has switched it off
     changes = {}
     for setting in CHANGEABLE_ON_RESUME:
