@@ -17,6 +17,7 @@ from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
 
 HIDDEN_GAIN = math.sqrt(2.0)
 POLICY_GAIN = 0.01  # initial policies are nearly uniform (Andrychowicz et al. 2021)
+MIN_NORMALIZED_WIDTH = 8  # layer normalisation removes two degrees of freedom, which a narrower layer needs
 
 Seed = int | torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
@@ -58,13 +59,13 @@ class MLP(nn.Sequential):
     ) -> None:
         """Build layers that map (..., input_size) to (..., output_size).
 
-        With ``layer_norm``, each layer's outputs are normalised before the activation (Ba et al. 2016).
+        With ``layer_norm``, all but very narrow layers are normalised before the activation (Ba et al. 2016).
         """
         super().__init__()
         sizes = [input_size, *hidden_sizes]
         for inputs, outputs in itertools.pairwise(sizes):
             layer: nn.Module = linear(inputs, outputs, HIDDEN_GAIN, generator)
-            if layer_norm:
+            if layer_norm and outputs >= MIN_NORMALIZED_WIDTH:
                 layer = nn.Sequential(layer, nn.LayerNorm(outputs))
             self.extend([layer, make_activation(activation_name)])
         self.output_size = sizes[-1]

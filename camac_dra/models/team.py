@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -15,7 +16,7 @@ from camac_dra.environment.foreign.training_view import TrainingView, flat_input
 from camac_dra.migrations.names import keep_old_names
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.spaces import describe_space, space_of
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, ModelError
 
 SHARED = "shared"  # name of the policy if all agents share one
 
@@ -92,10 +93,22 @@ class PolicyMapping:
         """Convert the observations (B, n, ...) of ``agents``, by default all, to the networks' inputs.
 
         Pictures are scaled down and ids appended, unless that is already done. Bytes stay uint8.
+
+        Raises:
+            ModelError: observations that need converting have another shape than the environment's.
         """
         if self.picture is None or observations.dtype != np.uint8:
             observations = observations.astype(np.float32, copy=False)
         if self.unflattened_shape is not None and observations.shape[2:] != self.observation_shape:
+            count = len(self.agent_ids if agents is None else agents)
+            expected = (count, *self.unflattened_shape)
+            if observations.shape[1:2] != (count,) or math.prod(observations.shape[1:]) != math.prod(
+                expected
+            ):
+                raise ModelError(
+                    f"observations must have the shape (B, {', '.join(map(str, expected))}) for B "
+                    f"environments, got {observations.shape}"
+                )
             return flat_inputs(observations, self.picture, self.num_ids, agents)
         return observations
 

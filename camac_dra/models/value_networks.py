@@ -88,7 +88,7 @@ class QNetwork(_FullyConnected):
     `ResourceTorso` evaluates each resource separately, using the same weights for all resources.
 
     If each state starts with a ``picture``, convolutions read that part first. ``layer_norm`` normalises the
-    outputs of each hidden layer.
+    hidden layers as in `MLP`.
     """
 
     def __init__(

@@ -31,6 +31,7 @@ from camac_dra.training.evaluation.comparison import (
     best_rule,
     evaluate_against_baselines,
 )
+from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.result import ComparisonResult
@@ -173,7 +174,7 @@ class Experiment:
         """
         options = options or SessionOptions()
         overrides = overrides or {}
-        _check_evaluation_unchanged(path, overrides)
+        _check_evaluation_unchanged(path, overrides, options.trust)
         run_dir = find_run_directory(path)
         if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
             raise ConfigurationError(
@@ -265,7 +266,7 @@ class Experiment:
         if self.config.training.report:
             from camac_dra.training.evaluation.report import build_comparison_page
 
-            scores = [(row["episodes"], row["score"]) for row in self.loop.history.evaluations]
+            scores = [(row["episodes"], comparable_score(row)) for row in self.loop.history.evaluations]
             arguments = ["--config", str(self.run.path / CONFIG), "--training.name", "null"]  # a new run
             again = f"python -m camac_dra.run {shell.join(arguments)}"
             page = build_comparison_page(self.config, policy, comparison, self.run.path.name, scores, [again])
@@ -344,14 +345,14 @@ def _resumed_config(
     return config, replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
 
 
-def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any]) -> None:
+def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any], trust: Trust) -> None:
     """Reject overrides that would change the evaluation episodes of a resumed run.
 
     The error message suggests the ``evaluate`` command instead.
     """
     overridden = {name: option for name, option in _EVALUATE_OPTIONS.items() if name in overrides}
     if overridden:
-        words = ("evaluate", "--checkpoint", path)
+        words = ("evaluate", "--checkpoint", path, *(["--trust"] if trust is True else []))
         options = [word for name, option in overridden.items() for word in (option, overrides[name])]
         raise ConfigurationError(
             f"--{', --'.join(overridden)}: cannot be changed when a run is resumed: the best checkpoint "

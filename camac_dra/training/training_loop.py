@@ -388,7 +388,7 @@ class TrainingLoop:
             return self._remark
         latest = self.history.evaluations[-1]
         if "against_random" in latest:
-            return f"against random {latest['against_random']:.4g}"
+            return f"return against random {latest['against_random']:.4g}"
         return f"{self._remark}  validation {latest['score']:.4g}".strip()
 
     def _title(self) -> str:

@@ -132,7 +132,7 @@ def test_progress_shows_the_return_against_random_play(tmp_path):
     with Experiment.start(nim(tmp_path), SessionOptions(Display(output, 0.0))) as experiment:
         experiment.train()
         shown = experiment.loop.history.evaluations[-2]["against_random"]  # the last one follows the line
-    assert f"100.0%  against random {shown:.4g}  " in output.getvalue()
+    assert f"100.0%  return against random {shown:.4g}  " in output.getvalue()
     assert "reward" not in output.getvalue()
 
 

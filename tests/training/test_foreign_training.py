@@ -551,3 +551,10 @@ def test_command_in_the_message_of_a_failed_run_resumes_it(tmp_path: Path, monke
     _, arguments = str(failure.value).split(" -m camac_dra.run ")
     assert main(shlex.split(arguments)) == 0
     assert json.loads((experiment.run.path / "metrics.json").read_text())["status"] == "complete"
+
+
+def test_evaluate_command_that_resume_suggests_works(tmp_path: Path, capsys: Any) -> None:
+    _, run = train(foreign(tmp_path))
+    assert main(["resume", str(run), "--trust", "--training.evaluation_episodes", "2"]) == 2
+    _, arguments = capsys.readouterr().err.split(" -m camac_dra.run ")
+    assert main(shlex.split(arguments)) == 0

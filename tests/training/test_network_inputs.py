@@ -45,6 +45,13 @@ def test_ids_are_added_if_agents_share_a_network_that_can_take_them(tmp_path, ga
     assert check_training_setup(foreign(tmp_path, f"{HERE}.{game}", **settings)).num_ids == num_ids
 
 
+@pytest.mark.parametrize("shape", [(2, 20, 24, 3), (1, 3, 20, 24, 3), (1, 2, 20, 24), (2,)])
+def test_batch_of_another_shape_is_rejected(tmp_path, shape):
+    policy = make_algorithm(foreign(tmp_path, LAMPS)).joint_policy()
+    with pytest.raises(ModelError, match=r"shape \(B, 2, 20, 24, 3\)"):
+        policy.actions(np.zeros(shape, np.uint8))
+
+
 def test_ids_that_a_network_cannot_take_are_refused(tmp_path):
     with pytest.raises(ConfigurationError, match=r"training\.agent_ids"):
         check_training_setup(foreign(tmp_path, LAMPS, model__type=CONVOLUTIONAL, training__agent_ids=True))

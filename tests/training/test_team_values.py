@@ -119,6 +119,14 @@ def test_team_values_stay_bounded_far_from_the_data_and_in_a_model_file(tmp_path
     torch.testing.assert_close(load_model(tmp_path / "network.pt")(far), network(far))
 
 
+@pytest.mark.parametrize("sizes", [[1], [16, 2]])
+def test_narrow_layers_still_pass_the_observation_on(tmp_path, sizes):
+    config = team_config(tmp_path, "Favour", "vdn", model__hidden_sizes=sizes)
+    network = make_algorithm(config).learner.policies["shared"].online
+    observations = torch.randn(50, network.input_size, generator=torch.Generator().manual_seed(0))
+    assert len(network(observations)[:, 0].round(decimals=2).unique()) > 20
+
+
 def test_mixer_reads_the_environments_state(tmp_path):
     learner, batch = learner_and_batch(tmp_path, "TwoStep", "qmix")
     before = learner.loss("shared", batch)[0]

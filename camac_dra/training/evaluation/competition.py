@@ -167,6 +167,11 @@ def competitive_metrics(
     return {**metrics, "lead": lead, "score": lead + metrics["against_random"]}
 
 
+def comparable_score(evaluation: Mapping[str, Any]) -> float:
+    """Return a validation's score or, in a competitive game, the part that is comparable between runs."""
+    return evaluation.get("against_random", evaluation["score"])
+
+
 def _sampling(policy: BatchPolicy) -> BatchPolicy:
     if isinstance(policy, JointPolicy) and SAMPLED in policy.action_modes:
         return JointPolicy(policy.actors, policy.team, policy.config, SAMPLED)

@@ -298,7 +298,7 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSect
     enough = int(np.argmax(gained >= _CONVERGED_SHARE * gained[-1]))
     if gained[-1] <= 0.0:
         heading = "Training did not improve the agents"
-        text = "The agents scored highest in the first evaluation."
+        text = "No evaluation scored higher than the first."
     elif enough == len(scores) - 1:
         heading = "The agents were still improving"
         text = "Longer training (training.num_episodes) may improve them further."

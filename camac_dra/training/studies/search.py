@@ -28,6 +28,7 @@ from ray.tune.search import BasicVariantGenerator
 
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
+from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
@@ -209,7 +210,7 @@ class Search:
         except (FileNotFoundError, ValueError):
             return Trial(path.name, None, 0, _failed(error) or "not begun", settings)
         evaluations = metrics["evaluations"]
-        scores = [_comparable_score(evaluation) for evaluation in evaluations]
+        scores = [comparable_score(evaluation) for evaluation in evaluations]
         steps = evaluations[-1][TIME] if evaluations else 0
         status = _failed(error) or metrics["status"]
         if status == "training":  # Tune ends a trial at its last report, before the final status is written
@@ -229,12 +230,7 @@ def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
 
 def report(evaluation: Mapping[str, Any]) -> None:
     """Report a trial's current score to Tune; ASHA may stop the trial here."""
-    tune.report({SCORE: _comparable_score(evaluation), TIME: evaluation[TIME]})
-
-
-def _comparable_score(evaluation: Mapping[str, Any]) -> float:
-    """Return the score or, in a competitive game, only the part that is comparable between runs."""
-    return evaluation.get("against_random", evaluation["score"])
+    tune.report({SCORE: comparable_score(evaluation), TIME: evaluation[TIME]})
 
 
 def _failed(error: Exception | None) -> str | None:

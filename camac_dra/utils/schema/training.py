@@ -26,7 +26,10 @@ class TrainingConfig(Section):
     """Settings for sampling, optimisation, evaluation and checkpoints."""
 
     num_episodes: Count = setting(
-        1600, "Train for this many episodes, counted across all environments.", resumable=True
+        1600,
+        "Train for this many episodes of environment.max_episode_length steps, counted across all "
+        "environments and rounded up to whole iterations. If episodes end early, more of them are played.",
+        resumable=True,
     )
     time_limit: Positive | None = setting(
         None, "Stop training after this many seconds. If null, there is no time limit.", resumable=True
