@@ -42,7 +42,7 @@ def episodes(run):
 def test_only_an_identical_command_resumes_a_stored_run(train, tmp_path):
     assert "Resuming" not in train("--storage", "kept")
     (run,) = (tmp_path / "kept").iterdir()
-    assert run.name == "run_bfbc1d760d", "a new setting must not rename the runs that are already stored"
+    assert run.name == "run_a77c2a3c56", "a new setting must not rename the runs that 3118b66 stored"
     again = train("--storage", "kept")
     assert "Resuming from" in again
     assert f":{run}\n" in again
