@@ -37,6 +37,7 @@ def test_row_has_the_student_interval_of_the_mean(script):
         ({"target": 1.5}, "1.5: missed"),
         ({"max_gb": 3}, "3 GB: met"),
         ({"max_gb": 2.5}, "2.5 GB: missed"),
+        ({"target": 1.5, "max_gb": 3}, "1.5: missed; 3 GB: met"),
     ],
 )
 def test_target_is_met_only_if_every_seed_meets_it(script, limit, verdict):

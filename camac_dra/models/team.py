@@ -101,14 +101,7 @@ class PolicyMapping:
             observations = observations.astype(np.float32, copy=False)
         if self.unflattened_shape is not None and observations.shape[2:] != self.observation_shape:
             count = len(self.agent_ids if agents is None else agents)
-            expected = (count, *self.unflattened_shape)
-            if observations.shape[1:2] != (count,) or math.prod(observations.shape[1:]) != math.prod(
-                expected
-            ):
-                raise ModelError(
-                    f"observations must have the shape (B, {', '.join(map(str, expected))}) for B "
-                    f"environments, got {observations.shape}"
-                )
+            _check_batch_shape(observations, count, self.unflattened_shape)
             return flat_inputs(observations, self.picture, self.num_ids, agents)
         return observations
 
@@ -231,3 +224,12 @@ def _group_names(env: Any) -> list[str]:
 
 
 Team = PolicyMapping  # former name, still referenced by pickles of released versions
+
+
+def _check_batch_shape(observations: np.ndarray, count: int, shape: tuple[int, ...]) -> None:
+    """Raise ``ModelError`` unless the observations are (B, count, *shape), or a reshaped form of that."""
+    if observations.shape[1:2] != (count,) or math.prod(observations.shape[2:]) != math.prod(shape):
+        raise ModelError(
+            f"observations must have the shape (B, {', '.join(map(str, (count, *shape)))}) for B "
+            f"environments, got {observations.shape}"
+        )

@@ -146,19 +146,19 @@ def table_row(name: str, results: list[Result], task: Task) -> str:
     mean = f"{np.mean(scores):.3g}"
     if len(scores) > 1:
         mean += f" ± {stats.t.ppf(0.975, len(scores) - 1) * stats.sem(scores):.2g}"
-    target = "–"
+    verdicts = []
     if task.target is not None:
-        target = f"{task.target:g}: {'met' if min(scores) >= task.target else 'missed'}"
+        verdicts.append(f"{task.target:g}: {'met' if min(scores) >= task.target else 'missed'}")
     peak_gb = max(result.get("peak_bytes", 0) for result in results) / 1e9
     if task.max_gb is not None:
-        target = f"{task.max_gb:g} GB: {'met' if peak_gb <= task.max_gb else 'missed'}"
+        verdicts.append(f"{task.max_gb:g} GB: {'met' if peak_gb <= task.max_gb else 'missed'}")
     ours = "random" in results[0]
     cells = [
         name,
         mean,
         ", ".join(f"{value:.3g}" for value in scores),
         f"{np.mean([result['random'] for result in results]):.3g}" if ours else "–",
-        target,
+        "; ".join(verdicts) or "–",
         f"{max(result['steps'] for result in results):,}",
         f"{np.mean([result['cpu_seconds'] for result in results]) / 60:.1f}",
         f"{peak_gb:.1f}" if ours else "–",

@@ -111,23 +111,8 @@ def merge_answers(
     if prices is not None:
         fallback = np.repeat(fallback[:, None], prices, axis=1)  # (N, P, R)
         max_requests = np.repeat(max_requests[:, None], prices, axis=1)  # (N, P, R)
-    decision = Decision(fallback.copy(), sources=np.full(len(fallback), NOT_FINITE, object))
-    decision.prices = clearing_prices = np.full(state.askable.shape, np.nan)
+    decision = _accept_answers(state, members, answers, dead, fallback)
     sources = decision.sources
-    has_finite_observation = np.isfinite(state.observations).reshape(len(fallback), -1).all(axis=1)  # (N,)
-    for process, agents in enumerate(members):
-        answer = answers.get(process)
-        if process in dead:
-            sources[agents] = DEAD
-        elif answer is None or answer.step < state.step - 1:
-            sources[agents] = LATE
-        elif answer.requests.shape == (len(agents), *fallback.shape[1:]):
-            rows = answer.requests.reshape(len(agents), -1)
-            valid = has_finite_observation[agents] & ((rows >= 0.0) & (rows < np.inf)).all(axis=1)
-            sources[agents[valid]] = OUTDATED if answer.step < state.step else AGENTS
-            decision.requests[agents[valid]] = answer.requests[valid]
-            clearing_prices[agents] = answer.prices
-            decision.cost += answer.cost
     sources[~state.present] = ABSENT
     decision.fallbacks = Counter(source for source in sources.tolist() if source not in (AGENTS, ABSENT))
     num_present = int(state.present.sum())
@@ -145,4 +130,32 @@ def merge_answers(
     elif decision.fallbacks or decision.cost.residual:
         fit = get_mechanism("proportional")
         decision.requests = fit(decision.requests[None], state.capacity[None], groups)[0]
+    return decision
+
+
+def _accept_answers(
+    state: PlantState,
+    members: Sequence[np.ndarray],
+    answers: Mapping[int, AgentAnswer],
+    dead: Collection[int],
+    fallback: np.ndarray,
+) -> Decision:
+    """Return a decision with each agent's usable answer or else its ``fallback``, and the source of each."""
+    decision = Decision(fallback.copy(), sources=np.full(len(fallback), NOT_FINITE, object))
+    decision.prices = clearing_prices = np.full(state.askable.shape, np.nan)
+    sources = decision.sources
+    has_finite_observation = np.isfinite(state.observations).reshape(len(fallback), -1).all(axis=1)  # (N,)
+    for process, agents in enumerate(members):
+        answer = answers.get(process)
+        if process in dead:
+            sources[agents] = DEAD
+        elif answer is None or answer.step < state.step - 1:
+            sources[agents] = LATE
+        elif answer.requests.shape == (len(agents), *fallback.shape[1:]):
+            rows = answer.requests.reshape(len(agents), -1)
+            valid = has_finite_observation[agents] & ((rows >= 0.0) & (rows < np.inf)).all(axis=1)
+            sources[agents[valid]] = OUTDATED if answer.step < state.step else AGENTS
+            decision.requests[agents[valid]] = answer.requests[valid]
+            clearing_prices[agents] = answer.prices
+            decision.cost += answer.cost
     return decision
