@@ -68,6 +68,18 @@ class Draw:
     leaving: np.ndarray | None = None  # (B, N) bool, the agents that leave at the end of this step, if any
     announced: np.ndarray | None = None  # (B, N) steps until the announced departure; infinite if unannounced
     service_yield: np.ndarray | None = None  # (B, N, R) served per granted unit, in (0, 1]; None: 1
+    # (B or 1, H, R) the prices, or price forecasts, published so far for the next H steps; NaN if unpublished
+    published: np.ndarray | None = None
+    price_known: bool = True  # if False, `price` repeats the last valid reading
+
+
+@dataclass(frozen=True, slots=True)
+class Past:
+    """The T steps that directly precede an episode, oldest first, with NaN for unknown values."""
+
+    price: np.ndarray  # (B or 1, T, R)
+    published: np.ndarray  # (B or 1, T, R) each step's price or price forecast, as published beforehand
+    arrivals: np.ndarray  # (B or 1, T, N, R)
 
 
 @dataclass(slots=True)

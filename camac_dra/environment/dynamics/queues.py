@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from datetime import tzinfo
+from datetime import datetime, tzinfo
 from functools import cached_property
 from typing import ClassVar
 
@@ -19,10 +19,21 @@ from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.state import Draw
+from camac_dra.environment.state import Draw, Past
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import in_steps
 from camac_dra.utils.schema.environment import EnvironmentConfig
+
+HISTORY_DAYS = 42  # length of the history from which forecasts are made and learned
+_HORIZON_DAYS = 2
+_DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
+_MIN_DAY = 4  # steps
+
+
+def day_length(dynamics: Dynamics) -> int:
+    """Return the number of steps that agents treat as a day."""
+    steps = getattr(dynamics, "steps_per_day", None)
+    return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
 
 
 @dataclass(frozen=True)
@@ -95,6 +106,20 @@ class Queues(Dynamics):
         if self.patience is not None:
             world["recent"] = np.zeros((*self.cells, int(self.patience.max()) + 1))
         return world
+
+    @property
+    def horizon(self) -> int:
+        """The number of coming steps that forecasts cover: two days, or twice the longest deadline."""
+        longest = 0 if self.patience is None else int(self.patience.max())
+        return max(_HORIZON_DAYS * day_length(self), 2 * longest)
+
+    def past(self) -> Past | None:
+        """Return up to `HISTORY_DAYS` of data from before the running episodes, or None if there are none."""
+        return None
+
+    def start_time(self) -> datetime | None:
+        """Return the local time at which the first environment's episode began, or None without dates."""
+        return None
 
     def offer(self, world: World, draw: Draw) -> Offer:
         """Return the limits on this step's requests, along with its capacities and prices.

@@ -22,12 +22,11 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.market import capacity_per_served_unit
+from camac_dra.environment.dynamics.queues import day_length
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.errors import ConfigurationError
 
-_DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
-_MIN_DAY = 4  # steps
 _PROFILE_DAYS = 4.0  # days over which the daily price profile is averaged
 _LOOKAHEADS = np.array([0.0, 0.2, 0.35, 0.65, 1.0])  # shares of the longest slack
 _HORIZONS = np.array([0.25, 0.5, 0.75, 1.0])  # shares of the longest deadline
@@ -59,15 +58,6 @@ class SlackFeature(IntEnum):
 
 
 NUM_COLUMNS = SlackFeature.POOL_LOAD + 1
-
-
-def day_length(dynamics: Dynamics) -> int:
-    """Return the length of a day in steps, for use in the agents' observations.
-
-    A default length is used if the scenario has no daily cycle, or if its day has too few steps.
-    """
-    steps = getattr(dynamics, "steps_per_day", None)
-    return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
 
 
 def pool_load(columns: Any) -> Any:

@@ -35,7 +35,7 @@ from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.model import ALGORITHMS, SLACK_MARKET
+from camac_dra.utils.schema.model import ALGORITHMS, DEADLINE_MARKETS
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
 UpdateMetrics = dict[str, Any]  # numbers or scalar tensors, by name
@@ -526,7 +526,7 @@ def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
     """
     if (own := _own_learner(kind)) is not None:
         return own
-    path = SLACK_MARKET if bidding == "slack" else ALGORITHMS.get(kind, ALGORITHMS["actor_critic"])
+    path = DEADLINE_MARKETS.get(bidding or "") or ALGORITHMS.get(kind, ALGORITHMS["actor_critic"])
     module, _, name = path.rpartition(".")
     return getattr(import_module(module), name)
 

@@ -27,6 +27,7 @@ from camac_dra.utils.schema.foreign import ALL_FOREIGN
 from camac_dra.utils.schema.model import (
     ALGORITHMS,
     CONVOLUTIONAL_MODELS,
+    DEADLINE_MARKETS,
     ENTITY_MODELS,
     KNOWN_MODELS,
     TEAM_VALUE_MODELS,
@@ -216,8 +217,8 @@ class Config(Section):
     def _required_values(self) -> dict[str, Any]:
         """Return the setting values that the chosen ``model.type`` requires, keyed by dotted path."""
         needed = NEEDED.get(self.model.type, {})
-        if (self.model.type, self.model.bidding) == ("market", "slack"):
-            return {**needed, "environment.observation_type": "slack"}
+        if self.model.type == "market" and self.model.bidding in DEADLINE_MARKETS:
+            return {**needed, "environment.observation_type": self.model.bidding}
         return needed
 
     def unmet_requirements(self) -> Iterator[tuple[str, str]]:
@@ -377,11 +378,13 @@ class Config(Section):
                 f"{model.type!r} {why}, so it cannot be used with environment.factory. Choose a model that "
                 "accepts flat observations, such as actor_critic",
             )
-        if model.bidding == "slack" and environment.patience is None:
+        if model.bidding in DEADLINE_MARKETS and environment.patience is None:
             yield (
                 "environment.patience",
-                "is required when model.bidding is 'slack'. Set a deadline such as 12h",
+                f"is required when model.bidding is {model.bidding!r}. Set a deadline such as 12h",
             )
+        if model.bidding == "forecast" and not environment.dynamics.has_price_trace:
+            yield "model.bidding", "'forecast' needs a price trace. Set environment.dynamics.replay.price"
         if model.type == "communication" and training.policies != "shared":
             yield (
                 "training.policies",

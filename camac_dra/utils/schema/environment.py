@@ -222,12 +222,13 @@ class EnvironmentConfig(ForeignProblem):
         "is marginal in training and individual when you step an Environment yourself.",
     )
 
-    observation_type: Literal["partial", "full", "graph", "field", "slack"] = setting(
+    observation_type: Literal["partial", "full", "graph", "field", "slack", "forecast"] = setting(
         "partial",
         "Choose the observation: the agent's own state plus sums over its neighbours (partial), the state "
         "of all agents (full), one row for the agent and for each neighbour (graph), only the scenario's "
-        "features (field), or the prices, the pool's backlog and the agent's queue grouped by time to "
-        "deadline (slack).",
+        "features (field), the prices, the pool's backlog and the agent's queue grouped by time to "
+        "deadline (slack), or those queues with the history of prices and arrivals and any published prices "
+        "(forecast).",
     )
     observation_size: Count = setting(
         64, "Partial and full observations are padded with zeros to at least this size."
@@ -412,6 +413,11 @@ class EnvironmentConfig(ForeignProblem):
         the ``weights`` setting is null.
         """
         return ([1.0, 2.0, 4.0], [0.5, 0.3, 0.2]) if self.dynamics.kind == "synthetic" else ([1.0], [1.0])
+
+    @property
+    def observes_slack(self) -> bool:
+        """Whether agents observe their work by the steps left until its deadline."""
+        return self.observation_type in ("slack", "forecast")
 
     @property
     def mean_weight(self) -> float:

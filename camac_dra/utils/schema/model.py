@@ -30,7 +30,11 @@ STOCHASTIC = ("actor_critic", "policy_gradient", "sac")
 MOST_LIKELY = "most_likely"
 SAMPLED = "sampled"
 ACTION_MODES = (MOST_LIKELY, SAMPLED)
-SLACK_MARKET = "camac_dra.training.algorithms.slack_market.SlackMarket"  # market, bidding by slack
+# Learners of ``market`` agents with deadlines, by ``model.bidding``, which also names their observation type.
+DEADLINE_MARKETS = {
+    "forecast": "camac_dra.training.algorithms.forecast_market.ForecastMarket",
+    "slack": "camac_dra.training.algorithms.slack_market.SlackMarket",
+}
 NETWORKS = {  # trained by PPO
     "attention": "camac_dra.models.networks.attention.AttentionNetwork",
     "gnn": "camac_dra.models.networks.graph.GraphNeuralNetwork",
@@ -88,9 +92,10 @@ class ModelConfig(Section):
         "null, an MLP is used.",
         If.MARKET,
     )
-    bidding: Literal["slack", "queue"] | None = setting(
+    bidding: Literal["forecast", "slack", "queue"] | None = setting(
         None,
-        "Choose whether bids depend on the time left until each deadline (slack) or on the queue length "
+        "Choose whether bids follow from forecasts of prices and arrivals (forecast, which needs a price "
+        "trace), from a learned cost of waiting until each deadline (slack), or from the queue length "
         "(queue). If null, slack is used when environment.patience is set and model.body is not, and queue "
         "otherwise.",
         If.MARKET,
@@ -161,8 +166,8 @@ class ModelConfig(Section):
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
             expected = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
             yield "body", f"{expected}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
-        if self.bidding == "slack" and self.body is not None:
-            yield "body", f"must be null with model.bidding 'slack', got {self.body!r}"
+        if self.bidding in DEADLINE_MARKETS and self.body is not None:
+            yield "body", f"must be null with model.bidding {self.bidding!r}, got {self.body!r}"
         if not self.hidden_sizes and self.network not in _MAY_BE_LINEAR:
             yield "hidden_sizes", f"must have at least one layer with model.type {self.type!r}, got []"
         split = "hidden_sizes" if self.network == "gnn" else "attention_width"
