@@ -132,13 +132,19 @@ class Trace:
 
         return self._convert_column(column, convert, np.int32)
 
-    def numbers(self, column: str, least: float = 0.0) -> np.ndarray:
-        """Return a column (J,) of finite numbers that are at least ``least``."""
+    def numbers(self, column: str, least: float = 0.0, optional: bool = False) -> np.ndarray:
+        """Return a column (J,) of finite numbers that are at least ``least``.
+
+        If ``optional`` is true, empty cells become NaN.
+        """
         rule = "must be a finite number" + ", zero or more" * (least == 0.0)
 
         def convert(cells: pd.Series) -> np.ndarray:
             values = self._as_numbers(cells, column)
-            self._reject_cells(cells, ~(np.isfinite(values) & (values >= least)), column, rule)
+            valid = np.isfinite(values) & (values >= least)
+            if optional:
+                valid |= (cells == "").to_numpy()
+            self._reject_cells(cells, ~valid, column, rule)
             return values
 
         return self._convert_column(column, convert, np.float64)
@@ -152,6 +158,11 @@ class Trace:
         if re.fullmatch(decimals.NUMBER, first[0]):
             return pd.Series(self.numbers(column, -np.inf))
         return self.times(column, pd.to_datetime(first, format="ISO8601", errors="coerce").dt.tz)
+
+    def has_utc_offset(self, column: str) -> bool:
+        """Return whether the timestamps in a column state their offset from UTC."""
+        first = pd.Series([self._first[self.columns.index(column)]])
+        return not np.isnan(parse_utc_offsets(first)[0])
 
     def times(self, column: str, zone: str | tzinfo | None = None, optional: bool = False) -> pd.Series:
         """Return a column (J,) of ISO 8601 timestamps, converted to the time zone ``zone``.

@@ -309,7 +309,7 @@ def test_demand_for_an_inaccessible_resource_is_rejected(demand: str) -> None:
             "line 3: timestamp must not repeat for the same agent and resource, got '0'",
         ),
         (["0,disk,1"], "line 2: resource_type must be one of cpu, memory"),
-        (["0,cpu,-1"], "line 2: price must be a finite number, zero or more, got '-1'"),
+        (["0,cpu,-inf"], "line 2: price must be a finite number, got '-inf'"),
     ],
 )
 def test_malformed_prices_are_rejected(tmp_path: Path, demand: str, rows: list[str], message: str) -> None:

@@ -5,6 +5,7 @@ Axes, always in this order: B parallel environments, N agents, R resources, K ca
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
@@ -36,6 +37,13 @@ def day_length(dynamics: Dynamics) -> int:
     return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
 
 
+def take_rows(table: np.ndarray, rows: np.ndarray) -> np.ndarray:
+    """Return a copy of ``table[rows]``, with NaN where a row's index is negative."""
+    values = table[np.maximum(rows, 0)]
+    values[rows < 0] = np.nan
+    return values
+
+
 @dataclass(frozen=True)
 class CostUnit:
     """The unit in which reports show the cost of allocated resources, such as money or tonnes of CO2."""
@@ -44,6 +52,13 @@ class CostUnit:
     subject: str = "cost"  # the quantity that is saved, such as "CO2"
     factor: float = 1.0  # turns price times granted units, summed over steps, into this unit
     price_unit: str = ""  # such as "kg/kWh"; empty: unknown
+
+    @classmethod
+    def for_prices(cls, price_unit: str, factor: float) -> CostUnit:
+        """Return the unit for prices such as "EUR/MWh" (a cost) or "gCO2eq/kWh" (CO2)."""
+        numerator = price_unit.partition("/")[0]
+        subject = "CO2" if re.search("CO[2₂]", numerator, re.IGNORECASE) else "cost"
+        return cls(subject=subject, factor=factor, price_unit=price_unit)
 
 
 class Queues(Dynamics):
@@ -113,6 +128,11 @@ class Queues(Dynamics):
         longest = 0 if self.patience is None else int(self.patience.max())
         return max(_HORIZON_DAYS * day_length(self), 2 * longest)
 
+    @property
+    def history_length(self) -> int:
+        """The number of steps in `HISTORY_DAYS`."""
+        return HISTORY_DAYS * day_length(self)
+
     def past(self) -> Past | None:
         """Return up to `HISTORY_DAYS` of data from before the running episodes, or None if there are none."""
         return None
@@ -174,7 +194,11 @@ class Queues(Dynamics):
         return requests if draw.service_yield is None else requests * draw.service_yield
 
     def plan(
-        self, weights: np.ndarray, draws: Sequence[Draw], leftover_price: np.ndarray | None = None
+        self,
+        weights: np.ndarray,
+        draws: Sequence[Draw],
+        leftover_price: np.ndarray | None = None,
+        late_price: np.ndarray | None = None,
     ) -> Plan:
         """Compute the optimal plan by solving a sparse linear programme.
 
@@ -182,17 +206,19 @@ class Queues(Dynamics):
         and constraints share one queue (see `AgentClasses`).
 
         If ``leftover_price`` (B, R) is given, demand that still waits after the last step counts as served at
-        that price.
+        that price. If ``late_price`` (T, B, R) is given, lost demand is charged it on top of the loss cost.
         """
         from camac_dra.environment.dynamics.queue_plan import best_plan  # SciPy is slow to load
 
         if not self.problem.dynamics.has_price_trace:
             waits = _max_waiting(draws, self.patience)
-            return best_plan(self.problem, self.constraints, weights, draws, waits, leftover_price)
+            return best_plan(self.problem, self.constraints, weights, draws, waits, leftover_price, late_price)
         classes = AgentClasses.of(self.problem, self.constraints, self.patience, weights)
         pooled = [replace(draw, arrivals=classes.pooled(draw.arrivals)) for draw in draws]
         waits = _max_waiting(pooled, classes.patience)
-        plan = best_plan(self.problem, classes.constraints, classes.weights, pooled, waits, leftover_price)
+        plan = best_plan(
+            self.problem, classes.constraints, classes.weights, pooled, waits, leftover_price, late_price
+        )
         if len(classes.members) == self.num_agents:
             return Plan(plan.grants[:, :, classes.index], plan.bound)
         return Plan(classes.split(plan.grants, np.stack([draw.arrivals for draw in draws])), plan.bound)

@@ -1,12 +1,13 @@
 """Replay of recorded demand, optionally with recorded prices and capacities.
 
 Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups; S timestamps
-in the trace.
+in the selected period, A timestamps in the whole demand trace, T past steps.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -15,15 +16,18 @@ import pandas as pd
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
-from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
+from camac_dra.environment.dynamics.publication import Publication
+from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues, take_rows
+from camac_dra.environment.state import Past
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import TraceError, format_some_names
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import ReplayConfig
+from camac_dra.utils.schema.traces import ALWAYS, ReplayConfig
 
 _RESOURCES = "environment.num_resources and resource_limits"
 _ROUNDING = 1e-6  # as a fraction of a step
+_OFF_GRID = 0.01  # steps by which a past row may miss its step, since rounding adds up over many rows
 
 
 class ReplayDynamics(Queues):
@@ -40,6 +44,7 @@ class ReplayDynamics(Queues):
 
     Attributes:
         starts: (B,) trace steps at which the running episodes began.
+        times: (S,) the timestamps of the steps. Dates are local, and naive if the trace has no UTC offsets.
     """
 
     settings: ReplayConfig
@@ -56,28 +61,40 @@ class ReplayDynamics(Queues):
         super().__init__(problem, constraints, num_envs)
         config = self.settings
         pool = slice(problem.constraints.num_groups)  # the groups that share the pool
-        demand = self._load_demand()  # (S, N * R)
-        self._demand = demand.to_numpy().reshape(-1, *self.cells[1:])  # (S, N, R)
-        price = np.full((1, self.num_resources), config.price_base)
-        self._prices = self._load_resource_trace(config.price, "price", demand.index, price)  # (S + 1, R)
-        self._capacity = None  # (S + 1, K, R)
+        trace = Trace(config.demand, ("timestamp", "agent_id", "resource_type", "amount"))
+        all_demand = self._load_demand(trace)  # (A, N * R)
+        demand = self._select_period(trace, all_demand)  # (S, N * R)
+        self._all_times = all_demand.index  # (A,)
+        first = self._all_times.get_indexer(demand.index[:1])[0]
+        self._period = slice(first, first + len(demand))
+        self._all_demand = all_demand.to_numpy().reshape(-1, *self.cells[1:])  # (A, N, R)
+        self._demand = self._all_demand[self._period]  # (S, N, R)
+        base = np.full(self.num_resources, config.price_base)
+        self._all_prices = self._load_resource_trace(config.price, "price", base, least=-np.inf)  # (A, R)
+        self._prices = self._all_prices[self._period]  # (S, R)
+        self._capacity = None  # (S, K, R)
         if config.capacity is not None:
             nominal = constraints.capacity  # (K, R)
             whole = nominal[pool].sum(axis=0)  # (R,)
-            recorded = self._load_resource_trace(
-                config.capacity, "amount", demand.index, whole[None]
-            )  # (S + 1, R)
+            recorded = self._load_resource_trace(config.capacity, "amount", whole)[self._period]  # (S, R)
             self._capacity = np.repeat(nominal[None], len(recorded), axis=0)
             self._capacity[:, pool] *= (recorded / whole)[:, None]
         if isinstance(demand.index, pd.DatetimeIndex) and len(demand) > 1:
             self.step_seconds = (demand.index[1] - demand.index[0]).total_seconds()
             self.steps_per_day = SECONDS["d"] / self.step_seconds
             self.timezone = demand.index.tz
-            self.cost_unit = CostUnit(factor=self.step_seconds / SECONDS["h"])  # prices are per unit-hour
+        hours = 1.0 if self.step_seconds is None else self.step_seconds / SECONDS["h"]
+        self.cost_unit = CostUnit.for_prices(config.price_unit or "", hours)  # prices are per unit-hour
         if config.day_length is not None:
             self.steps_per_day = config.day_length
         if config.timezone is not None:
             self.timezone = ZoneInfo(config.timezone)
+        self.times = demand.index
+        if isinstance(self.times, pd.DatetimeIndex):
+            aware = trace.has_utc_offset("timestamp")
+            self.times = self.times.tz_convert(self.timezone) if aware else self.times.tz_localize(None)
+        self._all_published = self._load_published(base)  # (A, R)
+        self._publication = self._make_publication()
         self.trace_length = len(demand)
         self._phase = _phase(demand.index, config.day_length)  # (S + 1, 2)
         self._last_start = len(demand) - self.episode_length
@@ -96,25 +113,78 @@ class ReplayDynamics(Queues):
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
         """Return the recorded arrivals, capacities and prices for step ``time``."""
         step = self.starts + time  # (B,)
-        arrivals = self._demand[np.minimum(step, len(self._demand) - 1)]
+        row = np.minimum(step, len(self._demand) - 1)
+        arrivals = self._demand[row]
         arrivals[step == len(self._demand)] = 0.0
         return Draw(
             arrivals=arrivals,
-            capacity=None if self._capacity is None else self._capacity[step],
-            price=self._prices[step],
+            capacity=None if self._capacity is None else self._capacity[row],
+            price=self._prices[row],
+            published=None if self._publication is None else self._publication.after(step, self.horizon),
         )
+
+    def past(self) -> Past | None:
+        """Return the trace before each running episode, including the rows before the setting ``start``."""
+        return self.recorded_before(self.starts)
+
+    def recorded_before(self, steps: np.ndarray) -> Past | None:
+        """Return up to `history_length` steps of the trace before each of ``steps`` (B,), or None if empty.
+
+        Steps count from the setting ``start``, and may lie outside the selected period. Gaps are NaN.
+        """
+        if len(self.times) < 2:
+            return None
+        elapsed = self._all_times - self._all_times[self._period.start]
+        positions = pd.Index(elapsed / elapsed[self._period.start + 1])  # (A,) in steps
+        length = min(self.history_length, int(steps.max()) - round(positions[0]))
+        if length <= 0:
+            return None
+        wanted = steps[:, None] + np.arange(-length, 0.0)  # (B, T)
+        found = positions.get_indexer(pd.Index(wanted.ravel()), method="nearest", tolerance=_OFF_GRID)
+        rows = found.reshape(wanted.shape)
+        return Past(
+            price=take_rows(self._all_prices, rows),
+            published=take_rows(self._all_published, rows),
+            arrivals=take_rows(self._all_demand, rows),
+        )
+
+    def start_time(self) -> datetime | None:
+        """Return the first environment's start time, which is naive if the trace has no UTC offsets."""
+        if not isinstance(self.times, pd.DatetimeIndex):
+            return None
+        return self.times[int(self.starts[0])].to_pydatetime()
 
     def clock(self, time: int) -> tuple[np.ndarray, np.ndarray]:
         """Return the sine and cosine (B, 1) of the time of day in each environment."""
         phase = self._phase[self.starts + time]  # (B, 2)
         return phase[:, :1], phase[:, 1:]
 
-    def _load_demand(self) -> pd.DataFrame:
+    def _load_published(self, base: np.ndarray) -> np.ndarray:
+        """Return the prices or forecasts (A, R) that are published in advance, with NaN for none."""
+        config = self.settings
+        if config.price_published is None:
+            return np.broadcast_to(np.nan, self._all_prices.shape)
+        if config.price_forecast:
+            return self._load_resource_trace(config.price, "forecast", base, least=-np.inf, optional=True)
+        return self._all_prices
+
+    def _make_publication(self) -> Publication | None:
+        """Return the publication of the selected period, so that no later price is ever revealed."""
+        config = self.settings
+        if config.price_published is None:
+            return None
+        if config.price_published != ALWAYS and self.step_seconds is None:
+            raise TraceError(
+                f"environment.dynamics.replay.price_published: {config.price_published!r} is a time of day, "
+                f"so the timestamps in {config.demand} must be dates, and there must be at least two"
+            )
+        return Publication(self._all_published[self._period], self.times, config.price_published)
+
+    def _load_demand(self, trace: Trace) -> pd.DataFrame:
         """Return a demand table with one row per timestamp and one column per (agent, resource) pair."""
         config = self.settings
         problem = self.problem
         access = self.constraints.access
-        trace = Trace(config.demand, ("timestamp", "agent_id", "resource_type", "amount"))
 
         def cell_of(part: Trace) -> np.ndarray:
             agent = part.places("agent_id", problem.agent_ids, "environment.agent_prefix or agent_names")
@@ -125,7 +195,8 @@ class ReplayDynamics(Queues):
                 part.refuse(forbidden, "amount", rule)
             return agent * self.num_resources + resource
 
-        times, table = _pivot(trace, "amount", cell_of, self.num_agents * self.num_resources)
+        width = self.num_agents * self.num_resources
+        times, table = _pivot(trace, lambda part: part.numbers("amount"), cell_of, width)
         absent = np.isnan(table)
         missing = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 1))  # (R,)
         if missing.any():
@@ -139,7 +210,7 @@ class ReplayDynamics(Queues):
             names = format_some_names(np.array(problem.agent_ids)[idle])
             trace.warn(f"there are no rows for {names}, so their demand is 0.")
         table[absent] = 0.0
-        return self._select_period(trace, pd.DataFrame(table, times, copy=False))
+        return pd.DataFrame(table, times, copy=False)
 
     def _select_period(self, trace: Trace, demand: pd.DataFrame) -> pd.DataFrame:
         """Return the rows of ``demand`` whose timestamps lie between the settings ``start`` and ``end``.
@@ -177,50 +248,52 @@ class ReplayDynamics(Queues):
         return demand
 
     def _load_resource_trace(
-        self, path: str | None, column: str, times: pd.Index, default: np.ndarray
+        self, path: str | None, column: str, default: np.ndarray, least: float = 0.0, optional: bool = False
     ) -> np.ndarray:
-        """Load a time series for each resource, such as its price or its capacity, as a table (S + 1, R).
+        """Load each resource's price, forecast or capacity at the demand's timestamps, as a table (A, R).
 
-        The file has the columns timestamp, resource_type and ``column``. The table has a row for each of the
-        S timestamps in ``times``. Its last row is repeated once, for an episode's final observation.
-
-        A resource that is missing from the file gets its value from ``default`` (1, R). If ``path`` is None,
-        all resources do.
+        Resources without rows get their ``default`` (R,). Missing values are NaN. Within the selected period,
+        they are allowed only if the column is ``optional``.
 
         Raises:
-            TraceError: the file is malformed, names an unknown resource, has a duplicate entry, or lacks a
-                timestamp for one of its resources.
+            TraceError: the file is malformed, names an unknown resource, has a duplicate entry or a value
+                below ``least``, or lacks a timestamp for one of its resources.
         """
-        out = np.repeat(default, len(times) + 1, axis=0)
-        if path is not None:
-            trace = Trace(path, ("timestamp", "resource_type", column))
-            names = self.problem.resource_ids
-            recorded = _pivot(
-                trace, column, lambda part: part.places("resource_type", names, _RESOURCES), len(names)
+        out = np.tile(default, (len(self._all_times), 1))
+        if path is None:
+            return out
+        names = self.problem.resource_ids
+        listed = np.zeros(len(names), bool)  # (R,)
+
+        def resource_of(part: Trace) -> np.ndarray:
+            resources = part.places("resource_type", names, _RESOURCES)
+            listed[resources] = True
+            return resources
+
+        trace = Trace(path, ("timestamp", "resource_type", column))
+        times, table = _pivot(
+            trace, lambda part: part.numbers(column, least, optional), resource_of, len(names)
+        )
+        out[:, listed] = pd.DataFrame(table[:, listed], times).reindex(self._all_times)
+        missing = np.argwhere(np.isnan(out[self._period]))
+        if len(missing) and not optional:
+            step, resource = missing[0]
+            raise TraceError(
+                f"{path}: has no {column} for {names[resource]} at {self._all_times[self._period][step]}. "
+                "The file must cover every timestamp of the demand trace"
             )
-            table = pd.DataFrame(recorded[1], recorded[0]).dropna(axis=1, how="all").reindex(times)
-            if table.isna().any(axis=None):
-                time, position = np.argwhere(table.isna())[0]
-                name = names[table.columns[position]]
-                raise TraceError(
-                    f"{path}: has no {column} for {name} at {times[time]}. The file must cover every "
-                    "timestamp of the demand trace"
-                )
-            out[:-1, table.columns] = table
-            out[-1] = out[-2]
         return out
 
 
 def _pivot(
-    trace: Trace, column: str, cell_of: Callable[[Trace], np.ndarray], width: int
+    trace: Trace, value_of: Callable[[Trace], np.ndarray], cell_of: Callable[[Trace], np.ndarray], width: int
 ) -> tuple[pd.Index, np.ndarray]:
     """Pivot a trace, which has one value per row, into a table with one row per timestamp.
 
-    Returns the S sorted timestamps and the table (S, width). The values come from the trace's field named
-    ``column``. Missing entries are NaN.
+    Returns the A sorted timestamps and the table (A, width). Missing entries are NaN.
 
-    The trace is read in chunks, so memory use depends only on the size of the table. ``cell_of`` takes a
-    chunk of J trace rows and returns J indices: the table column for each row's value.
+    The trace is read in chunks, so memory use depends only on the size of the table. For a chunk of J rows,
+    ``value_of`` returns the J values, and ``cell_of`` returns their J table columns.
     """
     times = _timestamps(trace)
     table = np.full((len(times), width), np.nan)
@@ -229,7 +302,7 @@ def _pivot(
         flat_index = times.get_indexer(pd.Index(part.moments("timestamp"))) * width + cell_of(part)
         duplicate = pd.Series(flat_index).duplicated() | np.isfinite(cells[flat_index])
         part.refuse(duplicate, "timestamp", "must not repeat for the same agent and resource")
-        cells[flat_index] = part.numbers(column)
+        cells[flat_index] = value_of(part)
     return times, table
 
 

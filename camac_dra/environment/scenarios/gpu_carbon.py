@@ -4,12 +4,13 @@ The demand trace (three weeks of May 2020) is shorter than the carbon trace (May
 therefore samples whole days of demand at random, but replays the carbon trace in its recorded order. Training
 samples the even-numbered days of demand, and evaluation samples the odd-numbered days.
 
-Axes: B parallel environments, N agents, R resources (one), D days.
+Axes: B parallel environments, N agents, R resources (one), D days, T past hours.
 """
 
 from __future__ import annotations
 
 import math
+from datetime import datetime
 from functools import cache
 from pathlib import Path
 from typing import Annotated, Literal
@@ -21,10 +22,13 @@ from pydantic import Field
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
-from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
+from camac_dra.environment.dynamics.publication import Publication
+from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues, take_rows
+from camac_dra.environment.state import Past
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.schema.base import Count, Positive, Section, setting
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.traces import PublicationSchedule
 
 _DATA = Path(__file__).parents[1] / "data"
 _HOURS = 24
@@ -44,6 +48,11 @@ class GpuCarbonSettings(Section):
     )
     demand_days: Literal["even", "odd"] = setting(
         "even", "Sample demand from the even or the odd days of the trace."
+    )
+    price_published: PublicationSchedule | None = setting(
+        None,
+        "Assume that the next day's carbon is known from this local time, such as '13:00', or 'always'. If "
+        "null, it is not known in advance, as in reality.",
     )
     watts: Positive = setting(400.0, "Set the power draw of a busy GPU in watts. Only reports use it.")
     episode_length: Count | None = setting(
@@ -100,6 +109,7 @@ class GpuCarbon(Queues):
             check_one_of("environment.agent_names: each name", name, names, ConfigurationError)
         columns = [names.index(name) for name in problem.agent_ids]
         self._days = days[int(settings.demand_days == "odd") :: 2, :, columns]  # (D, 24, N)
+        self._training_days = days[::2, :, columns]  # (D, 24, N)
         self._carbon = hourly_carbon(settings.year)[settings.first_day * _HOURS :][: settings.days * _HOURS]
         self.trace_length = len(self._carbon)
         if self.episode_length > self.trace_length:
@@ -108,6 +118,11 @@ class GpuCarbon(Queues):
                 f"{self.trace_length} hours, but an episode needs {self.episode_length} hours. Lower "
                 "'first_day' or raise 'days'. The carbon intensity data end on 31 August"
             )
+        first_day = pd.Timestamp(settings.year, 5, 1) + pd.Timedelta(days=settings.first_day)
+        self._times = pd.date_range(first_day, periods=self.trace_length, freq="h", tz=self.timezone)
+        self._publication = None
+        if settings.price_published is not None:
+            self._publication = Publication(self._carbon[:, None], self._times, settings.price_published)
         self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR, "kg/kWh")
         self.assumptions = (self._describe_data(), self._describe_assumptions())
         self._starts = np.zeros(num_envs, int)  # (B,) hours into the period
@@ -127,8 +142,32 @@ class GpuCarbon(Queues):
     def draw(self, rng: np.random.Generator, time: int) -> Draw:
         """Return the arrivals and the emission rate in hour ``time``."""
         day, hour = divmod(time, _HOURS)
-        carbon = self._carbon.take(self._starts + time, mode="clip")  # (B,)
-        return Draw(self._days[self._sampled_days[:, day], hour, :, None], carbon[:, None])
+        step = self._starts + time  # (B,)
+        return Draw(
+            arrivals=self._days[self._sampled_days[:, day], hour, :, None],
+            price=self._carbon.take(step, mode="clip")[:, None],
+            published=None if self._publication is None else self._publication.after(step, self.horizon),
+        )
+
+    def past(self) -> Past | None:
+        """Return the earlier carbon, back to 1 May at most, with demand from the training days."""
+        starts = self.settings.first_day * _HOURS + self._starts  # (B,) hours since 1 May
+        length = min(self.history_length, int(starts.max()))
+        if length == 0:
+            return None
+        hours = starts[:, None] + np.arange(-length, 0)  # (B, T)
+        # A fixed sample: all episodes share one past, and asking for it does not affect their random stream.
+        demand = np.random.default_rng(0).choice(self._training_days, _DAYS)  # (D, 24, N)
+        carbon = take_rows(hourly_carbon(self.settings.year)[:, None], hours)
+        return Past(
+            price=carbon,
+            published=np.full_like(carbon, np.nan) if self._publication is None else carbon.copy(),
+            arrivals=take_rows(demand.reshape(-1, self.num_agents, 1), hours),
+        )
+
+    def start_time(self) -> datetime:
+        """Return the midnight in the carbon trace at which the first environment's episode began."""
+        return self._times[int(self._starts[0])].to_pydatetime()
 
     def clock(self, time: int) -> tuple[float, float]:
         """Return sine and cosine of the local time of day."""
@@ -155,7 +194,10 @@ class GpuCarbon(Queues):
                 f"{size} jobs {_format_deadlines(self.patience[sizes == size])}" for size in np.unique(sizes)
             )
             deadlines = " and ".join(within).replace("jobs", "jobs must run", 1)
-        return f"Assumed: {deadlines}; a busy GPU draws {self.settings.watts:g} W; work can be paused."
+        assumed = [deadlines, f"a busy GPU draws {self.settings.watts:g} W", "work can be paused"]
+        if self._publication is not None:
+            assumed.append("the next day's carbon is known in advance")
+        return f"Assumed: {'; '.join(assumed)}."
 
 
 def _format_deadlines(hours: np.ndarray) -> str:

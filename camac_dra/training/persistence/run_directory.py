@@ -8,6 +8,8 @@ import shutil
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 from typing import IO, Any
 
@@ -298,6 +300,10 @@ def lock_directory(path: Path) -> IO[str]:
 
 _ADDED_SETTINGS = (
     "environment.competitive",
+    "environment.dynamics.replay.price_forecast",
+    "environment.dynamics.replay.price_published",
+    "environment.dynamics.replay.price_table",
+    "environment.dynamics.replay.price_unit",
     "model.bidding",
     "model.convolution",
     "training.agent_ids",
@@ -318,9 +324,9 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     for name in left_out:
         del data["training"][name]
     for path in _ADDED_SETTINGS:
-        section, _, name = path.partition(".")
-        if config.value_at(path) == config.default_at(path):
-            del data[section][name]
+        parent, _, name = path.rpartition(".")
+        if config.value_at(parent) is not None and config.value_at(path) == config.default_at(path):
+            del reduce(getitem, parent.split("."), data)[name]
     return data
 
 

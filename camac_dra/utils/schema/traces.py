@@ -38,6 +38,7 @@ KINDS: dict[str, str] = {
     "gpu_carbon": "camac_dra.environment.scenarios.gpu_carbon.GpuCarbon",
 }
 _OWN_SECTION = ("synthetic", "replay", "sessions")
+ALWAYS = "always"  # the value of ``price_published`` for a repeating tariff
 
 Order = Literal["random", "sequential"]
 _Traced = TypeVar("_Traced", "ReplayConfig", "SessionsConfig")
@@ -59,6 +60,13 @@ def _check_timezone(name: str) -> str:
     return name
 
 
+def _check_schedule(value: Any) -> str:
+    if isinstance(value, str) and re.fullmatch(f"{ALWAYS}|([01]?[0-9]|2[0-3]):[0-5][0-9]", value):
+        return value
+    # YAML 1.1 parsers, such as PyYAML, read an unquoted 13:00 as the number 780.
+    raise ValueError(f'must be a time of day in quotes, such as "13:00", or "{ALWAYS}", got {value!r}')
+
+
 def _check_range(bounds: list[float]) -> list[float]:
     if bounds[0] > bounds[1]:
         raise ValueError(f"must be [low, high] with low <= high, got {bounds}")
@@ -73,6 +81,7 @@ def _parse_hour(hour: Any) -> Any:
 Hour = Annotated[int, Field(ge=0, le=23), BeforeValidator(_parse_hour)]
 Day = Annotated[str, AfterValidator(_check_day)]
 Timezone = Annotated[str, AfterValidator(_check_timezone)]
+PublicationSchedule = Annotated[str, BeforeValidator(_check_schedule)]
 Range = Annotated[list[Positive], Field(min_length=2, max_length=2), AfterValidator(_check_range)]
 
 
@@ -150,6 +159,21 @@ class ReplayEvaluation(Section):
     )
 
 
+class PriceTableConfig(Section):
+    """The options with which `init` read the price file. `deploy --price` reads its file the same way."""
+
+    column: Text | None = setting(None, "Name the column of prices. If null, it is detected.")
+    time: Text | None = setting(None, "Name the column of times. If null, it is detected.")
+    forecast: Text | None = setting(None, "Name the column of price forecasts, if there is one.")
+    timezone: Text | None = setting(
+        None, "Give the time zone of times that have no UTC offset. If null, it is detected."
+    )
+    node: Text | None = setting(None, "Name the node to use, if the file has prices for several.")
+    stamps: Literal["start", "end"] | None = setting(
+        None, "Choose whether a time marks the start or the end of its interval. If null, this is detected."
+    )
+
+
 class ReplayConfig(Section):
     """Settings for replaying a recorded demand trace.
 
@@ -167,7 +191,23 @@ class ReplayConfig(Section):
     price: File | None = setting(
         None,
         "Give the path of a price trace with the columns timestamp, resource_type and price. Its timestamps "
-        "must match those of the demand trace.",
+        "must match those of the demand trace. Prices may be negative.",
+    )
+    price_published: PublicationSchedule | None = setting(
+        None,
+        "Give the local time, such as '13:00', from which the next day's prices are known, or 'always' for "
+        "a repeating tariff. If null, a price is not known before its step.",
+    )
+    price_forecast: bool = setting(
+        False,
+        "Publish the price trace's column `forecast` in advance, instead of the price. An empty cell means "
+        "that there is no forecast.",
+    )
+    price_unit: Text | None = setting(
+        None, "Give the unit of the prices, such as EUR/MWh or gCO2eq/kWh. Only reports use it."
+    )
+    price_table: PriceTableConfig | None = setting(
+        None, "This section tells `deploy --price` how to read its file. If null, the layout is detected."
     )
     capacity: File | None = setting(
         None,
@@ -200,6 +240,14 @@ class ReplayConfig(Section):
     evaluation: ReplayEvaluation | None = setting(
         None, "This section selects the trace for evaluation. If null, the training trace is used."
     )
+
+    def contradictions(self) -> Iterator[tuple[str, str]]:
+        """Check that the settings which describe prices have prices to describe."""
+        for name in ("price_published", "price_unit", "price_table"):
+            if self.price is None and getattr(self, name) is not None:
+                yield name, "needs a price trace. Set `price`, or remove this setting"
+        if self.price_forecast and self.price_published is None:
+            yield "price_forecast", 'needs the time of publication. Set `price_published`, such as "13:00"'
 
     def held_out(self) -> ReplayConfig:
         """Return these replay settings with the overrides from the ``evaluation`` subsection applied."""
