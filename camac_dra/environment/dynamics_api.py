@@ -24,6 +24,9 @@ from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import KINDS
 
+_DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
+_MIN_DAY = 4  # steps
+
 
 @dataclass(frozen=True, slots=True)
 class Plan:
@@ -147,6 +150,19 @@ class Dynamics(ABC):
     def clock(self, time: int) -> tuple[np.ndarray | float, np.ndarray | float]:
         """Return the sine and cosine of the time of day, (B, 1) each; zeros if there is no daily cycle."""
         return 0.0, 0.0
+
+
+def day_length(dynamics: Dynamics) -> int:
+    """Return the number of steps that agents treat as a day."""
+    steps = getattr(dynamics, "steps_per_day", None)
+    return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
+
+
+def take_rows(table: np.ndarray, rows: np.ndarray) -> np.ndarray:
+    """Return a copy of ``table[rows]``, with NaN where a row's index is negative."""
+    values = table[np.maximum(rows, 0)]
+    values[rows < 0] = np.nan
+    return values
 
 
 def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:

@@ -19,29 +19,15 @@ from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
+from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.state import Draw, Past
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import in_steps
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-HISTORY_DAYS = 42  # length of the history from which forecasts are made and learned
+HISTORY_DAYS = 17  # length of the history from which forecasts are made and learned
 _HORIZON_DAYS = 2
-_DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
-_MIN_DAY = 4  # steps
-
-
-def day_length(dynamics: Dynamics) -> int:
-    """Return the number of steps that agents treat as a day."""
-    steps = getattr(dynamics, "steps_per_day", None)
-    return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
-
-
-def take_rows(table: np.ndarray, rows: np.ndarray) -> np.ndarray:
-    """Return a copy of ``table[rows]``, with NaN where a row's index is negative."""
-    values = table[np.maximum(rows, 0)]
-    values[rows < 0] = np.nan
-    return values
 
 
 @dataclass(frozen=True)
@@ -212,7 +198,9 @@ class Queues(Dynamics):
 
         if not self.problem.dynamics.has_price_trace:
             waits = _max_waiting(draws, self.patience)
-            return best_plan(self.problem, self.constraints, weights, draws, waits, leftover_price, late_price)
+            return best_plan(
+                self.problem, self.constraints, weights, draws, waits, leftover_price, late_price
+            )
         classes = AgentClasses.of(self.problem, self.constraints, self.patience, weights)
         pooled = [replace(draw, arrivals=classes.pooled(draw.arrivals)) for draw in draws]
         waits = _max_waiting(pooled, classes.patience)

@@ -22,8 +22,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.market import capacity_per_served_unit
-from camac_dra.environment.dynamics.queues import day_length
-from camac_dra.environment.dynamics_api import Dynamics
+from camac_dra.environment.dynamics_api import Dynamics, day_length
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.errors import ConfigurationError
 
