@@ -2,17 +2,17 @@
 
 The heuristic baselines use this data to tune their parameters and to initialise their forecasts.
 
-Axes: T steps, N agents, R resources, K capacity groups.
+Axes: T steps, N agents, R resources, K capacity groups, P coming steps.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.dynamics.queues import Queues
+from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.rewards.objective import drawn_weights
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -33,6 +33,7 @@ class History:
     capacity: np.ndarray  # (T, K, R)
     day: int  # length of the price cycle in steps
     slots: np.ndarray  # (T,) step of the day
+    published: np.ndarray | None = None  # (T, P, R) see `published_within_deadline`
 
     @classmethod
     def of(cls, training: EnvironmentConfig) -> History:
@@ -50,7 +51,10 @@ class History:
         rng = np.random.default_rng(0)
         weights = drawn_weights(training, rng, 1)
         dynamics.begin(rng, 0)
-        draws = [dynamics.draw(rng, step) for step in range(length)][-MAX_STEPS:]
+        draws = []
+        for step in range(max(length - MAX_STEPS, 0), length):
+            draw = dynamics.draw(rng, step)
+            draws.append(replace(draw, published=published_within_deadline(dynamics, draw)))
         price = np.concatenate([draw.price for draw in draws])
         capacity = [constraints.capacity if draw.capacity is None else draw.capacity[0] for draw in draws]
         day = steps_per_day(dynamics) or price_cycle(price)
@@ -58,7 +62,18 @@ class History:
         times = range(length - len(draws), length) if steps_per_day(dynamics) else range(-len(draws), 0)
         slots = np.concatenate([slot_of_day(dynamics, time, day) for time in times])
         arrivals = np.concatenate([draw.arrivals for draw in draws])
-        return cls(dynamics, weights, arrivals, price, np.stack(capacity), day, slots)
+        coming = [draw.published for draw in draws if draw.published is not None]
+        published = np.concatenate(coming) if coming else None
+        return cls(dynamics, weights, arrivals, price, np.stack(capacity), day, slots, published)
+
+
+def published_within_deadline(dynamics: Dynamics, draw: Draw) -> np.ndarray | None:
+    """Return a copy of the published prices (B or 1, P, R) that new work could wait for, or None."""
+    if draw.published is None:
+        return None
+    patience = getattr(dynamics, "patience", None)
+    longest_wait = None if patience is None else patience.max() - 1
+    return draw.published[:, :longest_wait].copy()
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:

@@ -17,7 +17,7 @@ from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.heuristics.history import History
+from camac_dra.models.heuristics.history import History, published_within_deadline
 from camac_dra.models.heuristics.urgent_first import UrgentFirst
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -61,8 +61,12 @@ class PriceRule(Heuristic):
 
         The threshold (G or B, R) is a slack, which is the number of steps left until a deadline. Work with at
         most this much slack is served now. ``settings`` (G or 1, ...) holds the rule's parameters. ``window``
-        (W, B or 1, R) holds the recent prices, ending with the current price.
+        (W, B or 1, R) holds recent and published prices, and ends with the current price.
         """
+
+    def window_lengths(self, history: History) -> list[int]:
+        """Return the candidate lengths of the price window, in steps."""
+        return [_WINDOW_DAYS * history.day]
 
     def tune(self, training: EnvironmentConfig) -> None:
         """Choose the rule's parameters by grid search on the training data.
@@ -71,20 +75,23 @@ class PriceRule(Heuristic):
         """
         history = History.of(training)
         price = _price_signal(history.price, training)
-        self._window_length = _WINDOW_DAYS * history.day
-        self._last_prices = price[-self._window_length :]
         dynamics = history.dynamics
         grid = self.grid(price, UrgentFirst(training, dynamics.constraints, dynamics.patience).num_slacks)
-        scores = self.scores(grid, history)
-        self.settings = grid[np.flatnonzero(scores >= scores.max() - _TIE * np.abs(scores).max())[-1]]
+        lengths = self.window_lengths(history)
+        scores = np.stack([self.scores(grid, history, length) for length in lengths])
+        window, row = np.argwhere(scores >= scores.max() - _TIE * np.abs(scores).max())[-1]
+        self.settings = grid[row]
+        self._window_length = lengths[window]
+        self._last_prices = price[-self._window_length :]
 
-    def scores(self, grid: np.ndarray, history: History) -> np.ndarray:
+    def scores(self, grid: np.ndarray, history: History, window_length: int | None = None) -> np.ndarray:
         """Return the objective (G,) of each candidate in ``grid``, simulating all candidates in one pass.
 
         Work that is still waiting at the end of ``history`` is treated as served at the mean price.
         """
         dynamics = history.dynamics
         problem = history.dynamics.problem
+        window_length = window_length or _WINDOW_DAYS * history.day
         classes = AgentClasses.of(problem, dynamics.constraints, dynamics.patience, history.weights)
         service = UrgentFirst(problem, classes.constraints, classes.patience)
         signal = _price_signal(history.price, problem)[:, None]  # (T, 1, R)
@@ -95,7 +102,9 @@ class PriceRule(Heuristic):
             check_time_left()
             pending = waiting + arrivals[step]
             recent = add_arrivals(recent, arrivals[step][None])
-            window = signal[max(step + 1 - _WINDOW_DAYS * history.day, 0) : step + 1]
+            window = signal[max(step + 1 - window_length, 0) : step + 1]
+            if history.published is not None:
+                window = _with_published(window, _price_signal(history.published[step][None], problem))
             due = service.due(pending, recent)
             wanted = _work_within_slack(due, self.max_slack(grid, window, service.num_slacks))
             grants = service.grants(due, wanted, history.capacity[step][None])
@@ -131,7 +140,10 @@ class PriceRule(Heuristic):
         state = env.state
         price = np.broadcast_to(_price_signal(state.price[:, 0], env.config), self._window.shape[1:])
         self._window = np.concatenate([self._window, price[None]])[-self._window_length :]
-        slack = self.max_slack(self.settings[None], self._window, self._service.num_slacks)
+        window = self._window
+        if (published := published_within_deadline(env.dynamics, state.draw)) is not None:
+            window = _with_published(window, _price_signal(published, env.config))
+        slack = self.max_slack(self.settings[None], window, self._service.num_slacks)
         due = self._service.due(state.pending, state.offer.recent)
         return self._service.grants(due, _work_within_slack(due, slack), state.capacity)
 
@@ -174,6 +186,9 @@ class PriceRank(PriceRule):
     is served if this rank is at most a limit. The limit is higher for more urgent work, so such work accepts
     higher prices.
 
+    Prices that are published up to the longest deadline replace the oldest ones in that window, and the
+    window's length is then tuned too.
+
     The rule has three settings:
 
     - a number of steps: work that is at most this close to its deadline is served at any price;
@@ -182,7 +197,14 @@ class PriceRank(PriceRule):
     """
 
     name = "price_rank"
-    description = "waits until the price is low relative to the last two days; urgent work waits less"
+    description = "waits until the price is low relative to recent and published ones; urgent work waits less"
+
+    def window_lengths(self, history: History) -> list[int]:
+        """Return two days and, if prices are published, also one day and the longest deadline."""
+        lengths = super().window_lengths(history)
+        if history.published is None:
+            return lengths
+        return sorted({history.published.shape[1] + 1, history.day, *lengths})
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return the candidate settings (G, 3) for the grid search.
@@ -226,6 +248,14 @@ def _price_signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
     if problem.coupling != "leontief":
         return price
     return np.broadcast_to(price.mean(axis=-1, keepdims=True), price.shape)
+
+
+def _with_published(window: np.ndarray, published: np.ndarray) -> np.ndarray:
+    """Return the window (W, B, R) with its oldest prices replaced by the published ones (B or 1, P, R)."""
+    coming = published.swapaxes(0, 1)[: len(window) - 1]
+    window = window.copy()
+    np.copyto(window[: len(coming)], coming, where=~np.isnan(coming))
+    return window
 
 
 def _work_within_slack(due: np.ndarray, slack: np.ndarray) -> np.ndarray:
