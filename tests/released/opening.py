@@ -23,9 +23,13 @@ import torch
 
 from camac_dra import run
 from camac_dra.coordination import MessageBus
+from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.environment import Environment
+from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent, load_model, load_policy
+from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.training import Trainer
+from camac_dra.training.online_learning import OnlineLearner, agent_networks, make_online_settings
 from camac_dra.utils import FileHandler
 
 DIGITS = 4
@@ -88,6 +92,38 @@ def resumed(path: Path) -> Any:
     return {"iterations": metrics["iterations"], "episodes": len(metrics["training"]["episode_rewards"])}
 
 
+def learned_on(path: Path) -> Any:
+    """Return what a run's agents are granted and learn in two more days, starting from ``learned``."""
+    policy = load_policy(path)
+    assert policy.config is not None
+    env = VectorEnvironment(policy.config.environment.held_out())
+    env.reset(0)
+    settings = make_online_settings(policy, env)
+    agents = list(range(env.num_agents))
+    learner = OnlineLearner(agent_networks(policy, agents), agents, settings)
+    checkpoint = find_checkpoint(path, prefer_best=True)
+    with (
+        copied(path / "deployed" / "learned") as folder,
+        LearningStore(policy, policy.config, settings, checkpoint, folder) as store,
+    ):
+        learner.set_state(store.get_agent_state(np.array(agents)))
+    grants = []
+    updates = []
+    for _ in range(2 * settings.day):
+        observations = env.observations[0]
+        bids = learner.act(observations)
+        learner.observe(observations)
+        if learner.update_is_due:
+            updates.append(learner.update())
+        grants.append(env.step(bids[None]).info["grants"].sum())
+    return {
+        "steps": learner.steps,
+        "grants": plain(grants),
+        "log_losses": plain([np.log(update.loss) for update in updates]),
+        "accepted": [update.accepted.tolist() for update in updates],
+    }
+
+
 def trained_on(path: Path) -> Any:
     """Return the outputs of the model into which a `Trainer` loads its checkpoint, and train it on."""
     limits = {"cpu": 100.0, "memory": 50.0}
@@ -136,7 +172,18 @@ def recorded(path: Path) -> Any:
 
 WAYS: dict[str, Callable[[Path], Any]] = {
     function.__name__: function
-    for function in (acted, evaluated, played, resumed, trained_on, computed, unpickled, delivered, recorded)
+    for function in (
+        acted,
+        evaluated,
+        played,
+        resumed,
+        learned_on,
+        trained_on,
+        computed,
+        unpickled,
+        delivered,
+        recorded,
+    )
 }
 
 

@@ -3,9 +3,9 @@
 ``surface.json`` holds all that was ever offered. From the project's folder::
 
     python -m tests.released.surface add [RUN]     add what is new today
-    python -m tests.released.surface check [RUN]   list what a program would miss; exit code 1 if there is any
+    python -m tests.released.surface check [RUN]   list what is gone or not stored yet; exit code 1 if any is
 
-``add`` never takes anything out, so it cannot turn a failing check into a passing one. RUN is a folder that a
+``add`` never takes anything out, so it cannot hide that something released is gone. RUN is a folder that a
 training has just written, whose files are compared too.
 """
 
@@ -223,6 +223,17 @@ def missing(then: Any, now: Any, path: str) -> Iterator[str]:
         yield f"{path}: was {then}, is {now}"
 
 
+def unpinned(then: Any, now: Any, path: str) -> Iterator[str]:
+    """Yield the names, arguments and choices that exist ``now`` but are not stored, a line each."""
+    if path.rpartition(": ")[2] in (REQUIRED, BY_PLACE, LEAST, MOST):
+        return
+    if isinstance(now, dict | list) and isinstance(then, type(now)):
+        yield from (f"{path}: {one} is not in {STORED.name}; run add" for one in now if one not in then)
+    if isinstance(then, dict) and isinstance(now, dict):
+        for key in then.keys() & now.keys():
+            yield from unpinned(then[key], now[key], f"{path}: {key}")
+
+
 def _excludes(bound: list[Any], name: str) -> tuple[float, bool]:
     """Return what is the greater, the more numbers a bound excludes."""
     number, itself = bound
@@ -249,6 +260,8 @@ def main() -> int:
     lines = sorted(
         line for part in stored.keys() & today.keys() for line in missing(stored[part], today[part], part)
     )
+    for part in ("commands", "names", "settings"):  # a run's files vary with its results
+        lines += sorted(unpinned(stored[part], today[part], part))
     sys.stdout.writelines(f"{line}\n" for line in lines)
     return int(bool(lines))
 

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from camac_dra import run
-from tests.released.surface import missing, together
+from tests.released.surface import missing, together, unpinned
 
 
-def test_nothing_that_was_ever_offered_is_gone(root: Path, tmp_path: Path) -> None:
+def test_nothing_that_was_ever_offered_is_gone_or_unpinned(root: Path, tmp_path: Path) -> None:
     small = ["--config", "test", "--training.num_episodes", "8", "--training.report", "true", "--quiet"]
     assert run.main([*small, "--training.output_dir", str(tmp_path), "--training.name", "run"]) == 0
     command = [sys.executable, "-m", "tests.released.surface", "check", str(tmp_path / "run")]
@@ -102,6 +102,21 @@ def test_what_is_gone_is_named_and_stays_named(now: dict[str, Any], line: str) -
 def test_what_is_new_breaks_nothing_and_is_kept_from_then_on(now: dict[str, Any]) -> None:
     assert not list(missing(THEN, now, ""))
     assert together(THEN, now) == now
+
+
+@pytest.mark.parametrize(
+    "now",
+    [
+        changed("names", "added", value={}),
+        changed(*IN_THING, "members", "added", value={}),
+        changed(*IN_THING, "accepts", value=["first", "second", "added"]),
+        changed("settings", "rule", "choices", value=["equal", "whole", "added"]),
+    ],
+)
+def test_new_name_is_reported_until_it_is_stored(now: dict[str, Any]) -> None:
+    (found,) = unpinned(THEN, now, "")
+    assert "added is not in surface.json" in found
+    assert not list(unpinned(together(THEN, now), now, ""))
 
 
 def test_moved_names_say_where_they_are() -> None:
