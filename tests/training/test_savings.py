@@ -77,22 +77,48 @@ def test_total_and_daily_savings_match_expected_values(config: Config) -> None:
     assert list(comparison.rows) == ["trained"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("highest", "warned"), [(20.0, False), (21.0, True)])
-def test_table_warns_when_the_price_exceeds_the_penalty_for_late_work(
-    tmp_path: Path, highest: float, warned: bool
-) -> None:
-    config = priced(tmp_path, [3.0, 1.0] * 24 + [highest, 1.0] * 24, np.full((96, 1), 4.0), 48)
-    text = table_text(compared(config, 0.0, 4.0))
-    assert "More work is late" in text
-    assert (f"Prices reach {highest:g}, but late work costs only 20," in text) == warned
-
-
 def test_dropping_all_work_yields_no_cost_savings(config: Config) -> None:
-    row = savings_row(compared(config, 0.0), "trained")
-    assert (row["cost"], row["less"], row["on_time"]) == pytest.approx((384.0, 0.0, 0.0))
-    # Each of 188 late units loses its value (2) plus a penalty (18), and saves the price (2).
-    assert row["share"] == pytest.approx(-188 * 18 / 192)
+    comparison = compared(config, 0.0)
+    row = savings_row(comparison, "trained")
+    # 188 late units are charged the higher price (3), and 4 waiting ones the mean (2).
+    assert (row["cost"], row["on_time"]) == pytest.approx((572.0, 0.0))
+    # Each late unit also loses its value (2) plus a penalty (18).
+    assert row["share"] == pytest.approx((384 - 572 - 188 * 20) / 192)
+    assert "More work is late" in table_text(comparison)
+
+
+def test_dropping_work_in_a_spike_is_no_saving(tmp_path: Path) -> None:
+    config = priced(tmp_path, [1.0, 900.0, 900.0, 1.0] * 12, np.full((48, 1), 4.0), 24)
+    row = savings_row(compared(config, 4.0, 0.0, 0.0, 0.0), "trained")
+    assert row["gain"] < 0.0
+    assert row["less"] <= 0.0
+
+
+@pytest.mark.parametrize("resources", [1, 2])
+def test_optimum_runs_all_work_through_a_spike_in_a_busy_pool(tmp_path: Path, resources: int) -> None:
+    prices = [1.0, 900.0, 900.0, 1.0, 1.0, 1.0] * 8
+    row = savings_row(
+        compared(priced(tmp_path, prices, np.full((48, 1, resources), 9.0), 24), 9.0), "optimum"
+    )
+    assert row["on_time"] == pytest.approx(1.0)
+    assert row["gain"] > 0.0
+
+
+@pytest.mark.parametrize(("factor", "offset"), [(1000.0, -5000.0), (1e-8, 0.0), (1.0, 500.0)])
+def test_shares_do_not_depend_on_the_unit_or_offset_of_the_price(
+    tmp_path: Path, factor: float, offset: float
+) -> None:
+    rng = np.random.default_rng(0)
+    prices = rng.uniform(1.0, 3.0, 72)
+    demand = rng.uniform(0.0, 12.0, (72, 1))
+
+    def row(factor: float, offset: float) -> dict[str, Any]:
+        config = priced(tmp_path, factor * prices + offset, demand, 24, weights=[2.0 * factor])
+        return savings_row(compared(config, 3.0, 10.0), "trained")
+
+    original = row(1.0, 0.0)
+    assert original["on_time"] < 1.0
+    assert row(factor, offset)["share"] == pytest.approx(original["share"])
 
 
 @pytest.mark.slow

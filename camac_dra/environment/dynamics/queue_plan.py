@@ -46,6 +46,7 @@ class Outlook:
     service_yield: np.ndarray | None = None  # (T, N, R) in (0, 1]
     max_waiting: np.ndarray | None = None  # (T, N, R) deadline-imposed limit on the end-of-period backlog
     leftover_price: np.ndarray | None = None  # (R,) price of serving the final backlog; None: unserved
+    late_price: np.ndarray | None = None  # (T, R) charged for lost demand, on top of the loss cost
 
 
 class Planner:
@@ -127,11 +128,15 @@ class Planner:
         if outlook.leftover_price is not None:
             later = outlook.leftover_price.reshape(self._bundled[1:]) / (self._unit * config.num_resources)
             holding[-1] -= weights[-1] - (later * used[-1]).sum(axis=2)
+        losing = weights * config.loss_cost
+        if outlook.late_price is not None:
+            late = outlook.late_price.reshape(-1, 1, *self._bundled[1:]) / (self._unit * config.num_resources)
+            losing = losing + (late * used).sum(axis=3)
         data = {
             "arrivals": size,
             "worth": weights - (price * used).sum(axis=3),
             "holding": holding,
-            "losing": weights * config.loss_cost,
+            "losing": losing,
             "backlog_limit": waits,
             "service_limit": _min_ratio(self._limit, used) * length,
             "use": used.reshape(len(used), -1)[:, self._pair_cells],
@@ -183,12 +188,14 @@ def best_plan(
     draws: Sequence[Draw],
     max_waiting: np.ndarray | None = None,
     leftover_price: np.ndarray | None = None,
+    late_price: np.ndarray | None = None,
 ) -> Plan:
     """Return the optimal plan, given the arrivals, prices and other events (``draws``) of all future steps.
 
     ``weights`` (B, N) is the value of serving one unit of each agent's demand. ``max_waiting`` (T, B, N, R)
     is the largest backlog that the deadlines allow after each step, or None if there are no deadlines. If
     ``leftover_price`` (B, R) is given, demand that still waits at the end counts as served at that price.
+    If ``late_price`` (T, B, R) is given, lost demand is charged that price on top of the loss cost.
 
     The plan includes a certified upper bound on the reward of any policy. If no demand is lost, the bound is
     the exact optimum. Otherwise it can be higher, for one reason. A real queue keeps demand until it
@@ -229,6 +236,7 @@ def best_plan(
                 service_yield=None if yields is None else yields[cells],
                 max_waiting=None if max_waiting is None else max_waiting[cells],
                 leftover_price=None if leftover_price is None else leftover_price[b, resources],
+                late_price=None if late_price is None else late_price[:, b, resources],
             )
             with budget.step():
                 grants[cells], earned = planner.solve(outlook)

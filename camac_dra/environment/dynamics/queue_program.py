@@ -93,10 +93,12 @@ class QueueProgram:
         matrix, right = self._constraints(data, upper)
         worth_later = np.concatenate([data.worth[1:], np.zeros_like(data.worth[:1])])
         gain = np.stack([worth_later - data.worth - data.holding, -data.worth - data.losing]).ravel()
-        x, bound = self._maximise(gain, matrix, right, upper)
+        # The solver's tolerances are absolute, so it would treat prices in a tiny unit as zero.
+        unit = min(float(np.abs(gain).max()), 1.0) or 1.0
+        x, bound = self._maximise(gain / unit, matrix, right, upper)
         backlog, lost = x.reshape(2, *self._shape)
         served = data.arrivals - np.diff(backlog, axis=0, prepend=0.0) - lost
-        return np.maximum(served, 0.0), float((data.worth * data.arrivals).sum() + bound)
+        return np.maximum(served, 0.0), float((data.worth * data.arrivals).sum() + unit * bound)
 
     def _constraints(self, data: QueueData, upper: np.ndarray) -> tuple[sparse.csc_array, np.ndarray]:
         """Return the matrix ``A`` and the vector ``r`` that express all constraints as ``A x <= r``.

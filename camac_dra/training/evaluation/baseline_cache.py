@@ -1,7 +1,7 @@
 """A disk cache for the results of baselines, with one JSON file per result.
 
-The key covers the problem's settings and data, this package's code, and the versions of the numerical
-libraries. A cache that is damaged or cannot be written only costs time. Processes may share a cache.
+The key covers the problem's settings and data, this package's code and shipped weights, and the versions of
+the numerical libraries. A cache that is damaged or cannot be written only costs time. Processes may share it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ FOLDER_VARIABLE = "CAMAC_DRA_CACHE_DIR"  # an empty value disables the cache
 MAX_BYTES = 64 * 2**20  # beyond this total, the least recently used results are deleted
 PACKAGE = Path(camac_dra.__file__).parent
 
-_LIBRARIES = ("numpy", "scipy", "highspy", "pandas", "pyarrow", "networkx")
+_LIBRARIES = ("numpy", "scipy", "highspy", "pandas", "pyarrow", "networkx", "torch")
 _RECORDS = {record.__name__: record for record in (EvaluationResult, Reference, Ledger, CostUnit)}
 _FILE_PATTERN = "[0-9a-f]" * 64 + ".json"
 

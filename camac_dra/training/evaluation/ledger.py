@@ -5,6 +5,10 @@ work had run at the episode's mean price. This charge is refunded when the work 
 therefore cannot appear cheaper just by pushing work past the end of an episode, or past the end of a day or
 week for which costs are reported.
 
+Late work is charged the highest price at which it could have run, on top of its penalty, so dropping work
+never costs less than running it. Since every unit of work is charged exactly once, adding a constant to all
+prices changes no difference between two policies.
+
 Axes: T steps, E episodes, N agents, R resources.
 """
 
@@ -12,8 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import UTC, timedelta
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 
 from camac_dra.environment.dynamics.queues import CostUnit, Queues
 from camac_dra.environment.dynamics_api import Dynamics
@@ -29,8 +35,8 @@ class Ledger:
     summed over the agents.
     """
 
-    objective: np.ndarray  # (T, E) the efficiency objective, with the backlog booked
-    cost: np.ndarray  # (T, E) in ``unit``, with the backlog and late work booked at the mean price
+    objective: np.ndarray  # (T, E) the efficiency objective, with the backlog and late work charged
+    cost: np.ndarray  # (T, E) in ``unit``, with the backlog and late work charged
     served: np.ndarray  # (T, E) in units of value
     late: np.ndarray  # (T, E) in units of value
     use: np.ndarray  # (T, R) grants in the first episode
@@ -38,7 +44,8 @@ class Ledger:
     unit: CostUnit
     steps_per_day: float | None
     assumptions: tuple[str, ...]
-    late_cost: float  # the minimum over agents, in the unit of the prices
+    deadline: int  # the longest, in steps; 1 without deadlines
+    times: tuple[str, ...]  # (T,) local ISO times of the first episode's steps; empty without dates
 
     @property
     def on_time(self) -> float:
@@ -58,7 +65,6 @@ class Bookkeeper:
         assert isinstance(dynamics, Queues)  # only queues have a price trace
         self._dynamics = dynamics
         self._unit_value = Objective.of(weights, dynamics.constraints, dynamics.problem).served  # (E, N, R)
-        self._late_cost = float(weights.min()) * (1.0 + dynamics.problem.loss_cost)
         self._steps: list[tuple[np.ndarray, ...]] = []
 
     def add(self, price: np.ndarray, step: Mapping[str, np.ndarray]) -> None:
@@ -77,11 +83,13 @@ class Bookkeeper:
         dynamics = self._dynamics
         mean_price = price.mean(axis=0)
         per_unit = 1.0 / dynamics.constraints.unit  # (R,)
-        booked = backlog_value - (mean_price * backlog) @ per_unit / len(per_unit)  # (T, E)
-        unserved = lost + np.diff(backlog, axis=0, prepend=0.0)
+        deadline = _longest_deadline(dynamics)
+        postponed = np.diff(backlog, axis=0, prepend=0.0)
+        charges = mean_price * postponed + _late_price(price, deadline) * lost  # (T, E, R)
+        postponed_value = np.diff(backlog_value, axis=0, prepend=0.0)
         return Ledger(
-            objective=values + np.diff(booked, axis=0, prepend=0.0),
-            cost=dynamics.cost_unit.factor * (price * grants + mean_price * unserved).sum(axis=2),
+            objective=values + postponed_value - charges @ per_unit / len(per_unit),
+            cost=dynamics.cost_unit.factor * (price * grants + charges).sum(axis=2),
             served=served @ per_unit,
             late=lost @ per_unit,
             use=grants[:, 0],
@@ -89,15 +97,15 @@ class Bookkeeper:
             unit=dynamics.cost_unit,
             steps_per_day=dynamics.steps_per_day,
             assumptions=dynamics.assumptions,
-            late_cost=self._late_cost,
+            deadline=deadline,
+            times=_local_times(dynamics, len(price)),
         )
 
 
 def optimum_ledger(episodes: Episodes) -> Ledger:
     """Return the per-step costs and work totals of the optimal plan for ``episodes``.
 
-    The plan is computed with perfect foresight. Work that is still waiting is charged as if it had run at the
-    episode's mean price.
+    The plan is computed with perfect foresight. However high a price is, it drops no work to avoid it.
 
     Raises:
         OutOfTimeError: the active time limit is exceeded.
@@ -107,8 +115,10 @@ def optimum_ledger(episodes: Episodes) -> Ledger:
     weights = episodes.weights
     world = episodes.world
     assert isinstance(dynamics, Queues)  # only queues have a price trace
-    mean_price = np.mean([draw.price for draw in episodes.draws], axis=0)  # (E, R)
-    plan = dynamics.plan(weights, episodes.draws, mean_price)
+    prices = np.stack([draw.price for draw in episodes.draws])  # (T, E, R)
+    # The surcharge keeps the plan from dropping cheap work to make room for work that would run in a spike.
+    late_price = _late_price(prices, _longest_deadline(dynamics)) + np.ptp(prices, axis=0)
+    plan = dynamics.plan(weights, episodes.draws, prices.mean(axis=0), late_price)
     objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
     bookkeeper = Bookkeeper(dynamics, weights)
     for draw, planned in zip(episodes.draws, plan.grants, strict=True):
@@ -120,3 +130,24 @@ def optimum_ledger(episodes: Episodes) -> Ledger:
             price, {"grants": grants, "values": objective.values(price, grants, outcome), **amounts}
         )
     return bookkeeper.ledger()
+
+
+def _longest_deadline(dynamics: Queues) -> int:
+    return 1 if dynamics.patience is None else int(dynamics.patience.max())
+
+
+def _late_price(price: np.ndarray, deadline: int) -> np.ndarray:
+    """Return, for each step of ``price`` (T, E, R), the highest price of the last ``deadline`` steps."""
+    padded = np.pad(price, [(deadline - 1, 0), (0, 0), (0, 0)], mode="edge")
+    return sliding_window_view(padded, deadline, axis=0).max(axis=-1)
+
+
+def _local_times(dynamics: Queues, steps: int) -> tuple[str, ...]:
+    """Return the local time of each step of the first episode, following clock changes."""
+    start = dynamics.start_time()
+    if start is None or dynamics.step_seconds is None:
+        return ()
+    offsets = (timedelta(seconds=step * dynamics.step_seconds) for step in range(steps))
+    if start.tzinfo is None:
+        return tuple((start + offset).isoformat() for offset in offsets)
+    return tuple((start.astimezone(UTC) + offset).astimezone(start.tzinfo).isoformat() for offset in offsets)

@@ -18,7 +18,7 @@ _TIE_TOLERANCE = 0.005  # share of the optimum's saving within which two policie
 _BOOKING_NOTE = (
     "Of optimum: a policy's saving as a share of the optimum's saving. Both savings are relative to running "
     "everything at once, and include late penalties. "
-    "Work that is late, or still waiting at the end, is charged at the mean price."
+    "Late work is charged the highest price before its deadline, and work still waiting at the end the mean."
 )
 _DEPLOY = "python -m camac_dra.run deploy"
 _MIN_EXTRA_LATENESS = 0.001  # share of all work; less extra lateness is not reported
@@ -181,11 +181,6 @@ def cautions(savings: Savings, run: str) -> list[str]:
     if savings.at_once.ledger.on_time - row.ledger.on_time >= _MIN_EXTRA_LATENESS:
         baseline_on_time = percent(savings.at_once.ledger.on_time, 2)
         messages.append(f"More work is late than when everything runs at once ({baseline_on_time} on time).")
-        if (highest := row.ledger.price.max()) > row.ledger.late_cost:
-            messages.append(
-                f"Prices reach {highest:.4g}, but late work costs only {row.ledger.late_cost:.4g}, so "
-                "dropping work counts as a saving. Raise environment.loss_cost and train again."
-            )
     if savings.nothing_to_save:
         messages.append("Waiting pays only if the price varies and work can wait (environment.patience).")
     if not is_agents(row) or best_rule is None:
