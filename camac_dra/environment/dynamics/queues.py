@@ -30,13 +30,6 @@ HISTORY_DAYS = 17  # length of the history from which forecasts are made and lea
 _HORIZON_DAYS = 2
 
 
-def take_rows(table: np.ndarray, rows: np.ndarray) -> np.ndarray:
-    """Return a copy of ``table[rows]``, with NaN where a row's index is negative."""
-    values = table[np.maximum(rows, 0)]
-    values[rows < 0] = np.nan
-    return values
-
-
 @dataclass(frozen=True)
 class CostUnit:
     """The unit in which reports show the cost of allocated resources, such as money or tonnes of CO2."""

@@ -17,7 +17,8 @@ import pandas as pd
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.publication import Publication
-from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues, take_rows
+from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
+from camac_dra.environment.dynamics_api import take_rows
 from camac_dra.environment.state import Past
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import TraceError, format_some_names

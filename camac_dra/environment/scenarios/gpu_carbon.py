@@ -23,7 +23,8 @@ from pydantic import Field
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.publication import Publication
-from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues, take_rows
+from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
+from camac_dra.environment.dynamics_api import take_rows
 from camac_dra.environment.state import Past
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.schema.base import Count, Positive, Section, setting
