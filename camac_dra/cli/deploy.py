@@ -37,7 +37,8 @@ OPTIONS = {
     "--interval": option(
         "SECONDS",
         "Start decisions at least this many seconds apart. For a real plant with agents trained with "
-        "model.bidding=slack, the default is the step length used in training. Otherwise, the default is 0.",
+        "model.bidding=forecast or slack, the default is the step length used in training. Otherwise, the "
+        "default is 0.",
         type=float,
         default=0.0,
     ),
@@ -73,11 +74,11 @@ OPTIONS = {
     "--price": path_option(
         "FILE",
         "Read the plant's current price from this file, which holds one number or a table of times and "
-        "prices. The file is reread during the deployment.",
+        "prices. Future rows count as published prices. The file is reread during the deployment.",
     ),
     "--learn": flag(
         "Let each agent keep learning while it is deployed. This option requires agents trained with "
-        "model.bidding=slack."
+        "model.bidding=forecast or slack."
     ),
     "--log": path_option(
         "DIR",
@@ -126,7 +127,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     The `Request` says how to run the deployment, such as which checkpoint to load and for how many steps.
     """
     from camac_dra.deployment.runtime.chaos import ChaosSpec
-    from camac_dra.deployment.runtime.deploy import Request, log_folder, persistent_log_folder
+    from camac_dra.deployment.runtime.deploy import Request, log_folder, needs_history, persistent_log_folder
     from camac_dra.deployment.runtime.deployment import Options
 
     chaos = ChaosSpec.parse(args.chaos)
@@ -142,7 +143,8 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         learning_rate = build_config(None, rate).model.learning_rate
     folder, config = resolve_checkpoint_and_config(args, settings)
     log = args.log or log_folder(folder)
-    if args.learn and args.log is None and args.plant is not None and folder is not None:
+    resumable = args.learn or needs_history(config)
+    if resumable and args.log is None and args.plant is not None and folder is not None:
         log = persistent_log_folder(folder, args.plant, shadow=args.shadow)
     request = Request(
         checkpoint=folder,

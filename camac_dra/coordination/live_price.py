@@ -1,6 +1,6 @@
 """Live prices for a real system. Each price reading is validated, and a bad reading never stops a deployment.
 
-Axes: R resources.
+Axes: R resources, T times, F future steps.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import numpy as np
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 MAX_PRICE = 100.0  # multiples of the mean weight; a higher price is treated as a unit error or a glitch
+_OVERFLOW_PRICE = 1e15  # a larger price risks overflow when it is squared in single precision
 _MAX_LATE_SHARE = 0.9  # price cap for agents with deadlines, as a fraction of the lowest lateness cost
 
 _log = logging.getLogger(__name__)
@@ -32,6 +33,7 @@ class Fault(Enum):
     STALE = "the price was out of date"
     ABSURD = "the price was implausibly large"
     CAPPED = "the price was capped, so that due work still ran"
+    FUTURE = "a future price was invalid"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,12 @@ class NoPrice:
 
 PriceSource = Callable[[float], np.ndarray | NoPrice]
 """A function from a Unix time to the price (R,) at that time. It must not raise."""
+
+PriceSchedule = Callable[[np.ndarray], tuple[np.ndarray, np.ndarray]]
+"""A function from past or future Unix times (T,) to the prices and the published prices, both (T, R).
+
+The two differ if a forecast is published instead of the price. Unknown values are NaN. It must not raise.
+"""
 
 _NOT_REPORTED = NoPrice(
     Fault.MISSING, "The plant reported no price. Add a price to its measurements, or use --price FILE"
@@ -77,12 +85,14 @@ class LivePrice:
         self.incidents: Counter[str] = Counter()
         traced = problem.dynamics.has_price_trace
         self._mean = problem.mean_weight
-        self._limit = MAX_PRICE * self._mean if traced else 1e15
+        # Agents that forecast work with any unit and offset, so the weights say nothing about their prices.
+        self._on_weight_scale = traced and problem.observation_type != "forecast"
+        self._limit = MAX_PRICE * self._mean if self._on_weight_scale else _OVERFLOW_PRICE
         self._traced = traced
-        # Only agents that bid by slack need a price from the start; all others see 0 without a source.
-        self.expected = traced and problem.observation_type == "slack"
+        # Only agents that observe slack need a price from the start; all others see 0 without a source.
+        self.expected = traced and problem.observes_slack
         late_cost = min(problem.weights or [self._mean]) * (1.0 + problem.loss_cost)
-        self._cap = _MAX_LATE_SHARE * late_cost if self.expected else np.inf
+        self._cap = _MAX_LATE_SHARE * late_cost if self.expected and self._on_weight_scale else np.inf
 
     def update(self, reading: np.ndarray | NoPrice | None) -> None:
         """Record the price reading for one step. ``reading`` is None if the plant reported no price.
@@ -108,6 +118,20 @@ class LivePrice:
             return
         self._record_fault(price.fault, f"{price.message}. Decisions continue without a current price")
 
+    def plausible(self, prices: np.ndarray) -> np.ndarray:
+        """Apply the current price's limits to other prices, and replace the implausible ones by NaN."""
+        return np.where(np.abs(prices) <= self._limit, np.minimum(prices, self._cap), np.nan)
+
+    def check_future(self, prices: np.ndarray) -> np.ndarray:
+        """Return the `plausible` future prices (F, R), and count a fault if any had to be removed."""
+        if (np.abs(prices) > self._limit).any():
+            self._record_fault(
+                Fault.FUTURE,
+                f"Future prices must be a list with one entry per step, and each entry must have a number "
+                f"within ±{self._limit:g} for each resource. Decisions continue without the invalid entries",
+            )
+        return self.plausible(prices)
+
     def _record_fault(self, fault: Fault, message: str) -> None:
         if fault.value not in self.incidents:
             _log.warning("%s", message)
@@ -124,9 +148,10 @@ class LivePrice:
                 "Check the price source",
             )
         if np.abs(reading).max() > self._limit:
+            advice = "Use the same unit as the prices in training"
+            if self._on_weight_scale:
+                advice += f", where one unit of work has a value of {self._mean:g}"
             return NoPrice(
-                Fault.ABSURD,
-                f"The price must be within ±{self._limit:g}, got {reading.tolist()}. Use the same unit as "
-                f"the prices in training, where one unit of work has a value of {self._mean:g}",
+                Fault.ABSURD, f"The price must be within ±{self._limit:g}, got {reading.tolist()}. {advice}"
             )
         return reading

@@ -1,6 +1,6 @@
 """Interfaces to the *plant*: the simulated or real system whose capacity the agents allocate.
 
-Axes: N agents, R resources, K capacity groups.
+Axes: N agents, R resources, K capacity groups, F future steps, H steps that forecasts cover.
 """
 
 from __future__ import annotations
@@ -8,15 +8,18 @@ from __future__ import annotations
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from typing import Any, ClassVar, cast
 
 import numpy as np
 
-from camac_dra.coordination.live_price import LivePrice, PriceSource
+from camac_dra.coordination.live_price import LivePrice, PriceSchedule, PriceSource
 from camac_dra.coordination.measured_queues import MeasuredQueues
+from camac_dra.coordination.plant_history import PlantHistory
 from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.environment.allocation.deadlines import deferrable_backlog
 from camac_dra.environment.dynamics import make_dynamics
@@ -44,7 +47,7 @@ class PlantState:
     weights: np.ndarray  # (N,) value of a served unit
     menu: np.ndarray | None = None  # (N, L, R) the request for each action level, if levels select plans
     pending: np.ndarray | None = None  # (N, R) demand waiting to be served; None means `askable`
-    price_known: bool = True  # if False, the price is stale and agents should not defer work for it
+    price_known: bool = True  # if False, the price repeats the last valid reading
 
     def __post_init__(self) -> None:
         """Raise `PlantError` if a request limit, fair share, weight or capacity is NaN or negative.
@@ -291,6 +294,8 @@ class Measurement:
     capacity: np.ndarray | None = None  # (K, R)
     price: np.ndarray | None = None  # (R,) in the same unit as the prices in training; may be negative
     present: np.ndarray | None = None  # (N,) bool
+    # (F, R) the prices, or price forecasts, of any number of steps after this one; NaN where unknown
+    future_prices: np.ndarray | None = None
 
 
 class MeasuredPlant(Plant):
@@ -307,7 +312,8 @@ class MeasuredPlant(Plant):
     a capacity may be infinite and a price may be negative.
 
     An invalid price raises `PlantError` only in the first measurement. In later measurements, it sets
-    `PlantState.price_known` to False and is counted in `incidents`.
+    `PlantState.price_known` to False and is counted in `incidents`. Invalid future prices are counted and
+    ignored.
 
     Attributes:
         training_clock: the step length and time zone used in training.
@@ -355,6 +361,7 @@ class MeasuredPlant(Plant):
         self._sleep = sleep
         self._wall_clock = wall_clock
         self._price_source: PriceSource | None = None
+        self._price_schedule: PriceSchedule | None = None
         self._measurement = self._measure_and_validate(first=True)
         self._reset_model()
         self._next = clock() + interval
@@ -364,13 +371,30 @@ class MeasuredPlant(Plant):
         """Whether the plant's most recent measurement included a price."""
         return self._measurement.price is not None
 
-    def set_price_source(self, source: PriceSource) -> None:
+    def set_price_source(self, source: PriceSource, schedule: PriceSchedule | None = None) -> None:
         """Read prices from ``source``, instead of using the prices in the plant's own measurements.
 
-        Call this method before the first step.
+        ``schedule`` supplies past and future prices. Call this method before the first step.
         """
         self._price_source = source
+        self._price_schedule = schedule
+        self._measured_queues.schedule = (
+            None if schedule is None else partial(self._plausible_prices, schedule)
+        )
         self._reset_model()
+
+    def keep_history(self, path: Path, earlier: Iterable[Path] = ()) -> None:
+        """Save each step's price and arrivals in ``path``, so that forecasts survive a restart.
+
+        The agents start with the steps that ``path`` and the ``earlier`` files already hold. Call this method
+        after `set_interval` and `set_price_source`, and before the first step.
+        """
+        queues = self._measured_queues
+        queues.history = PlantHistory(path, self.env.config, queues.spacing, queues.history_length)
+        for file in dict.fromkeys(file.resolve() for file in (path, *earlier)):
+            queues.history.load(file)
+        self.env.reset(0)
+        self._record_step(previous=None)
 
     def set_interval(self, seconds: float) -> None:
         """Set the step length in seconds. Call this before the first step.
@@ -386,8 +410,9 @@ class MeasuredPlant(Plant):
         return replace(super().observe(), price_known=self._live_price.known)
 
     def incidents(self) -> dict[str, int]:
-        """Return how often each kind of price fault, such as a missing or outdated price, has occurred."""
-        return dict(self._live_price.incidents)
+        """Return how often each kind of fault, such as a missing or outdated price, has occurred."""
+        history = self._measured_queues.history
+        return {**self._live_price.incidents, **({} if history is None else history.incidents)}
 
     @abstractmethod
     def measure(self) -> Measurement:
@@ -434,6 +459,26 @@ class MeasuredPlant(Plant):
             used = np.maximum(before - self._measurement.demand, 0.0)
         self._last_grants = None
         return replace(self._advance(used), grants=used, used=used)
+
+    def _advance(self, grants: np.ndarray) -> Effect:
+        previous = self.env.state.draw
+        effect = super()._advance(grants)
+        self._record_step(previous)
+        return effect
+
+    def _record_step(self, previous: Draw | None) -> None:
+        """Add the step that has just begun to the history, if one is kept."""
+        queues = self._measured_queues
+        if queues.history is None:
+            return
+        state = self.env.state
+        unknown = np.full(self.env.num_resources, np.nan)
+        price = self._live_price.value if self._live_price.known else unknown
+        published = unknown if previous is None or previous.published is None else previous.published[0, 0]
+        arrivals = np.maximum(state.pending - state.backlog, 0.0)[0]
+        if previous is None:  # work that is pending at startup arrived at unknown times
+            arrivals[:] = np.nan
+        queues.history.add(queues.timestamp, price, published, arrivals)
 
     def _wait_and_measure(self) -> None:
         """Wait for the end of the step, and take a measurement.
@@ -482,8 +527,32 @@ class MeasuredPlant(Plant):
             present = measured.present[None].astype(bool)  # (1, N)
             demand = demand * present[..., None]
         capacity = None if measured.capacity is None else measured.capacity[None]
-        self._measured_queues.measured = Draw(demand, self._live_price.value[None], capacity, present)
+        self._measured_queues.measured = Draw(
+            arrivals=demand,
+            price=self._live_price.value[None],
+            capacity=capacity,
+            present=present,
+            published=self._published_prices(now),
+            price_known=self._live_price.known,
+        )
         self._measured_queues.timestamp = now
+
+    def _published_prices(self, now: float) -> np.ndarray | None:
+        """Return the prices (1, H, R) that are published for the steps after ``now``, or None."""
+        queues = self._measured_queues
+        if self._price_schedule is not None:
+            _, future = self._price_schedule(now + queues.spacing * np.arange(1, queues.horizon + 1))
+        elif self._price_source is None and self._measurement.future_prices is not None:
+            future = self._measurement.future_prices[: queues.horizon]
+        else:
+            return None
+        published = np.full((1, queues.horizon, self.env.num_resources), np.nan)
+        published[0, : len(future)] = self._live_price.check_future(future)
+        return published
+
+    def _plausible_prices(self, schedule: PriceSchedule, times: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        price, published = schedule(times)
+        return self._live_price.plausible(price), self._live_price.plausible(published)
 
     def _measure_and_validate(self, *, first: bool = False) -> Measurement:
         """Take a measurement and validate it.
@@ -506,7 +575,17 @@ class MeasuredPlant(Plant):
                 if first:
                     raise
                 checked["price"] = np.full(groups[1:], np.nan)
+        if measurement.future_prices is not None:
+            checked["future_prices"] = _as_future_prices(measurement.future_prices, self.env.num_resources)
         return Measurement(_check_amounts("measured demand", measurement.demand, cells), **checked)
+
+
+def _as_future_prices(value: Any, num_resources: int) -> np.ndarray:
+    """Convert prices (F, R) or (F,) to an array (F, R). Anything else becomes one invalid, infinite row."""
+    with suppress(OverflowError, TypeError, ValueError):
+        prices = np.array(value, float)
+        return np.broadcast_to(prices[:, None] if prices.ndim == 1 else prices, (len(prices), num_resources))
+    return np.full((1, num_resources), np.inf)
 
 
 def _check_amounts(name: str, value: Any, shape: tuple[int, ...]) -> np.ndarray:

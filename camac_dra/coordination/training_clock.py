@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, tzinfo
 from zoneinfo import ZoneInfo
 
@@ -11,7 +11,8 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queues import Queues
-from camac_dra.tables.strict_csv import Trace, parse_utc_offsets
+from camac_dra.environment.dynamics.replay import ReplayDynamics
+from camac_dra.environment.state import Past
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -27,6 +28,7 @@ class TrainingClock:
     steps_per_day: float | None = None  # None if unknown or if there is no daily cycle
     timezone: tzinfo | None = UTC  # None means this machine's local time zone
     error: str | None = None  # set if the training data could not be read
+    trace: ReplayDynamics | None = field(default=None, compare=False, repr=False)  # the replayed data, if any
 
     @classmethod
     def of(cls, problem: EnvironmentConfig) -> TrainingClock:
@@ -46,7 +48,8 @@ class TrainingClock:
                 return cls(error=str(error))
             zone = UTC if replay.timezone is None else ZoneInfo(replay.timezone)
             return cls(None, replay.day_length, zone, str(error))
-        return cls(queues.step_seconds, queues.steps_per_day, _training_timezone(queues))
+        trace = queues if isinstance(queues, ReplayDynamics) else None
+        return cls(queues.step_seconds, queues.steps_per_day, _training_timezone(queues), trace=trace)
 
     @property
     def zone_name(self) -> str:
@@ -64,6 +67,17 @@ class TrainingClock:
         midnight = local.replace(hour=0, minute=0, second=0, microsecond=0)
         return (local - midnight).total_seconds() / SECONDS["d"]
 
+    def trace_before(self, timestamp: float) -> Past | None:
+        """Return the trace's data for the steps before a Unix time, or None if it has no earlier dates."""
+        if self.trace is None or self.step_seconds is None:
+            return None
+        start = self.trace.times[0]
+        now = datetime.fromtimestamp(timestamp, self.timezone)
+        if start.tzinfo is None:
+            now = now.replace(tzinfo=None)
+        step = round((now - start).total_seconds() / self.step_seconds)
+        return self.trace.recorded_before(np.array([step]))
+
 
 def _training_timezone(queues: Queues) -> tzinfo | None:
     """Return the time zone used in training.
@@ -76,10 +90,6 @@ def _training_timezone(queues: Queues) -> tzinfo | None:
     """
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC
-    dynamics = queues.problem.dynamics
-    if dynamics.kind == "replay" and dynamics.replay is not None and dynamics.replay.timezone is None:
-        # Traces read dates without an offset as UTC, so only the text tells the two apart.
-        times = next(Trace(dynamics.replay.demand, ("timestamp",)).parts()).text("timestamp")
-        if np.isnan(parse_utc_offsets(times[:1].astype(str).to_series())[0]):
-            return None
+    if isinstance(queues, ReplayDynamics) and queues.settings.timezone is None:
+        return queues.times[0].tzinfo
     return queues.timezone

@@ -45,11 +45,17 @@ class Service(MeasuredPlant):
     """Reports agent a's ``pending`` and ``used`` GPUs and a ``price``, as the test sets them."""
 
     def __init__(
-        self, problem: EnvironmentConfig, interval: float = HOUR, pending: float = 0.0, price: Any = None
+        self,
+        problem: EnvironmentConfig,
+        interval: float = HOUR,
+        pending: float = 0.0,
+        price: Any = None,
+        now: float = NOON,
     ) -> None:
-        self.now = NOON
+        self.now = now
         self.pending = pending
         self.price = price
+        self.future_prices: Any = None
         self.used: float | None = None
         super().__init__(problem, interval, clock=self._read, sleep=self._wait, wall_clock=self._read)
 
@@ -61,7 +67,9 @@ class Service(MeasuredPlant):
 
     def measure(self) -> Measurement:
         used = None if self.used is None else np.array([[self.used], [0.0]])
-        return Measurement(np.array([[self.pending], [0.0]]), used=used, price=self.price)
+        return Measurement(
+            np.array([[self.pending], [0.0]]), used=used, price=self.price, future_prices=self.future_prices
+        )
 
     def actuate(self, grants: np.ndarray) -> None:
         pass
@@ -75,6 +83,16 @@ class Service(MeasuredPlant):
     def shown_price(self) -> tuple[float, bool]:
         """The model's price, and whether it is known."""
         return self.env.state.price.item(), self.observe().price_known
+
+    @property
+    def published(self) -> np.ndarray:
+        """The published prices of the coming steps."""
+        return self.env.state.draw.published.ravel()
+
+    @property
+    def past(self) -> Any:
+        """The `Past` that the agents start with, or None."""
+        return self._measured_queues.past()
 
 
 def service(problem: EnvironmentConfig, seed: int) -> Service:

@@ -5,9 +5,14 @@ from __future__ import annotations
 import gzip
 import os
 from pathlib import Path
+from typing import Any
 from zoneinfo import ZoneInfo
 
+import numpy as np
+import pandas as pd
 import pytest
+from numpy import nan
+from numpy.testing import assert_array_equal
 
 from camac_dra.coordination.live_price import Fault
 from camac_dra.coordination.training_clock import TrainingClock
@@ -120,3 +125,57 @@ def test_half_written_archive_is_reported_as_unreadable(tmp_path: Path) -> None:
 def test_unreadable_file_is_rejected_at_startup(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(ConfigurationError, match=f"--price: .*price.csv: .*{message}"):
         open_price_file(tmp_path, text)
+
+
+def plant_reading(folder: Path, text: str, **replay: Any) -> Service:
+    """Return a plant in Berlin, at 14:00, whose price file holds ``text``."""
+    plant = Service(traced(folder, replay={"timezone": "Europe/Berlin", **replay}))
+    prices = PriceFile(write_price_file(folder / "price.csv", text), plant.env.config, plant.training_clock)
+    plant.set_price_source(prices.read, prices.schedule)
+    return plant
+
+
+def test_earlier_rows_are_the_past_and_later_rows_are_published(tmp_path: Path) -> None:
+    plant = plant_reading(tmp_path, DAY.replace(",-14\n", ",99999\n"))
+    assert_array_equal(plant.past.price.ravel(), [-15, nan, *range(-13, -1)])
+    assert_array_equal(plant.published[:10], [*range(9), nan])
+    write_price_file(tmp_path / "price.csv", f"{DAY}2024-07-02T00:00:00,20\n")
+    plant.step()
+    assert_array_equal(plant.published[:10], [*range(1, 9), 20, nan])
+
+
+def test_a_partly_covered_step_is_not_published(tmp_path: Path) -> None:
+    _, published = open_price_file(tmp_path, DAY).schedule(NOON + HOUR * np.array([8.5, 9.5]))
+    assert_array_equal(published.ravel(), [7.5, nan])
+
+
+def test_a_tariff_is_always_published_and_a_number_never(tmp_path: Path) -> None:
+    day = [3] * 7 + [1] * 9 + [3] * 8
+    assert plant_reading(tmp_path, "time,price\n07:00,3\n22:00,1\n").published.tolist() == day * 2
+    assert np.isnan(plant_reading(tmp_path, "0.5").published).all()
+
+
+def test_the_file_is_read_with_the_options_of_init_unless_it_is_plain(tmp_path: Path) -> None:
+    options = {"column": "rt", "forecast": "da", "timezone": "UTC"}
+    replay = {"price_published": "13:00", "price_forecast": True, "price_table": options}
+    rows = "".join(f"2024-07-01 {hour:02}:00,{hour if hour <= 12 else ''},{-hour}\n" for hour in range(24))
+    for text, shown in [(f"time,rt,da\n{rows}", (12, -13)), (DAY, (-1, 0))]:
+        plant = plant_reading(tmp_path, text, **replay)
+        assert (plant.shown_price[0], plant.published[0]) == shown
+    with pytest.raises(ConfigurationError, match=r"price_table\.column.*'rt'"):
+        plant_reading(tmp_path, f"time,load,da\n{rows}", **replay)
+
+
+def test_a_plain_file_may_have_a_forecast_column(tmp_path: Path) -> None:
+    text = DAY.replace("\n", ",7\n").replace("price,7", "price,forecast")
+    plant = plant_reading(tmp_path, text, price_published="13:00", price_forecast=True)
+    assert (plant.published[0], plant.past.published[0, -1, 0], plant.past.price[0, -1, 0]) == (7, 7, -2)
+
+
+def test_quarter_hours_that_occur_twice_keep_their_own_prices(tmp_path: Path) -> None:
+    times = pd.date_range("2025-10-26", periods=100, freq="15min", tz="Europe/Berlin")
+    rows = "".join(f"{time:%Y-%m-%d %H:%M},{index // 4}\n" for index, time in enumerate(times))
+    prices, _ = open_price_file(tmp_path, f"time,price\n{rows}").schedule(
+        times[0].timestamp() + HOUR * np.arange(25)
+    )
+    assert prices.ravel().tolist() == list(range(25))

@@ -347,3 +347,19 @@ def test_malformed_price_is_fatal_only_at_startup(bad: Any) -> None:
         assert plant.incidents() == {"the price was unreadable": 1}
         with pytest.raises(PlantError, match=r"/state: price must be a number, .* \(gpu\)"):
             WebPlant(url, problem(gpu=4.0), 0.0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("future", "shown", "faults"),
+    [
+        ([0.25, None, {"gpu": -2}], [0.25, np.nan, -2.0], 0),
+        ([True, {"GPU": 1}, 3], [np.nan, np.nan, 3.0], 1),
+        ({"13:00": 1}, [np.nan] * 3, 1),
+    ],
+)
+def test_valid_future_prices_are_published(future: Any, shown: list[float], faults: int) -> None:
+    with serving(lambda request: request.reply({**IDLE, "price": 0.5, "future_prices": future})) as url:
+        plant = WebPlant(url, problem(gpu=4.0), 0.0)
+    np.testing.assert_array_equal(plant.env.state.draw.published[0, :3, 0], shown)
+    assert sum(plant.incidents().values()) == faults

@@ -5,7 +5,8 @@ The state lists amounts by agent and resource, in the units of ``resource_limits
     {"demand": {"team_a": {"cpu": 3.5, "gpu": 1}, ...},    # pending demand; missing entries are 0
      "used": {...},                                        # usage since the last GET, for --shadow; optional
      "capacity": {"cpu": 400, "gpu": 40},                  # current pool capacity; optional
-     "price": 0.21}                                        # one price, or {"gpu": 0.21}; optional
+     "price": 0.21,                                        # one price, or {"gpu": 0.21}; optional
+     "future_prices": [0.19, null, 0.08]}                  # one for each following step; optional
 
 Grants look like ``{"grants": {"team_a": {"cpu": 3.5, "gpu": 1}, ...}}`` and apply until they are replaced.
 The service must tolerate duplicate grants. The environment variable PLANT_TOKEN is sent as a bearer token.
@@ -60,6 +61,7 @@ class WebPlant(MeasuredPlant):
             used=None if used is None else self._parse_amounts("used", used),
             capacity=pool,
             price=self._parse_price(state.get("price")),
+            future_prices=self._parse_future_prices(state.get("future_prices")),
         )
 
     def actuate(self, grants: np.ndarray) -> None:
@@ -92,17 +94,37 @@ class WebPlant(MeasuredPlant):
         """
         if value is None:
             return None
-        by_resource = value if isinstance(value, Mapping) else dict.fromkeys(self._resources, value)
-        has_valid_names = by_resource and set(by_resource) <= set(self._resources)
-        if has_valid_names and not any(isinstance(price, bool) for price in by_resource.values()):
-            with suppress(OverflowError, TypeError, ValueError):
-                return np.array([float(by_resource.get(name, self._base_price)) for name in self._resources])
+        if (price := self._price_by_resource(value)) is not None:
+            return price
         if self._started:
             return np.full(len(self._resources), np.nan)
         raise PlantError(
             f"{self._url}/state: price must be a number, or a JSON object with a number for each resource "
             f"({', '.join(self._resources[:5])}), got {value!r:.80}"
         )
+
+    def _parse_future_prices(self, value: Any) -> np.ndarray | None:
+        """Return the future prices (F, R), with NaN for null entries and infinity for malformed ones."""
+        if value is None:
+            return None
+        if not isinstance(value, list):
+            return np.full((1, len(self._resources)), np.inf)
+        entries = value[: self._measured_queues.horizon]
+        prices = np.full((len(entries), len(self._resources)), np.nan)
+        for step, entry in enumerate(entries):
+            if entry is not None:
+                price = self._price_by_resource(entry)
+                prices[step] = np.inf if price is None else price
+        return prices
+
+    def _price_by_resource(self, value: Any) -> np.ndarray | None:
+        """Convert a number or a dict ``{resource: price}`` to prices (R,); None if it is malformed."""
+        by_resource = value if isinstance(value, Mapping) else dict.fromkeys(self._resources, value)
+        has_valid_names = by_resource and set(by_resource) <= set(self._resources)
+        if has_valid_names and not any(isinstance(price, bool) for price in by_resource.values()):
+            with suppress(OverflowError, TypeError, ValueError):
+                return np.array([float(by_resource.get(name, self._base_price)) for name in self._resources])
+        return None
 
     def _parse_amounts(self, key: str, value: Mapping[str, Any]) -> np.ndarray:
         """Convert a nested dict ``{agent: {resource: amount}}`` to an array (N, R)."""

@@ -34,7 +34,7 @@ def open_plant(
 
     Args:
         interval: seconds per step. An interval of 0 selects the step length used in training, but only if the
-            agents observe the time left until their deadlines (``observation_type`` is `slack`).
+            agents observe the time left until their deadlines.
         price_file: the path of a `PriceFile`, which replaces the plant's own price.
         baseline: whether a baseline is deployed instead of trained agents. If a price is needed but the plant
             reports none, a baseline gets only a warning, whereas trained agents can get an error.
@@ -58,7 +58,7 @@ def open_plant(
         on_error.callback(close_plant, plant, [])
         if isinstance(plant, MeasuredPlant):
             _connect_price(plant, prices, baseline)
-            if environment.observation_type == "slack":
+            if environment.observes_slack:
                 _match_training_step(plant, interval)
         elif prices is not None:
             raise ConfigurationError(
@@ -109,10 +109,10 @@ def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: boo
     """
     environment = plant.env.config
     if prices is not None:
-        plant.set_price_source(prices.read)
+        plant.set_price_source(prices.read, prices.schedule)
     elif environment.dynamics.has_price_trace and not plant.reports_price:
         remedy = 'add --price FILE, or have the plant report one (for HTTP, as "price" in the response)'
-        if environment.observation_type == "slack" and not baseline:
+        if environment.observes_slack and not baseline:
             raise ConfigurationError(
                 f"--plant: reports no price, but these agents were trained to respond to prices; {remedy}"
             )
@@ -156,7 +156,7 @@ def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: flo
             f"--plant: must be an address ({prefixes}) or the dotted path of a Python function that creates "
             f"a plant, got {path!r}"
         )
-    if interval == 0.0 and environment.observation_type == "slack":  # the cgroup plant rejects 0
+    if interval == 0.0 and environment.observes_slack:  # the cgroup plant rejects 0
         interval = TrainingClock.of(environment).step_seconds or 0.0
     try:
         if evict:

@@ -14,7 +14,8 @@ from pathlib import Path
 import numpy as np
 import ray
 
-from camac_dra.coordination.plant import Plant
+from camac_dra.coordination.plant import MeasuredPlant, Plant
+from camac_dra.coordination.plant_history import HISTORY_FILE
 from camac_dra.deployment.learning.store import LEARNED, LearningStore, weights_digest
 from camac_dra.deployment.runtime.agent_actor import BatchPolicy
 from camac_dra.deployment.runtime.connection import close_plant, describe_plant, open_plant
@@ -100,6 +101,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         if request.learn:
             learning = _open_store(config, request, policy, plant, say)
             stack.callback(_close_store, learning, failures)
+        if folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
+            _keep_history(plant, request, folder)
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
         report = _Reporter(say, steps, learning, writer)
         deployment = stack.enter_context(
@@ -209,8 +212,8 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
         raise CapabilityError(
             f"--learn: these agents {reason}, so they cannot learn during deployment. "
             "They can learn only from whole episodes in a simulator. "
-            "Only agents that bid based on slack (the time left until a deadline) can learn online, "
-            "because they learn from prices alone. "
+            "Only agents with model.bidding forecast or slack can learn online, "
+            "because they learn from what they observe, without trying out actions. "
             "Train with model.type market and environment.patience (`init --patience` sets both), or omit "
             "--learn"
         )
@@ -237,6 +240,20 @@ def _open_store(
     if folder is not None:
         say(f"Agents learn every {store.settings.interval} decisions, and are saved in {folder}")
     return store
+
+
+def needs_history(config: Config) -> bool:
+    """Return whether the agents forecast from a plant's history, which must then outlive a deployment."""
+    return config.environment.observation_type == "forecast"
+
+
+def _keep_history(plant: MeasuredPlant, request: Request, log: Path) -> None:
+    """Restore the plant's history, and keep it beside the learned agents, so that it moves with them."""
+    folders = [log, log / LEARNED]
+    if request.checkpoint is not None and request.rule is None:
+        folders.append(find_checkpoint(request.checkpoint, prefer_best=True).parent)
+    target = log / LEARNED if request.learn else log
+    plant.keep_history(target / HISTORY_FILE, [folder / HISTORY_FILE for folder in folders])
 
 
 def _close_store(store: LearningStore, failures: list[CamacError]) -> None:
@@ -326,7 +343,7 @@ def persistent_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path
     """Return a log folder whose name depends on the checkpoint and the plant, and not on the time.
 
     A later deployment of the same agents on the same plant gets the same folder. The agents can therefore
-    resume their online learning from that folder.
+    resume their online learning and their history from that folder.
     """
     key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
     return (find_run_directory(checkpoint) or Path("runs")) / f"deployed_{key}"
