@@ -11,7 +11,8 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from camac_dra.planning.derived_settings import derive_costs, derive_schedule
+from camac_dra.cli.init_prices import add_prices, check_price_options, price_arguments
+from camac_dra.planning.derived_settings import derive_schedule
 from camac_dra.planning.inputs import (
     EXAMPLE_ZONES,
     Source,
@@ -31,18 +32,8 @@ from camac_dra.tables.configuration import (
     read_interactively,
 )
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.prices.alignment import align_prices
-from camac_dra.tables.prices.reading import PriceOptions, read_prices
-from camac_dra.tables.prices.time_zones import check_zone, fixed_zone, in_zone
+from camac_dra.tables.prices.time_zones import check_zone, demand_zone, iana_name, in_zone
 from camac_dra.utils.command_line import module_command
-from camac_dra.utils.errors import ConfigurationError
-
-_PRICE_OPTIONS = ("price", "price_column", "price_time")
-_NO_PATIENCE = (
-    "--price: needs --patience, because only work that can wait can move to a cheaper time. Set how long "
-    "work can wait, as in --patience 4h. You can also set a time for each team or kind of work, as in "
-    "--kind jobs --patience large=12h,small=1h"
-)
 
 
 def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) -> list[str]:
@@ -62,7 +53,9 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     columns = Columns(**{field.name: options.get(field.name) for field in fields(Columns)})
     requested = Source(options["file"], columns, options["quotas"], options["patience"], options["worth"])
     source = resolve_example(requested)
-    _check_options(options, source)
+    if options["timezone"] is not None:
+        check_zone(options["timezone"])
+    check_price_options(options, source)
     new_files = NewFiles.of(Path(requested.file), options["output"], priced=options["price"] is not None)
     path = Path(source.file)
     if ask is None:
@@ -79,15 +72,16 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
         demand = in_zone(demand, zone)
     known = parse_workload_options(demand, source)
     settings = environment_settings(demand, source, known)
-    derived = _derive(demand, source, known, options, zone)
+    demand.notes += known.notes
+    if options["price"] is None:
+        derived = _derive(demand, source, known, zone)
+    else:
+        demand, derived = add_prices(demand, source, known, options, zone)
     new_files.write(demand, path, settings, derived)
-    arguments = source.to_arguments()
-    for name in (*_PRICE_OPTIONS, "timezone"):
-        arguments += [] if options[name] is None else [f"--{name}", options[name]]
-    lines = [*demand.notes, *known.notes]
-    lines += [*describe_ambiguities(demand, path, source.columns, arguments), CORRECTIONS]
-    if derived.prices is not None:
-        lines += derived.prices.notes
+    arguments = [*source.to_arguments(), *price_arguments(options)]
+    if options["timezone"] is not None:
+        arguments += ["--timezone", options["timezone"]]
+    lines = [*demand.notes, *describe_ambiguities(demand, path, source.columns, arguments), CORRECTIONS]
     if "resource_limits" not in settings:
         lines.append(
             f"Capacities in {new_files.path} are guesses. Enter the real ones, then train and compare:"
@@ -109,46 +103,9 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     return lines
 
 
-def _check_options(options: Mapping[str, Any], source: Source) -> None:
-    """Reject conflicting options before any table is read."""
-    if options["timezone"] is not None:
-        check_zone(options["timezone"])
-    for name in _PRICE_OPTIONS[1:]:
-        if options[name] is not None and options["price"] is None:
-            raise ConfigurationError(
-                f"--{name}: selects a column of the price table, so it requires --price FILE"
-            )
-    if options["price"] is not None and source.patience is None:
-        raise ConfigurationError(_NO_PATIENCE)
-
-
-def _derive(
-    demand: Demand, source: Source, known: WorkloadOptions, options: Mapping[str, Any], zone: str | None
-) -> Derived:
-    """Derive the training schedule and the time zone from the demand table and the command-line options.
-
-    If ``--price`` is given, also align the prices with the time steps of the demand table.
-    """
+def _derive(demand: Demand, source: Source, known: WorkloadOptions, zone: str | None) -> Derived:
+    """Derive the training schedule and the time zone of a problem without prices."""
     if source.patience is None:
         return Derived(timezone=zone)
-    patience = int(known.patience.max())
-    schedule = derive_schedule(demand, patience)
-    trace_zone = zone or fixed_zone(demand.utc_offset)  # the trace itself has no offsets
-    if options["price"] is None:
-        return Derived(schedule, timezone=trace_zone)
-    if patience <= 1:
-        step = (
-            ""
-            if demand.step_seconds is None
-            else (f" (the table has one step every {format_step(demand.step_seconds)})")
-        )
-        raise ConfigurationError(
-            f"--patience: {source.patience!r} is too short to postpone work until prices are lower. No work "
-            f"may wait longer than one step{step}. Set --patience to at least two steps, or use a table "
-            "with shorter steps"
-        )
-    reading = PriceOptions(
-        options["price"], options["price_column"], options["price_time"], options["decimal"]
-    )
-    prices = align_prices(read_prices(reading, demand.resources), demand, zone)
-    return Derived(schedule, prices, derive_costs(demand, prices, known.worth), trace_zone)
+    schedule = derive_schedule(demand, int(known.patience.max()))
+    return Derived(schedule, timezone=iana_name(demand_zone(demand, zone)))  # the trace has no offsets

@@ -13,7 +13,7 @@ so there are no import cycles.
 - ``options``: the user's overrides of those rules.
 - ``table``, ``columns``, ``job_steps``, ``slurm``: a `Table` of parsed columns.
 - ``io/``: file formats, read into cells of text.
-- ``cells/``: parsers for headings, numbers and timestamps.
+- ``cells/``: parsers for headings, numbers, timestamps and time zones.
 
 ``strict_csv`` belongs to no layer. It reads the trace files of scenarios. These files have fixed columns, so
 the columns' roles need not be inferred.

@@ -6,7 +6,7 @@ import gzip
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -39,10 +39,10 @@ _PATIENCE = """\
   holding_cost: 0.0
 """
 _COSTS = """\
-  # A weight is the value of a unit of work: the agent's relative --worth multiplied by {mean:g}.
-  # That factor is the mean price in the training period.
+  # A weight is the value of a unit of work: the agent's relative --worth multiplied by {spread:g}.
+  # That factor is the spread of the price in the training period, without its spikes.
   weights: {weights}
-  # ASSUMED: late work costs {times} times its value. The cost is at least twice the top price in training.
+  # ASSUMED: late work costs its price, plus a penalty of this many times its weight.
   loss_cost: {loss_cost}
 """
 
@@ -75,12 +75,14 @@ def as_options(columns: Columns) -> list[str]:
 
 @dataclass(frozen=True)
 class Schedule:
-    """Training settings for a generated configuration: run length, network size and learning rate."""
+    """Training settings for a generated configuration: the run length and the model."""
 
     episode_length: int  # steps
     num_episodes: int
-    hidden_sizes: list[int]
+    hidden_sizes: list[int] | None  # None: the default, as for the two optional settings below
     learning_rate: float
+    bidding: str | None = None
+    evaluation_interval: int | None = None
 
 
 @dataclass(frozen=True)
@@ -89,7 +91,7 @@ class Costs:
 
     weights: list[float]  # by agent
     loss_cost: int
-    mean_price: float  # in the training time
+    spread: float  # of the price in the training period
 
 
 @dataclass(frozen=True)
@@ -103,6 +105,7 @@ class Derived:
     prices: Prices | None = None
     costs: Costs | None = None
     timezone: str | None = None
+    price_settings: Mapping[str, Any] = field(default_factory=dict)  # of `replay`, such as price_unit
 
 
 @dataclass(frozen=True)
@@ -150,7 +153,7 @@ class NewFiles:
         traces = {self.trace: demand.trace()}
         price = None
         if derived is not None and derived.prices is not None:
-            traces[self.price_trace] = derived.prices.trace()
+            traces[self.price_trace] = derived.prices.trace(demand.times)
             price = f"./{self.price_trace.name}"
         name = " ".join(source.name.split())
         text = configuration(demand, name, f"./{self.trace.name}", known or {}, derived, price)
@@ -214,7 +217,10 @@ def configuration(
     weights = _format_weights(known, derived.costs)
     equal_weights_hint = "" if weights else _EQUAL_WEIGHTS
     constraints = _format_settings("  ", constraints=known.get("constraints"))
-    replay = _format_settings("      ", price=price, timezone=derived.timezone)
+    replay = _format_settings("      ", price=price, **derived.price_settings, timezone=derived.timezone)
+    design = _format_settings("  ", bidding=schedule.bidding, hidden_sizes=schedule.hidden_sizes)
+    learned = "to forecast" if schedule.bidding == "forecast" else "the value of waiting"
+    evaluation = _format_settings("  ", evaluation_interval=schedule.evaluation_interval)
     return f"""\
 # Made from {source}. Other settings have their defaults: docs/settings.md.
 
@@ -240,12 +246,13 @@ environment:
 {equal_weights_hint}  contention: 0.0  # above 0 if overload makes part of the capacity unusable
 
 model:
-  type: market  # agents learn the value of waiting and trade with each other; see docs/market.md
-  hidden_sizes: {inline_yaml(schedule.hidden_sizes)}
+  type: market  # agents learn {learned} and trade with each other; see docs/market.md
+{design}\
   learning_rate: {schedule.learning_rate}
 
 training:
   num_episodes: {schedule.num_episodes}
+{evaluation}\
   time_limit: 180  # seconds
   evaluation_episodes: 1
 """
@@ -256,9 +263,7 @@ def _format_weights(known: Mapping[str, Any], costs: Costs | None) -> str:
     if costs is None:
         return _format_settings("  ", weights=known.get("weights"))
     weights = inline_yaml(costs.weights)
-    return _COSTS.format(
-        mean=costs.mean_price, weights=weights, times=costs.loss_cost + 1, loss_cost=costs.loss_cost
-    )
+    return _COSTS.format(spread=costs.spread, weights=weights, loss_cost=costs.loss_cost)
 
 
 def _format_settings(indent: str, **settings: Any) -> str:

@@ -47,6 +47,7 @@ class Demand:
     own_step: float | None = None  # seconds in the table's own step, if it was merged or shortened
     irregular: bool = False  # whether the rows come at any time, so that the steps are a choice
     sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
+    time_columns: Sequence[str] = ()  # the headings of the columns that gave the times
 
     def __post_init__(self) -> None:
         """If no units were given, mark the unit of each resource as unknown."""

@@ -9,6 +9,7 @@ from camac_dra.tables.cells.timestamps import SECONDS_PER_UNIT
 from camac_dra.tables.columns import Kind
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
+from camac_dra.utils.tabular.layout import plain_heading
 
 NONE = "none"  # for --agent and --resource: no column has that role
 ROWS = "rows"  # for --amount: each row counts as 1
@@ -133,7 +134,10 @@ def _resolve_columns(table: Table, text: str, option: str) -> list[str]:
     if text == ROWS and option == "--amount" and ROWS not in names:
         return [ROWS]
     while parts:
-        size = next((size for size in range(len(parts), 1, -1) if ",".join(parts[:size]).strip() in names), 1)
+        joined = {size: ",".join(parts[:size]).strip() for size in range(len(parts), 1, -1)}
+        size = next(
+            (size for size, name in joined.items() if name in names or plain_heading(name) in names), 1
+        )
         resolved.append(table.named(",".join(parts[:size]).strip(), option))
         del parts[:size]
     return list(dict.fromkeys(resolved))

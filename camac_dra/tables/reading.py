@@ -157,6 +157,7 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
     demand.first_month = grid.first_month
     demand.utc_offset = roles.when.utc_offset if grid.dates and not roles.when.local else None
+    demand.time_columns = roles.when.names
     demand.units = units_of(resources, roles, grid.form, metered=rows.counted)
     demand.own_step = grid.own_seconds
     demand.irregular = grid.form is not Form.STEPS

@@ -18,6 +18,7 @@ from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.slurm import drop_truncated_amounts, memory_of_jobs
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of
+from camac_dra.utils.tabular.layout import plain_heading
 
 _MAX_UNUSABLE_SHARE = 0.2  # of the rows
 
@@ -77,6 +78,8 @@ class Table:
         ``column`` is either a heading or a column number. The selected column must not be empty.
         """
         names = [one.name for one in self.columns]
+        if column not in names:
+            column = plain_heading(column)
         numbered = self.in_file or names
         if column not in names and column.isdecimal() and 1 <= int(column) <= len(numbered):
             column = numbered[int(column) - 1]

@@ -20,13 +20,15 @@ DATA = Path(camac_dra.__file__).parent / "environment" / "data"
 PRICED = ["init", "demand.csv", "--patience", "4h", "--price", "price.csv"]
 
 
-def write_tables(prices: list[float], zone: str = "") -> None:
+def write_tables(
+    prices: list[float], zone: str = "", headings: str = "time,price", start: str = "2024-03-01"
+) -> None:
     """Write 100 hours of demand and prices; the last 20 are held out."""
-    times = pd.date_range("2024-03-01", periods=100, freq="h").strftime(f"%Y-%m-%dT%H:%M:%S{zone}")
+    times = pd.date_range(start, periods=100, freq="h").strftime(f"%Y-%m-%dT%H:%M:%S{zone}")
     rows = [f"{time},{team},{1 + n % 5}" for n, time in enumerate(times) for team in ("maps", "web")]
     Path("demand.csv").write_text("\n".join(["time,team,gpus", *rows]))
     rows = [f"{time},{price}" for time, price in zip(times, prices, strict=True)]
-    Path("price.csv").write_text("\n".join(["time,price", *rows]))
+    Path("price.csv").write_text("\n".join([headings, *rows]))
 
 
 @pytest.fixture(autouse=True)
@@ -45,18 +47,99 @@ def test_settings_are_derived_from_the_training_period(capsys: pytest.CaptureFix
     config = build_config("demand.yaml")
     problem = config.environment
     assert (problem.weights, problem.loss_cost, problem.holding_cost) == ([20.0, 80.0], 9.0, 0.0)
-    assert (problem.max_episode_length, config.training.num_episodes) == (20, 650)
-    assert (config.model.hidden_sizes, config.model.learning_rate) == ([32], 0.003)
+    assert (problem.max_episode_length, config.training.num_episodes) == (20, 10)
+    assert (config.model.bidding, config.model.learning_rate) == ("forecast", 0.0001)
+    assert config.training.evaluation_interval == 1
     assert problem.dynamics.replay.timezone == "Asia/Tokyo"
     env = VectorEnvironment(problem.held_out(), 1)
     env.reset()
     assert np.unique(env.state.price).tolist() == [500.0]
 
 
-def test_late_work_costs_at_least_twice_the_highest_price() -> None:
-    write_tables([81] + [1] * 99)  # the mean is 2
+def test_configuration_without_prices_does_not_forecast() -> None:
+    assert main(PRICED[:4]) == 0
+    config = build_config("demand.yaml")
+    assert (config.model.hidden_sizes, config.model.learning_rate) == ([32], 0.003)
+    assert config.training.num_episodes == 650
+    assert config.model.bidding != "forecast"
+
+
+@pytest.mark.parametrize(
+    ("prices", "weight"),
+    [
+        ([-990_000, -970_000] * 50, 20_000),
+        ([10, 9000, np.nan, 1e30] + [10, 30] * 48, 20),
+        ([0] * 80 + [5] * 20, 1),
+    ],
+)
+def test_costs_follow_the_spread_of_the_price(prices: list[float], weight: float) -> None:
+    write_tables(prices)
     assert main(PRICED) == 0
-    assert build_config("demand.yaml").environment.loss_cost == 80.0
+    problem = build_config("demand.yaml").environment
+    assert (problem.weights, problem.loss_cost) == ([weight, weight], 9)
+
+
+def test_demand_before_the_first_price_is_left_out() -> None:
+    write_tables([np.nan] * 2 + [10, 30] * 49)
+    assert main(PRICED) == 0
+    assert pd.read_csv("demand.trace.csv.gz").iloc[0].tolist() == ["2024-03-01T02:00:00", "maps", "gpus", 3]
+    assert pd.read_csv("demand.price.csv.gz").iloc[0].tolist() == ["2024-03-01T02:00:00", "gpus", 10]
+
+
+def test_summary_precedes_the_question(capsys: pytest.CaptureFixture[str]) -> None:
+    write_tables([hour % 24 for hour in range(100)], headings="Time (UTC),Price [EUR/MWh]")
+    assert main([*PRICED, "--timezone", "Europe/Berlin"]) == 0
+    summary = capsys.readouterr().out.partition("Is that right?")[0]
+    for part in ("unit      EUR/MWh", "zone      UTC", "cheapest at 01:00", "dearest at 00:00"):
+        assert part in summary
+    assert "--price_published" in summary
+    replay = build_config("demand.yaml").environment.dynamics.replay
+    assert (replay.price_unit, replay.price_published) == ("EUR/MWh", None)
+
+
+def test_missing_zone_of_the_demand_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    write_tables(list(range(100)), headings="time (UTC-5),carbon")
+    assert main(PRICED) == 0
+    printed = capsys.readouterr().out
+    assert "demand have no zone: UTC-05:00 is assumed" in printed
+    assert "--timezone" in printed
+    assert "--price_published" not in printed
+    assert pd.read_csv("demand.price.csv.gz").price.tolist() == list(range(100))
+
+
+def test_zone_in_the_heading_of_the_demand_is_used() -> None:
+    write_tables(list(range(100)), headings="time (UTC),price")
+    Path("demand.csv").write_text(Path("demand.csv").read_text().replace("time", "time_utc"))
+    assert main([*PRICED, "--timezone", "Asia/Tokyo"]) == 0
+    assert pd.read_csv("demand.price.csv.gz").price.tolist() == list(range(100))
+
+
+def test_repeating_tariff_is_always_known() -> None:
+    Path("price.csv").write_text("time,price\n07:00,3\n22:00,1\n")
+    assert main(PRICED) == 0
+    assert build_config("demand.yaml").environment.dynamics.replay.price_published == "always"
+
+
+def test_forecasts_from_two_files_are_written_with_their_gaps() -> None:
+    table = pd.read_csv("price.csv").assign(outlook=[7.0, np.nan] * 50)
+    table[40:].to_csv("price.csv", index=False)
+    table[:50].to_csv("earlier.csv", index=False)
+    assert main([*PRICED, "--price", "earlier.csv", "--price_forecast", "outlook"]) == 0
+    replay = build_config("demand.yaml").environment.dynamics.replay
+    assert (replay.price_published, replay.price_forecast) == ("13:00", True)
+    assert replay.price_table.forecast == "outlook"
+    trace = pd.read_csv("demand.price.csv.gz")
+    np.testing.assert_array_equal(trace[["price", "forecast"]], table[["price", "outlook"]])
+
+
+@pytest.mark.parametrize(("start", "known"), [("2024-03-29T02:00", 11), ("2024-03-29T03:00", 34)])
+def test_prices_are_published_in_the_markets_time_after_a_clock_change(start: str, known: int) -> None:
+    write_tables(list(range(100)), "Z", start=start)  # held out from 12:00 or 13:00, summer time
+    assert main([*PRICED, "--price_timezone", "Europe/Berlin", "--price_published", "13:00"]) == 0
+    env = VectorEnvironment(build_config("demand.yaml").environment.held_out(), 1)
+    env.reset()
+    published = env.state.draw.published.ravel()
+    assert published[np.isfinite(published)].tolist() == list(range(81, 100))[:known]
 
 
 @pytest.mark.parametrize(
@@ -95,16 +178,16 @@ def test_episode_length_and_number_of_episodes_are_derived_from_the_demand_table
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("file", "year", "mean"),
+    ("file", "year", "spread"),
     [
         (["gpu_teams"], 2021, 0.2122),
         ([str(DATA / "gpu_teams" / "demand.csv"), "--patience", "12h"], 2019, 0.1827),
     ],
 )
-def test_init_works_on_the_bundled_tables(file: list[str], year: int, mean: float) -> None:
+def test_init_works_on_the_bundled_tables(file: list[str], year: int, spread: float) -> None:
     emissions = DATA / "ev_acn" / f"emissions_{year}.csv.gz"
     assert main(["init", *file, "--price", str(emissions), "--output", "my.yaml"]) == 0
-    assert set(build_config("my.yaml").environment.weights) == {mean}
+    assert set(build_config("my.yaml").environment.weights) == {spread}
 
 
 @pytest.mark.parametrize(
@@ -117,8 +200,13 @@ def test_init_works_on_the_bundled_tables(file: list[str], year: int, mean: floa
         ),
         (
             ["--price_column", "price"],
-            "--price_column: selects a column of the price table, so it requires --price",
+            "--price_column: describes the price table, so it requires --price",
         ),
+        (["--price_published", "13:00"], "requires --price"),
+        ([*PRICED[2:], "--price_published", "25:00"], "got '25:00'"),
+        ([*PRICED[2:], "--price_timezone", "Europe/Berln"], "Europe/Berlin"),
+        ([*PRICED[2:], "--price_forecast", "price"], "another column"),
+        ([*PRICED[2:], "--price_node", "north"], "got 'north'"),
         (["--timezone", "Europe/Berln"], "Europe/Berlin"),
         (["--price", "absent.csv", "--patience", "4h"], "absent.csv: cannot be read"),
     ],
@@ -129,12 +217,6 @@ def test_bad_options_are_rejected_without_writing_files(
     assert main(["init", "demand.csv", *options]) == 2
     assert message in capsys.readouterr().err
     assert files() == ["demand.csv", "price.csv"]
-
-
-def test_training_period_without_positive_prices_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
-    write_tables([0] * 80 + [5] * 20)
-    assert main(PRICED) == 2
-    assert "has only zero or negative prices" in capsys.readouterr().err
 
 
 def test_failed_write_leaves_no_partial_output(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from datetime import UTC
 from pathlib import Path
 
 import numpy as np
@@ -12,6 +13,7 @@ import pytest
 from camac_dra.tables import Demand
 from camac_dra.tables.prices.alignment import Prices, align_prices
 from camac_dra.tables.prices.reading import PriceOptions, read_prices
+from camac_dra.tables.prices.time_zones import demand_zone
 from camac_dra.utils.errors import TraceError
 
 FRIDAY = "2024-03-01"
@@ -50,7 +52,8 @@ def aligned(
 ) -> Prices:
     Path("p.csv").write_text("\n".join(lines) + "\n")
     steps = steps or demand()
-    return align_prices(read_prices(PriceOptions("p.csv", **options), steps.resources), steps, zone)
+    table = read_prices(PriceOptions("p.csv", **options), steps.resources, demand_zone(steps, zone) or UTC)
+    return align_prices(table, steps, zone)
 
 
 def values(prices: Prices) -> list[float]:
@@ -134,7 +137,7 @@ def test_step_price_is_the_time_weighted_mean(seed: int) -> None:
     start = pd.Timestamp(FRIDAY) + pd.Timedelta(minutes=60 * hours - lead)
     lines = dated(table, str(start), f"{own}min", f"{hours:+03}:00")
     shuffled = [lines[0], *rng.permutation(lines[1:])]
-    minutes = np.repeat(table.clip(0.0), own)[lead : lead + 40 * step]
+    minutes = np.repeat(table, own)[lead : lead + 40 * step]
     found = values(aligned(shuffled, demand(40, seconds=60 * step, offset=0.0)))
     assert found == pytest.approx(minutes.reshape(40, step).mean(axis=1), abs=1e-6)
 
@@ -145,10 +148,11 @@ def test_prices_from_another_year_are_used_if_no_prices_cover_the_demand_period(
     assert "the prices for the same dates in 2021 are used" in notes_of(prices)
 
 
-def test_missing_prices_are_filled_in_short_gaps_and_at_the_edges_of_the_period() -> None:
+def test_no_gap_is_filled_with_a_later_price() -> None:
     lines = dated(range(2, 96), "2024-03-01 02:00")
     prices = aligned(lines[:10] + lines[13:])
-    assert values(prices) == [2, 2, *range(2, 96)]
+    assert values(prices) == [*range(2, 11), 10, 10, 10, *range(14, 96)]
+    assert prices.first_step == 2
     assert "Steps without a price (5 of 96)" in notes_of(prices)
     assert "The longest gap has 3 of them and begins at 2024-03-01 11:00" in notes_of(prices)
 
@@ -162,17 +166,21 @@ def test_gap_in_prices_is_filled_only_if_it_is_within_the_length_limits(
     lines = dated(range(steps))
     del lines[30 : 30 + gap]
     if filled:
-        assert values(aligned(lines, demand(steps))) == list(range(steps))
+        assert values(aligned(lines, demand(steps))) == [*range(29), *[28] * gap, *range(29 + gap, steps)]
     else:
         with pytest.raises(TraceError, match=f"{gap} consecutive steps from 2024-03-02 05:00"):
             aligned(lines, demand(steps))
 
 
 @pytest.mark.parametrize("negative", ["-5", "$-5.00", "5.00-", "(5)"])
-def test_negative_prices_count_as_zero(negative: str) -> None:
+def test_negative_prices_are_kept(negative: str) -> None:
     prices = aligned(dated([negative, 0, 1, 2, 3, 4] * 16))
-    assert values(prices) == [0, 0, 1, 2, 3, 4] * 16
-    assert "(16 of 96 in 'price') count as 0, so savings are understated" in notes_of(prices)
+    assert values(prices) == [-5, 0, 1, 2, 3, 4] * 16
+
+
+@pytest.mark.parametrize(("cell", "price"), [("", 2), ("NaN", 2), ("inf", 2), ("-1e30", 2), ("900", 900)])
+def test_blank_and_absurd_prices_are_gaps_but_spikes_are_kept(cell: str, price: float) -> None:
+    assert values(aligned(dated([1, 2, cell, *[0.1, 1, 2] * 31]))) == [1, 2, price, *[0.1, 1, 2] * 31]
 
 
 @pytest.mark.parametrize(
@@ -192,13 +200,6 @@ def test_local_time_tariff_is_aligned_with_utc_demand_across_a_daylight_saving_c
 ) -> None:
     prices = aligned(lines, demand(48, "2024-03-30", offset=0.0), "Europe/Berlin")
     assert np.flatnonzero(np.diff(values(prices)) > 0).tolist() == [5, 24 + 4]  # from 06:00, then 05:00 UTC
-
-
-def test_missing_time_zone_is_reported() -> None:
-    prices = aligned(dated(range(96), zone="-05:00"))
-    assert values(prices) == list(range(96))
-    assert "demand have no zone: UTC-05:00 is assumed" in notes_of(prices)
-    assert "--timezone" in notes_of(prices)
 
 
 @pytest.mark.parametrize(
@@ -225,7 +226,6 @@ def test_price_column_is_chosen_for_each_resource(
             dated(range(96), "2024-06-01"),
             "2024-06-01 00:00 to 2024-06-04 23:00.*2024-03-01 00:00 to 2024-03-04 23:00",
         ),
-        (dated([0, -1] * 48), "all prices are zero or negative"),
         (["hour,north,south", "0,1,2", "12,3,4"], "'north' or 'south'. Select one with --price_column"),
         (["hour,season,price", "0,dry,1", "0,wet,2", "12,dry,3", "12,wet,4"], "1 in line 2 and 2 in line 3"),
         (["day,price", *(f"{day},1" for day in DAYS[:5])], "has no row for Saturday, Sunday"),

@@ -35,6 +35,7 @@ from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import MAX_COMPARED, pairs, rises, usual_gap
 
+HOUR_ENDING = "hour 24 ends at midnight"  # the note of times that were moved from ends to starts
 _EPOCHS = {"seconds": 1.0, "milliseconds": 1e-3, "microseconds": 1e-6, "nanoseconds": 1e-9}
 _FIRST = 9.46e8  # the start of 2000, in seconds since 1970
 _LAST = 4.1e9  # the end of 2099
@@ -319,7 +320,7 @@ def _combine_with_times_of_day(
         note = ""
         if np.nanmax(clock) >= DAY and np.nanmin(clock) > 0:  # hours 1 to 24 are labelled by their end
             clock = clock - np.nanmin(clock)
-            note = "hour 24 ends at midnight"
+            note = HOUR_ENDING
         if column.whole and minutes and minutes[0] is not column:
             names = [*names, minutes[0].name]
             clock = clock + 60.0 * minutes[0].rows()

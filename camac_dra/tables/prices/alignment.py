@@ -1,104 +1,158 @@
 """Compute the mean price in each step of the demand.
 
-The times of the prices and of the demand are first converted to the same time zone.
-
-Shapes: T steps, R priced resources, P prices in a series.
+Shapes: T steps, R priced resources.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from datetime import UTC, tzinfo
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.cells.zones import offset_zone
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.prices.reading import PriceSeries, PriceTable
+from camac_dra.tables.prices.series import MONDAY, PriceSeries, PriceTable, spread_of
 from camac_dra.tables.prices.tariffs import WEEK, WEEKDAYS
-from camac_dra.tables.prices.time_zones import dates_of, offset_name, seconds_of, wall_clock
+from camac_dra.tables.prices.time_zones import dates_of, seconds_of, unix_times, wall_clock
 from camac_dra.utils.errors import TraceError
 
 MAX_GAP = DAY  # the longest gap in the prices that is filled, in seconds
 MAX_MISSING = 0.1  # the largest share of the demand's time that is filled
-_MONDAY = 4 * DAY  # the first one of 1970
-_DIGITS = 8  # significant digits of the highest price; the rest is rounding error
+_ABSURD_SPREADS = 10_000.0  # from the median; a market's price cap is some hundreds of spreads away
+_DIGITS = 12  # significant digits of a price; the rest is rounding error
 _TINY = 1e-6  # of a step
 
 
 @dataclass(frozen=True)
 class Prices:
-    """The price of resources in each step of the demand."""
+    """The price of resources in each step of the demand, from the first step that has a price."""
 
-    times: list[str]  # (T,) the demand's timestamps
+    first_step: int
     resources: list[str]
-    values: np.ndarray  # (T, R) zero or more, in the table's own unit
+    values: np.ndarray  # (T, R) in the table's own unit; may be negative
+    forecasts: np.ndarray | None  # (T, R) NaN where there is none
+    repeats: bool  # whether one day or week of prices is repeated
+    summaries: list[str]  # one line for the user per series
     notes: list[str]  # lines for the user about how the table was read
 
-    def trace(self) -> pd.DataFrame:
-        """Return the prices as a table with the columns ``timestamp``, ``resource_type`` and ``price``."""
-        return pd.DataFrame(
+    def trace(self, times: list[str]) -> pd.DataFrame:
+        """Return the rows of the price trace, given the timestamps (T,) of the steps."""
+        rows = pd.DataFrame(
             {
-                "timestamp": np.repeat(np.array(self.times, object), len(self.resources)),
-                "resource_type": np.tile(np.array(self.resources, object), len(self.times)),
+                "timestamp": np.repeat(np.array(times, object), len(self.resources)),
+                "resource_type": np.tile(np.array(self.resources, object), len(times)),
                 "price": self.values.ravel(),
             }
         )
+        return rows if self.forecasts is None else rows.assign(forecast=self.forecasts.ravel())
 
 
-@dataclass(frozen=True)
 class _Steps:
-    """The start times and the length of the demand's time steps, in the time zone of the price table."""
+    """The demand's steps, on the clock of a zone.
 
-    starts: np.ndarray  # (T,)
-    length: float
+    A step in a repeated hour stands for both occurrences, and one in a skipped hour for the hour before.
+    """
+
+    def __init__(self, starts: np.ndarray, length: float, zone: tzinfo | None = UTC) -> None:
+        self.starts = starts  # (T,)
+        self.length = length
+        self.zone = zone
+        instant = min(1.0, length / 2.0)
+        begins = self._occurrences(starts)  # (2 * T,)
+        ends = self._occurrences(starts + length - instant) + instant
+        self._intervals = begins, np.where(ends > begins, ends - begins, length)
+
+    def coverage(self, table: PriceTable, series: PriceSeries) -> np.ndarray:
+        """Return the share (T,) of each step that has a price."""
+        return np.asarray(table.coverage(series, *self._intervals).reshape(2, -1).max(axis=0))
+
+    def means(self, table: PriceTable, series: PriceSeries) -> np.ndarray:
+        """Return the mean price (T,) in each step, or NaN."""
+        means = pd.DataFrame(table.mean_prices(series, *self._intervals).reshape(2, -1).T).mean(axis=1)
+        return np.array([float(f"{mean:.{_DIGITS}g}") for mean in means])
+
+    def _occurrences(self, local: np.ndarray) -> np.ndarray:
+        if self.zone is UTC:  # plain numbers need not be valid dates
+            return np.tile(local, 2)
+        before, after = unix_times(local, self.zone)
+        return np.append(np.minimum(before, after), after)
 
 
 def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> Prices:
-    """Return the price of each priced resource in each time step of the demand.
+    """Return the mean price, and forecast, of each priced resource in each step of the demand.
 
-    The prices in ``table`` are matched to the steps by these rules:
-
-    - Times without a UTC offset are read as local times in ``zone``.
-    - If the price changes within a step, the step gets the average price.
-    - If prices are listed less often than once per step, each price applies until the next one.
-    - A price table that covers exactly one day or one week is repeated.
-    - If the prices and the demand cover different periods, prices from the same dates of another year are
-      used.
-    - Negative prices count as 0.
+    The demand's local time is that of ``zone``, or else the table's. If the table does not cover the demand,
+    its single day or week is repeated, or the same dates of another year are used. A gap takes the price of
+    the step before it, never a later one.
 
     Raises:
-        TraceError: the times of the two tables cannot be matched, too many steps have no price, or no price
-            is above 0.
+        TraceError: the times of the two tables cannot be matched, or too many steps have no price.
     """
     notes = list(table.notes)
-    steps = _demand_steps(demand, table, notes)
-    if demand.dated:
-        table, steps = _to_common_zone(table, steps, demand.utc_offset, zone, notes)
-    lines = []
+    local = table.zone if zone is None else ZoneInfo(zone)
+    steps = _demand_steps(demand, table, local, notes)
+    source = table
+    if not demand.dated:
+        source = replace(table, zone=UTC)
+    elif table.dated and (covered := steps.coverage(table, table.series[0])).min() < 1.0 - _TINY:
+        source = _as_tariff(table, table.zone if isinstance(table.zone, ZoneInfo) else local)
+        if source.dated and not covered.any():
+            steps = _shift_to_priced_year(table, steps, notes)
+    if source.cycle is not None:
+        notes.append(
+            f"The table has one {'day' if source.cycle == DAY else 'week'} of prices, which repeats."
+        )
+
     by_resource = dict[str, np.ndarray]()
-    for series in table.series:
-        values, summary = _align(table, series, steps, demand, notes)
+    summaries = []
+    for written, series in zip(table.series, source.series, strict=True):
+        series = _without_absurd(series, notes)
+        _check_coverage(
+            steps.coverage(source, series), demand, table.name, _format_period(table, written), notes
+        )
+        values = pd.Series(steps.means(source, series)).ffill().to_numpy()
         by_resource |= dict.fromkeys(series.resources, values)
-        owner = f" of {abridge(series.resources)}" * (len(demand.resources) > 1)
-        time_columns = abridge(map(repr, table.time_columns), " and ")
-        lines.append(f"{'price':10}{series.name!r}{owner} by {time_columns}: {summary}")
-    if not any(values.any() for values in by_resource.values()):
-        raise TraceError(
-            f"{table.name}: all prices are zero or negative in the demand table's time range. Choose another "
-            "column with --price_column"
+        summaries.append(_summarize(table, written, values, steps, demand))
+    values = np.column_stack(list(by_resource.values()))
+    first = int(np.isfinite(values).all(axis=1).argmax())
+    if first:
+        notes.append(
+            f"The steps before the first price, at {_format_time(demand.times[first])}, are left out."
         )
     if free := [name for name in demand.resources if name not in by_resource]:
         notes.append(f"These resources have no price, and cost nothing: {abridge(free)}.")
-    if not any(np.ptp(values) for values in by_resource.values()):
+    if not np.ptp(values[first:], axis=0).any():
         notes.append("The price is the same in every step, so waiting saves nothing.")
-    lines += [f"{'':10}{note}" for note in dict.fromkeys(notes)]
-    return Prices(demand.times, list(by_resource), np.stack(list(by_resource.values()), axis=1), lines)
+    forecasts = _align_forecasts(source, steps, notes)[first:] if source.forecasts else None
+    return Prices(
+        first_step=first,
+        resources=list(by_resource),
+        values=values[first:],
+        forecasts=forecasts,
+        repeats=source.cycle is not None,
+        summaries=summaries,
+        notes=list(dict.fromkeys(notes)),
+    )
 
 
-def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
+def _align_forecasts(table: PriceTable, steps: _Steps, notes: list[str]) -> np.ndarray:
+    """Return the forecasts (T, R), with NaN in their gaps; raise `TraceError` if there are none."""
+    columns = []
+    for series in table.forecasts:
+        means = steps.means(table, _without_absurd(series, notes))
+        if np.isnan(means).all():
+            raise TraceError(f"{table.name}: {series.name!r} has no forecast for the demand's period")
+        columns += [means] * len(series.resources)
+    return np.column_stack(columns)
+
+
+def _demand_steps(demand: Demand, table: PriceTable, local: tzinfo | None, notes: list[str]) -> _Steps:
     """Return the start times and the length of the demand's steps, in seconds.
 
     If both the demand and the prices have plain numbers as times, those numbers are used unconverted.
@@ -112,7 +166,8 @@ def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps
                 f"({_format_period(table, table.series[0])}). Give each price a date, or list hourly prices "
                 "for one whole day or week"
             )
-        return _Steps(seconds_of(pd.DatetimeIndex(demand.times)), demand.step_seconds)
+        zone = local if demand.utc_offset is None else offset_zone(demand.utc_offset)
+        return _Steps(seconds_of(pd.DatetimeIndex(demand.times)), demand.step_seconds, zone)
     numbers = np.array(demand.times, float)
     length = float(numbers[1] - numbers[0])
     if numbered:
@@ -128,96 +183,59 @@ def _demand_steps(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps
             f"same step numbers in the price table{hint}"
         )
     notes.append("The demand has no dates: its time 0 is assumed to be a Monday at 00:00.")
-    return _Steps(_MONDAY + numbers * demand.step_seconds / length, demand.step_seconds)
+    return _Steps(MONDAY + numbers * demand.step_seconds / length, demand.step_seconds)
 
 
-def _to_common_zone(
-    table: PriceTable, steps: _Steps, offset: float | None, zone: str | None, notes: list[str]
-) -> tuple[PriceTable, _Steps]:
-    """Express the price table and the demand's time steps in the same time zone.
-
-    ``offset`` is the UTC offset of the steps, or None if the steps are in local time.
-    """
-    own = table.utc_offset
-    repeats_locally = zone is not None and _dated_cycle(table.series[0]) is not None
-    if own is not None and offset is not None and not repeats_locally:
-        if own != offset:
-            notes.append(f"Times are converted from {offset_name(own)} to {offset_name(offset)}.")
-        return table, replace(steps, starts=steps.starts - offset + own)
-    if zone is None:
-        for local, other, known in (("demand", "prices", own), ("prices", "demand", offset)):
-            if known is not None:
-                notes.append(
-                    f"The times of the {local} have no zone: {offset_name(known)} is assumed, to match the "
-                    f"{other}. If they are local times, add --timezone ZONE, such as Europe/Berlin."
-                )
-        return table, steps
-    if offset is not None:
-        steps = replace(steps, starts=wall_clock(steps.starts - offset, zone))
-    if own is None:
-        notes.append(f"Times are read as local times in {zone}.")
-    else:
-        notes.append(f"Times are converted from {offset_name(own)} to {zone}.")
-        table = replace(table, series=[_in_zone(series, own, zone) for series in table.series])
-    return table, steps
-
-
-def _in_zone(series: PriceSeries, offset: float, zone: str) -> PriceSeries:
-    """Convert the times of a price series to local time in ``zone``.
-
-    When the clocks go back for daylight saving, the repeated hour gets two prices. When the clocks go
-    forward, the skipped hour gets the preceding price.
-    """
-    starts = wall_clock(series.starts - offset, zone)
-    ends = wall_clock(series.ends - offset, zone)
-    ends = np.where(ends > starts, ends, starts + series.ends - series.starts)
-    order = np.argsort(starts, kind="stable")
-    return replace(series, starts=starts[order], ends=ends[order], values=series.values[order])
-
-
-def _align(
-    table: PriceTable, series: PriceSeries, steps: _Steps, demand: Demand, notes: list[str]
-) -> tuple[np.ndarray, str]:
-    """Return the price in each step (T,), and a one-line description of the price series for the user."""
-    period = _format_period(table, series)
-    cycle = table.cycle
-    origin = _MONDAY
-    if table.dated and _coverage(series, steps).min() < 1.0 - _TINY:
-        cycle = _dated_cycle(series)
-        origin = series.starts[0]
-        if cycle is None and not _coverage(series, steps).any():
-            steps = _shift_to_priced_year(series, steps, notes)
-    if cycle is None:
-        covered = _coverage(series, steps)
-        used = (series.ends > steps.starts.min()) & (series.starts < steps.starts.max() + steps.length)
-    else:
-        notes.append(f"The table has one {'day' if cycle == DAY else 'week'} of prices, which repeats.")
-        series = _one_cycle(series, cycle, origin if table.dated else 0.0)
-        steps = replace(steps, starts=steps.starts - origin)
-        covered = _coverage(series, steps, cycle)
-        used = series.starts >= 0.0
-    _check_coverage(covered, demand, table.name, period, notes)
-    if negative := int((series.values[used] < 0.0).sum()):
+def _without_absurd(series: PriceSeries, notes: list[str]) -> PriceSeries:
+    """Drop values, such as 1e20, that can only be errors or placeholders."""
+    absurd = np.abs(series.values - np.median(series.values)) > _ABSURD_SPREADS * spread_of(series.values)
+    if absurd.any():
         notes.append(
-            f"Negative prices ({negative:,} of {used.sum():,} in {series.name!r}) count as 0, so savings "
-            "are understated."
+            f"Absurd values in {series.name!r} ({absurd.sum():,}, such as {series.values[absurd][0]:g}) "
+            "count as missing."
         )
-    known = np.flatnonzero(covered > _TINY)
-    totals = _integrals(series, series.values.clip(0.0), steps, cycle)[known]
-    seconds = _integrals(series, np.ones(len(series.values)), steps, cycle)[known]
-    values = np.interp(np.arange(len(covered)), known, totals / seconds)
-    highest = series.values[used].max()
-    values = values.round(_DIGITS - int(np.ceil(np.log10(highest)))) if highest > 0.0 else 0.0 * values
-    values = values.clip(0.0) + 0.0  # without -0.0
+    return series.take(~absurd)
+
+
+def _summarize(
+    table: PriceTable, series: PriceSeries, values: np.ndarray, steps: _Steps, demand: Demand
+) -> str:
+    """Describe a series and its prices per step (T,) in one line."""
+    owner = f" of {abridge(series.resources)}" if len(demand.resources) > 1 else ""
+    time_columns = abridge(map(repr, table.time_columns), " and ")
+    parts = [_format_period(table, series)]
     durations = series.ends - series.starts
     usual = float(np.median(durations))
-    how = "each valid until the next"
+    if (table.dated or table.cycle is not None) and np.mean(durations == usual) > 0.9:
+        parts.append(f"one every {format_step(usual)}")
     if usual < steps.length:
-        how = f"averaged over each {format_step(demand.step_seconds)}"
-    timed = table.dated or cycle is not None
-    every = f", one every {format_step(usual)}" * bool(timed and np.mean(durations == usual) > 0.9)
-    extent = f"{values.min():.4g} to {values.max():.4g}, {values.mean():.4g} on average"
-    return values, f"{period}{every}, {how}; {extent}"
+        parts.append(f"averaged over each {format_step(demand.step_seconds)}")
+    else:
+        parts.append("each valid until the next")
+    extent = f"{np.nanmin(values):.4g} to {np.nanmax(values):.4g}, {np.nanmean(values):.4g} on average"
+    return f"{series.name!r}{owner} by {time_columns}: {', '.join(parts)}; {extent}"
+
+
+def _as_tariff(table: PriceTable, zone: tzinfo | None) -> PriceTable:
+    """Make a dated table of exactly one day or week repeat in ``zone``; return other tables unchanged."""
+
+    def on_wall_clock(series: PriceSeries) -> PriceSeries:
+        starts = wall_clock(series.starts, zone)
+        ends = wall_clock(series.ends, zone)
+        ends = np.where(ends > starts, ends, starts + series.ends - series.starts)
+        return replace(series, starts=starts, ends=ends)
+
+    cycles = {_dated_cycle(on_wall_clock(one)) for one in table.series}
+    if len(cycles) > 1 or (cycle := cycles.pop()) is None:
+        return table
+    return replace(
+        table,
+        series=[_one_cycle(on_wall_clock(one), cycle) for one in table.series],
+        forecasts=[_one_cycle(on_wall_clock(one), cycle) for one in table.forecasts],
+        dated=False,
+        cycle=cycle,
+        zone=zone,
+    )
 
 
 def _dated_cycle(series: PriceSeries) -> float | None:
@@ -240,38 +258,27 @@ def _dated_cycle(series: PriceSeries) -> float | None:
     return None
 
 
-def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
-    """Cut a repeating price series down to one day or one week, with times measured from ``origin``.
-
-    ``cycle`` is the length of that period in seconds. A price that extends past the end of the period wraps
-    around to its start. For example, a daily rate from 22:00 to 06:00 also applies from 00:00 to 06:00.
-    """
-    inside = series.starts - origin < cycle
-    starts = series.starts[inside] - origin
-    ends = series.ends[inside] - origin
-    values = series.values[inside]
-    if origin:  # dated: the last price holds until the first comes again
-        ends = np.where(starts == starts[-1], cycle, ends)
-    over = ends > cycle
-    return replace(
-        series,
-        starts=np.append(starts[over] - cycle, starts),
-        ends=np.append(ends[over] - cycle, ends),
-        values=np.append(values[over], values),
-    )
+def _one_cycle(series: PriceSeries, cycle: float) -> PriceSeries:
+    """Turn local dates into times within a cycle, in which the last price holds until the first returns."""
+    closing = series.starts[0] + cycle
+    series = series.take(series.starts < closing)
+    durations = np.append(series.ends[:-1], closing) - series.starts
+    starts = (series.starts - MONDAY) % cycle
+    return replace(series, starts=starts, ends=starts + durations).take(np.argsort(starts))
 
 
-def _shift_to_priced_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _Steps:
-    """Move the demand's time steps to the nearest year in which ``series`` has prices for the same dates.
+def _shift_to_priced_year(table: PriceTable, steps: _Steps, notes: list[str]) -> _Steps:
+    """Move the demand's time steps to the nearest year in which ``table`` has prices for the same dates.
 
     If there is no such year, the steps are returned unchanged.
     """
+    series = table.series[0]
     dates = dates_of(steps.starts)
     year = dates[0].year
     first, last = dates_of(series.starts[[0, -1]]).year
     for other in sorted(range(first - 1, last + 1), key=lambda one: (abs(one - year), -one)):
-        moved = replace(steps, starts=seconds_of(dates + pd.DateOffset(years=other - year)))
-        covered = _coverage(series, moved)
+        moved = _Steps(seconds_of(dates + pd.DateOffset(years=other - year)), steps.length, steps.zone)
+        covered = moved.coverage(table, series)
         if 1.0 - covered.mean() <= MAX_MISSING + _TINY and _longest_gap(covered)[1] * steps.length <= MAX_GAP:
             notes.append(
                 f"The prices do not cover the demand, which begins in {year}. Instead, the prices for the "
@@ -279,30 +286,6 @@ def _shift_to_priced_year(series: PriceSeries, steps: _Steps, notes: list[str]) 
             )
             return moved
     return steps
-
-
-def _integrals(series: PriceSeries, values: np.ndarray, steps: _Steps, cycle: float | None) -> np.ndarray:
-    """Return, for each step, the integral (T,) of a piecewise constant function over the step's duration.
-
-    ``values`` (P,) gives the function's value during each price interval of ``series``.
-    """
-    low = 0.0 if cycle else steps.starts.min()
-    high = cycle or steps.starts.max() + steps.length
-    inside = (series.ends > low) & (series.starts < high)
-    edges = np.concatenate([[low, high], series.starts[inside], series.ends[inside]]).clip(low, high) - low
-    changes = np.concatenate([[0.0, 0.0], values[inside], -values[inside]])
-    knots, place = np.unique(edges, return_inverse=True)
-    rates = np.bincount(place, changes).cumsum()[:-1]
-    total = np.append(0.0, (rates * np.diff(knots)).cumsum())
-    bounds = np.stack([steps.starts, steps.starts + steps.length]) - low  # (2, T)
-    turns, bounds = np.divmod(bounds, cycle) if cycle else (np.zeros_like(bounds), bounds)
-    before, after = np.interp(bounds, knots, total)
-    return np.asarray(after - before + (turns[1] - turns[0]) * total[-1])
-
-
-def _coverage(series: PriceSeries, steps: _Steps, cycle: float | None = None) -> np.ndarray:
-    """Return, for each step, the fraction (T,) of its duration that has a price."""
-    return np.minimum(_integrals(series, np.ones(len(series.values)), steps, cycle) / steps.length, 1.0)
 
 
 def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
@@ -335,7 +318,7 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
         )
     if empty := int((covered <= _TINY).sum()):
         notes.append(
-            f"Steps without a price ({empty:,} of {len(covered):,}) are filled from the nearest prices. The "
+            f"Steps without a price ({empty:,} of {len(covered):,}) keep the last price, if any. The "
             f"longest gap has {length:,} of them and begins at {start}."
         )
     if partly := int(((covered > _TINY) & (covered < 1.0 - _TINY)).sum()):
@@ -349,7 +332,7 @@ def _format_period(table: PriceTable, series: PriceSeries) -> str:
     """Format the times of the first and the last price as "FIRST to LAST"."""
     ends = series.starts[[0, -1]]
     if table.dated:
-        return " to ".join(dates_of(ends).strftime("%Y-%m-%d %H:%M"))
+        return " to ".join(dates_of(wall_clock(ends, table.zone)).strftime("%Y-%m-%d %H:%M"))
     if table.cycle is None:
         return " to ".join(f"{end:g}" for end in ends)
     days = [f"{WEEKDAYS[int(end // DAY)]} " * (table.cycle == WEEK) for end in ends]

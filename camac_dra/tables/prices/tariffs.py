@@ -46,6 +46,7 @@ class Cycle:
     starts: np.ndarray  # (P,) seconds since midnight; in a week, since Monday's
     durations: np.ndarray | None  # (P,) seconds, if the table gives ends
     notes: list[str]
+    hour_ending: bool = False  # whether the table wrote ends, such as the hours 1 to 24
 
 
 def weekdays_of(text: str) -> list[int]:
@@ -97,6 +98,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
     starts = clocks[0][1] if clocks else np.zeros(len(table.lines))
     names = [one.name for one in (day_column, clocks[0][0] if clocks else None) if one is not None]
     durations = None
+    hour_ending = False
     if clocks:
         ends = _range_ends(clocks[0][0])
         if len(clocks) > 1 and clocks[1][0].has_topic("end"):
@@ -108,10 +110,13 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         elif np.nanmax(starts) == DAY and np.nanmin(starts) > 0.0:
             notes.append("The price table ends at 24:00, so each time is read as the end of its interval.")
             starts = starts - np.nanmin(starts)
+            hour_ending = True
         _check_rows(table, np.isnan(starts), "a time of day such as 07:00", clocks[0][0])
     rows = np.flatnonzero(starts < DAY)  # 24:00 only closes a day that began at 00:00
     if day_column is None:
-        return Cycle(names, DAY, rows, starts[rows], None if durations is None else durations[rows], notes)
+        return Cycle(
+            names, DAY, rows, starts[rows], None if durations is None else durations[rows], notes, hour_ending
+        )
     unnamed = np.array([not days[code] for code in day_column.codes])
     _check_rows(table, unnamed, "days such as Mon, Mon-Fri or weekend", day_column)
     rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
@@ -122,7 +127,13 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         )
     names = list(dict.fromkeys(names))
     return Cycle(
-        names, WEEK, rows, day * DAY + starts[rows], None if durations is None else durations[rows], notes
+        names,
+        WEEK,
+        rows,
+        day * DAY + starts[rows],
+        None if durations is None else durations[rows],
+        notes,
+        hour_ending,
     )
 
 
@@ -217,5 +228,7 @@ def _numbered_week(columns: Sequence[Column]) -> Cycle | None:
             starts = (column.rows() - column.values.min()) * HOUR
             rows = np.flatnonzero(np.isfinite(starts))
             note = f"The 168 hours in {column.name!r} are assumed to begin on Monday at 00:00."
-            return Cycle([column.name], WEEK, rows, starts[rows], None, [note])
+            return Cycle(
+                [column.name], WEEK, rows, starts[rows], None, [note], bool(column.values.min() == 1)
+            )
     return None

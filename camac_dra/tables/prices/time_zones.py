@@ -1,16 +1,25 @@
-"""Validate time zone names, and convert times between zones. Times are seconds since 1970."""
+"""Validate time zone names, and convert times between zones.
+
+Times are seconds since 1970. As in `datetime`, the zone None is this machine's.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.timestamps import HOUR
+from camac_dra.tables.cells.zones import offset_zone, parse_zone
 from camac_dra.tables.demand import Demand
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_QUARTER_HOUR = 900.0  # seconds; clocks change only at multiples of this
 
 
 def check_zone(name: str) -> None:
@@ -24,6 +33,16 @@ def check_zone(name: str) -> None:
         ) from None
 
 
+def price_zone(name: str) -> tzinfo:
+    """Parse the value of ``--price_timezone``, or raise `ConfigurationError`."""
+    if zone := parse_zone(name):
+        return zone
+    hint = did_you_mean(name, sorted(available_timezones()))
+    raise ConfigurationError(
+        f"--price_timezone: must be a time zone such as Europe/Berlin, UTC or UTC+10, got {name!r}.{hint}"
+    )
+
+
 def seconds_of(dates: pd.DatetimeIndex) -> np.ndarray:
     """Convert naive datetimes to seconds since 1970."""
     return np.asarray((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1), float)
@@ -34,22 +53,69 @@ def dates_of(seconds: np.ndarray) -> pd.DatetimeIndex:
     return pd.DatetimeIndex(np.rint(seconds * 1e3).astype("int64").astype("datetime64[ms]"))
 
 
-def wall_clock(utc: np.ndarray, zone: str) -> np.ndarray:
-    """Convert UTC times to local times in a zone."""
-    return seconds_of(dates_of(utc).tz_localize("UTC").tz_convert(ZoneInfo(zone)).tz_localize(None))
+def wall_clock(utc: np.ndarray, zone: tzinfo | None) -> np.ndarray:
+    """Convert Unix times to local times."""
+    return _convert(utc, lambda time: time.astimezone(zone).replace(tzinfo=UTC))
 
 
-def offset_name(offset: float) -> str:
-    """Format a UTC offset, given in seconds, as a label such as "UTC" or "UTC+01:00"."""
-    hours, minutes = divmod(round(abs(offset) / 60), 60)
-    return f"UTC{'-' if offset < 0 else '+'}{hours:02}:{minutes:02}" if offset else "UTC"
+def unix_times(local: np.ndarray, zone: tzinfo | None) -> tuple[np.ndarray, np.ndarray]:
+    """Convert local times to Unix times, with the UTC offsets before and after a clock change (PEP 495).
+
+    The first result is the smaller for a repeated time, the larger for a skipped time, and otherwise equal.
+    """
+    return (
+        _convert(local, lambda time: time.replace(tzinfo=zone, fold=0)),
+        _convert(local, lambda time: time.replace(tzinfo=zone, fold=1)),
+    )
 
 
-def fixed_zone(offset: float | None) -> str | None:
-    """Return the IANA zone with a fixed UTC offset of ``offset`` seconds, or None if none exists."""
-    if offset is None or offset % HOUR or not -12 * HOUR <= offset <= 14 * HOUR:
+def _convert(times: np.ndarray, convert: Callable[[datetime], datetime]) -> np.ndarray:
+    """Apply a conversion of UTC datetimes to an array, with one call per distinct quarter-hour."""
+    rest = times % _QUARTER_HOUR
+    quarters, index = np.unique(times - rest, return_inverse=True)
+    converted = [convert(_EPOCH + timedelta(seconds=one)).timestamp() for one in quarters.tolist()]
+    return np.asarray(np.array(converted)[index] + rest)
+
+
+def iana_name(zone: tzinfo | None) -> str | None:
+    """Return the name of a zone in the IANA database, or None if it has none."""
+    if isinstance(zone, ZoneInfo):
+        return zone.key
+    if zone is None or (offset := zone.utcoffset(None)) is None:
         return None
-    return f"Etc/GMT{-round(offset / HOUR):+}" if offset else "UTC"  # these names reverse the sign
+    hours = offset.total_seconds() / HOUR
+    if hours % 1 or not -12 <= hours <= 14:
+        return None
+    return f"Etc/GMT{-round(hours):+}" if hours else "UTC"  # these names reverse the sign
+
+
+def demand_zone(demand: Demand, zone: str | None) -> tzinfo | None:
+    """Return the zone named ``zone``, or else the demand's own UTC offset; None if neither is known."""
+    if zone is not None:
+        return ZoneInfo(zone)
+    return None if demand.utc_offset is None else offset_zone(demand.utc_offset)
+
+
+def local_times(demand: Demand, zone: str | None) -> np.ndarray:
+    """Return the local time in ``zone`` at which each step of a dated demand starts."""
+    written = seconds_of(pd.DatetimeIndex(demand.times))
+    if demand.utc_offset is None or zone is None:
+        return written
+    return wall_clock(written - demand.utc_offset, ZoneInfo(zone))
+
+
+def with_offsets(demand: Demand, zone: str | None) -> Demand:
+    """Append the demand's UTC offset to its timestamps, unless they are local times in ``zone`` throughout.
+
+    Without it, a trace that spans a clock change would be an hour off from then on.
+    """
+    if demand.utc_offset is None:
+        return demand
+    dates = pd.DatetimeIndex(demand.times)
+    if np.allclose(local_times(demand, zone) - seconds_of(dates), 0.0, atol=1.0):
+        return demand
+    aware = dates.tz_localize(offset_zone(demand.utc_offset))
+    return replace(demand, times=[date.isoformat() for date in aware])
 
 
 def in_zone(demand: Demand, zone: str) -> Demand:
@@ -62,10 +128,10 @@ def in_zone(demand: Demand, zone: str) -> Demand:
     if demand.utc_offset is None:
         return demand
     utc = seconds_of(pd.DatetimeIndex(demand.times)) - demand.utc_offset
-    offset = float(np.rint(wall_clock(utc[:1], zone)[0] - utc[0]))
+    offset = float(np.rint(wall_clock(utc[:1], ZoneInfo(zone))[0] - utc[0]))
     if offset == demand.utc_offset:
         return demand
     form = "%Y-%m-%dT%H:%M:%S" + ".%f" * ("." in demand.times[0])
-    note = f"Times in the trace are written in {offset_name(offset)}, the offset of {zone} at the first step."
+    note = f"Times in the trace are written in {offset_zone(offset)}, the offset of {zone} at the first step."
     times = list(dates_of(utc + offset).strftime(form))
     return replace(demand, times=times, utc_offset=offset, notes=[*demand.notes, note])

@@ -178,11 +178,16 @@ def _with_groups(groups: list[str], names: list[str]) -> list[str]:
     return results
 
 
+def plain_heading(heading: str) -> str:
+    """Normalise a heading's spaces and typographic variants, so that "CO₂" becomes "CO2"."""
+    return " ".join(unicodedata.normalize("NFKC", heading).split())
+
+
 def _unique_names(names: Sequence[str]) -> list[str]:
     """Normalise column names. A blank or duplicate name is made unique by adding the column's number."""
     results = dict[str, None]()
     for number, name in enumerate(names, 1):
-        plain = " ".join(unicodedata.normalize("NFKC", name).split()) or f"column {number}"
+        plain = plain_heading(name) or f"column {number}"
         while plain in results:
             plain = f"{plain} ({number})"
         results[plain] = None

@@ -1,0 +1,19 @@
+"""The user's options for reading a price table."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class PriceOptions:
+    """The path of a price table, and the options for reading it. Columns are given by name or number."""
+
+    file: str
+    column: str | None = None
+    time: str | None = None  # as `Columns.time`
+    decimal: str | None = None  # used only if the table is ambiguous
+    forecast: str | None = None  # the column with a forecast of the price
+    timezone: str | None = None  # of times without a UTC offset; overrides the heading
+    node: str | None = None  # selects the rows with this cell, or with these comma-separated cells
+    stamps: str | None = None  # "start" or "end": the edge of its interval that a time marks
