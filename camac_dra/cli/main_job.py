@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from textwrap import fill
+from typing import TYPE_CHECKING
+
 from camac_dra.cli.deploy import deployment_exit_code, format_learned_line
 from camac_dra.cli.output import format_command
 from camac_dra.cli.session import prepare_session
 from camac_dra.cli.train import format_run_summary, run_training
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_loader import build_config
+
+if TYPE_CHECKING:
+    from camac_dra.training.evaluation.result import ComparisonResult
+    from camac_dra.training.experiment import Experiment
 
 EXAMPLE = "gpu_teams"  # the main job's demand, by its example name in `plan`
 MAIN_JOB = "gpu_carbon"  # the main job's configuration
@@ -54,5 +61,21 @@ def run_main_job() -> int:
             names, learning=RecordedGrants(deployed.grants), background=background
         )
         show(comparison.table())
+        _print_day_ahead_saving(experiment, comparison)
         print(format_run_summary(experiment), format_learned_line(deployed), sep="\n")
     return 0
+
+
+def _print_day_ahead_saving(experiment: Experiment, comparison: ComparisonResult) -> None:
+    """Print what the trained agents would save if they knew the next day's carbon."""
+    from camac_dra.models.policy_loading import load_policy
+    from camac_dra.training.evaluation.comparison import Comparison
+    from camac_dra.training.evaluation.day_ahead import day_ahead_saving, describe_day_ahead
+    from camac_dra.utils.reporting.progress import WIDTH
+
+    assert isinstance(comparison, Comparison)
+    if comparison.savings is None:  # the baselines ran out of time
+        return
+    policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
+    saving = day_ahead_saving(policy, experiment.config, comparison.savings)
+    print(f"\n{fill(describe_day_ahead(saving), WIDTH)}\n")

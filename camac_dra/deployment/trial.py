@@ -16,6 +16,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines
+from camac_dra.training.evaluation.overview import write_verdict
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.persistence.run_directory import REPORT
@@ -64,6 +65,8 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
         frozen, config, select_heuristics(config), request.checkpoint, learning=RecordedGrants(grants)
     )
     assert isinstance(comparison, Comparison)
+    if comparison.verdict is not None and request.log_dir is not None:
+        write_verdict(comparison.verdict, Path(request.log_dir))
     if config.training.report and request.log_dir is not None:
         log = Path(request.log_dir)
         build_comparison_page(config, frozen, comparison, log.name, again=[command]).write(log / REPORT)

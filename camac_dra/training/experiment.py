@@ -26,14 +26,10 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.comparison import (
-    Comparison,
-    best_rule,
-    evaluate_against_baselines,
-)
+from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines
 from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.evaluation.episodes import selection_seed
-from camac_dra.training.evaluation.overview import write_reference
+from camac_dra.training.evaluation.overview import write_reference, write_verdict
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.persistence.run_directory import (
@@ -274,9 +270,11 @@ class Experiment:
             with closing(EventWriter(self.run.path)) as events:
                 events.add_text("report", render_as_text(comparison.table()))
         self.loop.write_final({**comparison.evaluation(), "checkpoint": best.name})
-        if isinstance(comparison, Comparison) and (rule := best_rule(comparison).name) != policy.name:
-            steps = [0, self.algorithm.counters.env_steps]
-            write_reference(self.config, rule, self.run.path, steps, background)
+        if (verdict := comparison.verdict) is not None:
+            write_verdict(verdict, self.run.path)
+            if isinstance(comparison, Comparison):
+                steps = [0, self.algorithm.counters.env_steps]
+                write_reference(self.config, verdict.rival, self.run.path, steps, background)
         return comparison
 
     def best_checkpoint(self) -> Path:

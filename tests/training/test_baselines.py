@@ -21,7 +21,7 @@ from camac_dra.training.evaluation import baseline_cache, baseline_tasks, baseli
 from camac_dra.training.evaluation.baseline_cache import FOLDER_VARIABLE, cache_file
 from camac_dra.training.evaluation.baseline_tasks import Task
 from camac_dra.training.evaluation.baselines import baseline_result, baselines_in_background, run_baselines
-from camac_dra.training.evaluation.comparison import best_rule, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.utils.config import requirements
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutOfTimeError
@@ -96,17 +96,18 @@ def test_key_covers_the_data(folder: Path, tmp_path: Path) -> None:
     assert cache_file(config, "a") not in (None, before)
 
 
+@pytest.mark.parametrize("name", ["rules.py", "weights.npz"])
 def test_key_covers_the_code(
-    folder: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    name: str, folder: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = set()
     for version in "12":
         (tmp_path / version).mkdir()
-        (tmp_path / version / "rules.py").write_text(version)
+        (tmp_path / version / name).write_text(version)
         monkeypatch.setattr(baseline_cache, "PACKAGE", tmp_path / version)
         files.add(cache_file(config, "a"))
     assert len(files - {None}) == 2
-    os.utime(tmp_path / "2" / "rules.py", (0, 0))
+    os.utime(tmp_path / "2" / name, (0, 0))
     monkeypatch.setattr(camac_dra, "_IMPORT_TIME", 1.0)  # an old file was copied in after the import
     assert cache_file(config, "a") is None
 
@@ -194,7 +195,7 @@ def test_background_results_equal_computed_ones(
     monkeypatch.setattr(baselines, "MIN_BACKGROUND_CELLS", 0)
     names = list(HEURISTICS)
     expected = plain(run_baselines(config, names))
-    validation = Task(best_rule(evaluate_against_baselines(Greedy(), config, names)).name, validation=True)
+    validation = Task(evaluate_against_baselines(Greedy(), config, names).verdict.rival, validation=True)
     curve = baseline_result(validation, config)
     forbid_computing(monkeypatch)
     with baselines_in_background(config, names) as background:

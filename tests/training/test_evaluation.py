@@ -25,6 +25,7 @@ from camac_dra.training.evaluation.episodes import (
 )
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.reporting.progress import render_as_text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import time_limit
 from tests.environment.problems import problem
@@ -226,15 +227,15 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
         (
             0.80,
             0.90,
-            ["10.0 percentage points less than the best simple rule", "rule is better here. To run it"],
+            ["a loss against greedy. The lead is -10.0 points", "To beat the rule"],
         ),
-        (0.90, 0.80, ["10.0 percentage points more than the best simple rule"]),
-        (0.902, 0.90, ["as much as the best simple rule", "The simple rule is as good here. To run it"]),
+        (0.90, 0.80, ["a win against greedy. The lead is +10.0 points"]),
+        (0.902, 0.90, ["a tie with greedy", "To beat the rule"]),
         (
             1.0,
             0.999,
             [
-                "as much as the best simple rule",
+                "a tie with greedy",
                 "There is nothing to learn here",
                 "order of service did not matter",
             ],
@@ -255,7 +256,7 @@ def test_table_reports_whether_the_trained_policy_beats_the_best_rule(
     comparison = Comparison(rows, reference, 1, SEED)
     text = " ".join(printed(comparison).split())
     assert all(sentence in text for sentence in sentences)
-    assert ("To run it" in text) is (len(sentences) > 1)
+    assert ("--policy greedy" in render_as_text(comparison.table())) is (len(sentences) > 1)
     others_first = dict(reversed(rows.items()))
     assert "simple rule" not in printed(Comparison(others_first, reference, 1, SEED))
 

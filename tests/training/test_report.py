@@ -80,24 +80,24 @@ def test_page_reports_when_a_simple_rule_is_better(evaluated: str, rule: str) ->
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS[evaluated]()
     trained.name = "trained"
-    page = build_comparison_page(config, trained, compare([trained, HEURISTICS[rule]()], config, 2, 0), "t")
+    page = build_comparison_page(config, trained, compare([trained, HEURISTICS[rule]()], config, 12, 0), "t")
     checked(page.text())
     (finding,) = page.findings
     if rule == "greedy_agreed":
         assert [line.partition(" reach")[0] for line in finding.title] == ["A simple rule", "Trained agents"]
-        assert "points less than the best simple rule (greedy_agreed: requests all pending" in finding.lead
+        assert "for the best simple rule (greedy_agreed: requests all pending" in finding.lead
         better, *_ = finding.cautions
-        assert better.startswith("The simple rule is better here. To run it: python -m camac_dra.run")
+        assert better.startswith("To run greedy_agreed instead: python -m camac_dra.run")
         assert better.endswith(" --checkpoint RUN --policy greedy_agreed")
-        assert finding.sections[0].heading == "1 of 1 other policies do better"
+        assert finding.sections[0].heading == "The result is a loss against greedy_agreed"
     else:
         assert [line.partition(" reach")[0] for line in finding.title] == [
             "Trained agents",
             "The best simple rule",
         ]
-        assert "points more than the best simple rule (fair_share" in finding.lead
+        assert "for the best simple rule (fair_share" in finding.lead
         assert finding.cautions == ["This is a single training run; another may do slightly better or worse."]
-        assert finding.sections[0].heading == "No other policy does better"
+        assert finding.sections[0].heading == "The result is a win against fair_share"
 
 
 def test_page_reports_a_tie_with_a_simple_rule() -> None:
@@ -107,7 +107,7 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
     page = build_comparison_page(
         config, trained, compare([trained, HEURISTICS["greedy_agreed"]()], config, 2, 0), "t"
     )
-    assert page.findings[0].title[1] == "A simple rule does as well."
+    assert page.findings[0].title[1] == "It is a tie with a simple rule."
 
 
 @pytest.mark.slow

@@ -13,11 +13,7 @@ import pytest
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation.baselines import select_heuristics
-from camac_dra.training.evaluation.comparison import (
-    Comparison,
-    best_rule,
-    evaluate_against_baselines,
-)
+from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
@@ -130,7 +126,8 @@ def test_table_reports_when_a_baseline_beats_the_agents(config: Config) -> None:
     assert max(map(len, render_as_text(comparison.table()).splitlines())) <= 80
     text = table_text(comparison)
     assert "agents that keep learning (learning) 75.0 % 240.0 37.5 % 100.00 %" in text
-    assert "25.0 points less than the best rule or planner, cheap_hours (100.0 %)" in text
+    assert "against 100.0 % for the best rival, cheap_hours" in text
+    assert "a loss against cheap_hours. The lead is -25.0 points" in text
     assert "--policy cheap_hours" in text
 
 
@@ -142,7 +139,7 @@ def test_headline_limits_its_claim_to_the_baselines_that_were_run(config: Config
 
 @pytest.mark.slow
 def test_planner_counts_as_a_baseline(config: Config) -> None:
-    assert "less than the best rule or planner, receding_horizon" in table_text(
+    assert "a loss against receding_horizon" in table_text(
         compared(config, 1.0, 7.0, names="receding_horizon")
     )
 
@@ -167,7 +164,7 @@ def test_online_learning_agents_are_excluded_when_choosing_the_best_baseline() -
     config = config.with_value("training.evaluation_episodes", 1)
     comparison = compared(config, 0.0, names="greedy", learning=Scripted("learning", 0.5))
     assert list(comparison.rows) == ["trained", "learning", "greedy"]
-    assert best_rule(comparison).name == "greedy"
+    assert comparison.to_dict()["verdict"]["rival"] == "greedy"
     assert "savings" not in comparison.to_dict()
 
 
@@ -198,7 +195,7 @@ def test_page_shows_usage_and_savings_without_rerunning_episodes(
     assert by_day.heading == "The agents are ahead in 0 of 2 days"
     assert by_day.curves is not None
     assert np.allclose([line.y for line in by_day.curves.lines], [[75, 75], [100, 100], [0, 0]])
-    assert table.heading == "1 of 3 alternatives does better"
+    assert table.heading == "The result is a loss against price_rank"
     checked(page.write(tmp_path / "report.html").read_text())
     assert ElementTree.parse(tmp_path / "pictures" / "savings.svg").getroot().tag.endswith("svg")
     assert "learning,2,0.75,120,0.375" in (tmp_path / "savings.csv").read_text()
@@ -254,3 +251,26 @@ def test_savings_report_includes_the_episode_csv(config: Config) -> None:
         config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t"
     )
     assert sorted(page.tables) == ["episode.csv", "savings.csv", "use.csv"]
+
+
+@pytest.mark.parametrize("offset", [-1.9, -10.0])
+def test_saving_is_an_amount_if_a_total_is_negative(tmp_path: Path, offset: float) -> None:
+    config = priced(tmp_path, [3.0 + offset, 1.0 + offset] * 48, np.full((96, 1), 4.0), 48)
+    comparison = compared(config, 1.0, 7.0)
+    row = savings_row(comparison, "trained")
+    assert [row[key] for key in ("cost", "saved", "share")] == pytest.approx([240 + 192 * offset, 144, 0.75])
+    assert row["less"] is None
+    assert "a saving of 144" in table_text(comparison)
+
+
+def test_report_gives_dates_and_speaks_of_carbon(config: Config) -> None:
+    config = config.with_value("environment.dynamics.replay.price_unit", "gCO2eq/kWh")
+    comparison = compared(config, 1.0, 7.0)
+    page = build_comparison_page(config, Scripted("trained", 1.0, 7.0), comparison, "t")
+    for text in (table_text(comparison), " ".join(page.text().split())):
+        assert "from 3 Jan 2024 to 4 Jan 2024" in text
+        assert "37.5 % less CO2" in text
+    for section in page.findings[0].sections[:2]:
+        assert section.curves is not None
+        assert [label for _, label, _ in section.curves.marks] == ["3 Jan", "4 Jan"]
+        assert "price" not in section.heading

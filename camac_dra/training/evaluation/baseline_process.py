@@ -1,7 +1,7 @@
 """A child process that computes baselines while its parent trains.
 
 The child only works ahead. The parent computes each result that the child does not deliver, so an error in a
-baseline is raised in the parent, with its traceback. The child does not load torch.
+baseline is raised in the parent, with its traceback. The child loads torch only if a baseline needs it.
 
 The parent sends one pickled job to the child's standard input, and reads pickled `_Progress` messages from
 its standard output. The child exits when its standard input closes, which happens however the parent ends.
@@ -26,6 +26,7 @@ from typing import Any, BinaryIO
 from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
 from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, Task, is_complete, run_task
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
+from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config, ModelConfig
@@ -186,9 +187,10 @@ def _work_order(tasks: Sequence[Task], results: dict[Task, Result]) -> Iterator[
     """
     yield from (task for task in tasks if task == OPTIMUM)
     yield from (task for task in reversed(tasks) if task != OPTIMUM)
-    finished = [results[task] for task in tasks if task in results]
-    rows = [summarise([each], Reference(None)) for each in finished if isinstance(each, EvaluationResult)]
-    if rows:
+    finished = [result for result in map(results.get, tasks) if isinstance(result, EvaluationResult)]
+    if ledgers := {result.name: result.ledger for result in finished if result.ledger is not None}:
+        yield Task(strongest(ledgers), validation=True)
+    elif rows := [summarise([result], Reference(None)) for result in finished]:
         yield Task(best_simple_rule(rows).name, validation=True)
 
 

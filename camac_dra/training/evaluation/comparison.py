@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any
 
+import numpy as np
 from rich.table import Table
 
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
@@ -31,10 +33,10 @@ from camac_dra.training.evaluation.episodes import (
 )
 from camac_dra.training.evaluation.foreign import compare_foreign, run_policy
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.savings import LEARNING, Savings
+from camac_dra.training.evaluation.savings import AGENTS, LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
+from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
 from camac_dra.training.online_learning import LearningPolicy, learns_online
-from camac_dra.utils import shell
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -42,7 +44,6 @@ from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
 _MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
-_TIE_TOLERANCE = 0.005  # share of the optimum within which two policies tie
 _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality gap
 _DECISION_LABELS = {"together": "agreed", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
@@ -73,6 +74,27 @@ class Comparison(ComparisonResult):
     savings: Savings | None = None  # on a price trace
     action_mode: str | None = None  # of the trained agents
 
+    @property
+    def simple_rule(self) -> Row | None:
+        """The row of the `best_simple_rule` among the baselines, or None if there are no baselines."""
+        _, *others = self.rows.values()
+        rules = [row for row in others if row.name not in AGENTS]
+        return best_simple_rule(rules) if rules else None
+
+    @cached_property
+    def verdict(self) -> Verdict | None:
+        """The verdict against the best simple rule or, on a price trace, the best rule or planner."""
+        first = next(iter(self.rows.values()))
+        run = self.run if is_trained(first) else None
+        left_out = [name for name in self.left_out if name not in AGENTS]
+        if self.savings is not None:
+            return self.savings.verdict(left_out, run)
+        if (rival := self.simple_rule) is None:
+            return None
+        leads = np.subtract(first.scores, rival.scores)
+        optimum = 0.0 if self.reference.optimum is None else float(self.reference.optimum.mean())
+        return Verdict.of(first.name, rival.name, leads, optimum=optimum, left_out=left_out, run=run)
+
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` section of ``metrics.json``.
 
@@ -97,6 +119,7 @@ class Comparison(ComparisonResult):
             "optimum_unknown_because": self.reference.unknown_because,
             "left_out": self.left_out,
             "action_mode": self.action_mode,
+            "verdict": None if self.verdict is None else self.verdict.to_dict(),
             "rows": [row.to_dict() for row in self.rows.values()],
             **({} if self.savings is None else {"savings": self.savings.to_dict()}),
         }
@@ -108,12 +131,13 @@ class Comparison(ComparisonResult):
         """
         if self.savings is not None:
             unknown = [] if self.reference.optimum is not None else [_describe_optimum(self.reference)]
-            return savings_table(self.savings, self.run, self.seed, [*unknown, *remarks(self)])
+            return savings_table(self.savings, self.verdict, self.seed, [*unknown, *remarks(self)])
         return super().table()
 
     def caption(self) -> str:
-        """Return the text below the table: a verdict on the trained agents, followed by the footnotes."""
-        return "\n".join([*_conclusion(self), notes(self)])
+        """Return the text below the table: the verdict, followed by the footnotes."""
+        conclusion = [] if self.verdict is None else [answer(self), *advice(self), ""]
+        return "\n".join([*conclusion, notes(self)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return the comparison table's column headings, and one row of cells per policy.
@@ -247,8 +271,8 @@ def evaluate_and_score(
     `competitive_metrics`, with ``champion`` as the previous best.
     """
     if config.environment.factory is None:
-        metrics = evaluate(policy, config, num_episodes, seed).means()
-        return metrics, metrics[objective(config)]
+        result = evaluate(policy, config, num_episodes, seed)
+        return result.means(), score_of(result, config)
     assert isinstance(policy, JointPolicy)  # heuristics support only the allocation problem
     metrics = run_policy(policy, ForeignFactory.of(config.environment), num_episodes, seed).means()
     if not find_sides(config.environment):
@@ -296,6 +320,16 @@ def validate(config: Config, policy: JointPolicy, champion: Champion | None = No
     return {**by_mode[best], "action_mode": best, **(scores if len(scores) > 1 else {})}
 
 
+def score_of(result: EvaluationResult, config: Config) -> float:
+    """Return the score by which checkpoints are ranked.
+
+    Agents that forecast are ranked by the ledger, whose ranking does not depend on the price's offset.
+    """
+    if config.model.bidding == "forecast" and result.ledger is not None:
+        return result.ledger.score
+    return result.means()[objective(config)]
+
+
 def objective(config: Config) -> str:
     """Return the name of the metric that training maximises.
 
@@ -317,13 +351,17 @@ def describe_baselines(config: Config, heuristics: Sequence[str]) -> str:
 # Tables
 
 
+def format_result(row: Row) -> str:
+    """Format a policy's share of the optimum or, if that is unknown, its efficiency."""
+    share = row.share_of_oracle
+    return f"{row.measures['efficiency']:.4g}" if share is None else f"{100 * share:.1f} %"
+
+
 def _format_row(row: Row) -> list[str]:
     measures = row.measures
-    result = f"{measures['efficiency']:.4g}"
-    if row.share_of_oracle is not None:
-        result = f"{100 * row.share_of_oracle:.1f} %"
-        if row.interval is not None:
-            result += f" [{100 * row.interval.low:.0f}, {100 * row.interval.high:.0f}]"
+    result = format_result(row)
+    if row.share_of_oracle is not None and row.interval is not None:
+        result += f" [{100 * row.interval.low:.0f}, {100 * row.interval.high:.0f}]"
     label = row.name if row.runs == 1 else f"{row.name} ({row.runs} runs)"
     first = [label, _DECISION_LABELS.get(row.decides, row.decides), result]
     if row.figures:
@@ -385,59 +423,27 @@ def _describe_optimum(reference: Reference) -> str:
     return f"{optimum}."
 
 
-def _conclusion(comparison: Comparison) -> list[str]:
+def answer(comparison: Comparison) -> str:
+    """Return the evaluated policy's result, its rival's result and the verdict, without a price trace."""
     row = next(iter(comparison.rows.values()))
-    baseline = best_rule(comparison)
-    if not is_trained(row) or baseline is row:
-        return []
-    # Break the line explicitly: if the terminal wrapped it, it would be pasted as two commands.
-    command = "python -m camac_dra.run deploy"
-    wrapped = f"\n  {command}" + shell.line_break("    ") + "--"
-    suggestions = [line.replace(f" {command} --", wrapped) for line in advice(row, baseline, comparison.run)]
-    return [answer(row, baseline), *suggestions, ""]
-
-
-def best_rule(comparison: Comparison) -> Row:
-    """Return the comparison row of the best-performing heuristic (rule), preferring simple rules.
-
-    See `best_simple_rule`. If the comparison has no rules, the evaluated policy's row is returned.
-    """
-    first, *others = comparison.rows.values()
-    return best_simple_rule([row for row in others if row.name != LEARNING] or [first])
-
-
-def answer(row: Row, baseline: Row) -> str:
-    """Return one sentence that compares the evaluated policy (``row``) with the best simple heuristic."""
     subject = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
-    kind = "simple" if is_trained(row) else "other"
-    rule = f"the best {kind} rule ({baseline.name}: {baseline.description})"
-    if row.share_of_oracle is None or baseline.share_of_oracle is None:
-        value, baseline_value = (f"{method.measures['efficiency']:.4g}" for method in (row, baseline))
-        versus = "" if row is baseline else f", against {baseline_value} for {rule}"
-        return f"{subject} {value} per episode{versus}."
-    reach = f"{subject} {100 * row.share_of_oracle:.0f} % of the best possible result"
-    ahead = 100 * (row.share_of_oracle - baseline.share_of_oracle)
-    if row is baseline:
-        return f"{reach}."
-    if is_tie(row, baseline):
-        return f"{reach}, as much as {rule}."
-    return f"{reach}, {abs(ahead):.1f} percentage points {'more' if ahead > 0 else 'less'} than {rule}."
+    scale = "per episode" if row.share_of_oracle is None else "of the best possible result"
+    result = f"{subject} {format_result(row)} {scale}"
+    if comparison.verdict is None:
+        return f"{result}."
+    rival = comparison.rows[comparison.verdict.rival]
+    rule = f"the best {'simple' if is_trained(row) else 'other'} rule ({rival.name}: {rival.description})"
+    return f"{result}, against {format_result(rival)} for {rule}. {comparison.verdict.text()}"
 
 
-def advice(row: Row, baseline: Row, run: str) -> list[str]:
-    """Return advice for the user if a simple heuristic does at least as well as the trained agents.
-
-    ``row`` holds the agents' results, and ``baseline`` the heuristic's. The advice includes a command that
-    deploys the heuristic from the run directory ``run``. The list is empty if the agents do better.
-    """
-    tied = is_tie(row, baseline)
-    if not is_trained(row) or row is baseline:
+def advice(comparison: Comparison) -> list[str]:
+    """Return advice for the user if trained agents do not beat their rival, without a price trace."""
+    row = next(iter(comparison.rows.values()))
+    verdict = comparison.verdict
+    if verdict is None or verdict.outcome == "win" or not is_trained(row):
         return []
-    if not tied and row.measures["efficiency"] > baseline.measures["efficiency"]:
-        return []
-    command = shell.join(["deploy", "--checkpoint", run, "--policy", baseline.name])
-    how_to_run = f"To run it: python -m camac_dra.run {command}"
-    if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - _TIE_TOLERANCE:
+    baseline = comparison.rows[verdict.rival]
+    if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - NEGLIGIBLE_SHARE:
         explanation = (
             "Perhaps capacity was never scarce in the held-out period, for example because it was a weekend."
             if baseline.measures.get("success_rate", 1.0) >= _MIN_SUCCESS_RATE
@@ -460,16 +466,14 @@ def advice(row: Row, baseline: Row, run: str) -> list[str]:
                 "environment.backlog_limit."
             )
         return [
-            f"There is nothing to learn here: {baseline.name} does as well as perfect foresight. "
-            f"{how_to_run}",
+            f"There is nothing to learn here: {baseline.name} does as well as perfect foresight.",
             explanation,
         ]
     agreement_tip = (
         "" if row.decides == "together" else (" enable an agreement protocol (coordination.protocol),")
     )
     return [
-        f"The simple rule is {'as good' if tied else 'better'} here. {how_to_run}",
-        f"To beat it, train longer (training.num_episodes),{agreement_tip} try another "
+        f"To beat the rule, train longer (training.num_episodes),{agreement_tip} try another "
         "model.type, or give agents more information (environment.observation_type).",
     ]
 
@@ -477,10 +481,3 @@ def advice(row: Row, baseline: Row, run: str) -> list[str]:
 def is_trained(row: Row) -> bool:
     """Return whether a row of the comparison table describes trained agents rather than a heuristic."""
     return row.name == JointPolicy.name
-
-
-def is_tie(row: Row, baseline: Row) -> bool:
-    """Return whether two policies are tied, meaning that they reach nearly the same share of the optimum."""
-    share = row.share_of_oracle
-    baseline_share = baseline.share_of_oracle
-    return share is not None and baseline_share is not None and abs(share - baseline_share) < _TIE_TOLERANCE

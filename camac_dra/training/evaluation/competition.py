@@ -192,6 +192,13 @@ class CompetitiveComparison(ForeignComparison):
 
     against_random: dict[str, list[SideResult]]
 
+    def scores(self) -> list[tuple[str, np.ndarray]]:
+        """Return each policy's name and its return (E,) against random play, averaged over the sides."""
+        return [
+            (name, np.mean([side.returns for side in sides], axis=0))
+            for name, sides in self.against_random.items()
+        ]
+
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` section of ``metrics.json``."""
         return {**super().evaluation(), **side_metrics(self.against_random[self.rows[0].name])}

@@ -107,10 +107,11 @@ class Row(Method):
     measures: dict[str, float]
     share_of_oracle: float | None  # sum of the efficiencies over the sum of the optima
     interval: Interval | None  # interquartile mean of the episodes' shares and its bootstrap interval
+    scores: tuple[float, ...]  # (E,) the efficiency of each episode, averaged over the runs
 
     def to_dict(self) -> dict[str, Any]:
         """Return the row as plain values."""
-        plain = {name: value for name, value in vars(self).items() if name not in ("measures", "interval")}
+        plain = {name: value for name, value in vars(self).items() if name != "scores"}
         interval = None if self.interval is None else vars(self.interval)
         return {**plain, "measures": dict(self.measures), "interval": interval}
 
@@ -265,6 +266,7 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
         measures=measures,
         share_of_oracle=share,
         interval=interval,
+        scores=tuple(efficiency.mean(axis=0).tolist()),
     )
 
 

@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Protocol
 
 import numpy as np
@@ -20,6 +21,7 @@ from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_integer
@@ -288,6 +290,17 @@ class ForeignComparison(ComparisonResult):
     seed: int
     action_mode: str = MOST_LIKELY  # of the trained policy
 
+    @cached_property
+    def verdict(self) -> Verdict:
+        """The verdict against the baseline with the highest mean score."""
+        (subject, scores), *others = self.scores()
+        rival, rival_scores = max(others, key=lambda other: other[1].mean())
+        return Verdict.of(subject, rival, scores - rival_scores)
+
+    def scores(self) -> list[tuple[str, np.ndarray]]:
+        """Return each policy's name and its return per agent (E,), the trained policy first."""
+        return [(row.name, row.per_agent) for row in self.rows]
+
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` section of ``metrics.json``."""
         trained = self.rows[0]
@@ -301,6 +314,7 @@ class ForeignComparison(ComparisonResult):
             "num_episodes": self.num_episodes,
             "seed": self.seed,
             "action_mode": self.action_mode,
+            "verdict": self.verdict.to_dict(),
             "rows": [
                 {
                     "name": row.name,
@@ -319,7 +333,7 @@ class ForeignComparison(ComparisonResult):
 
     def caption(self) -> str:
         """Return the text under the table."""
-        return "\n".join([self.notes(), *action_mode_notes(self.action_mode)])
+        return "\n".join([self.verdict.text(), self.notes(), *action_mode_notes(self.action_mode)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return the column headings and one row of cells per policy."""

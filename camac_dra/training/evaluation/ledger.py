@@ -26,6 +26,8 @@ from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.oracle import Episodes
 from camac_dra.environment.rewards.objective import Objective
 
+_ROUNDING = 1e-6  # relative error of the objective
+
 
 @dataclass(frozen=True)
 class Ledger:
@@ -55,6 +57,22 @@ class Ledger:
         """
         finished = float(self.served.sum() + self.late.sum())
         return 1.0 - float(self.late.sum()) / finished if finished > 0.0 else 1.0
+
+    @property
+    def score(self) -> float:
+        """The objective per episode."""
+        return float(self.objective.mean(axis=1).sum())
+
+    @property
+    def tolerance(self) -> float:
+        """The difference from `score` that may be rounding error."""
+        return _ROUNDING * float(np.abs(self.objective).mean(axis=1).sum())
+
+
+def strongest(ledgers: Mapping[str, Ledger]) -> str:
+    """Return the name of the policy with the highest score. Ties go to the first."""
+    best = max(ledgers.values(), key=lambda ledger: ledger.score)
+    return next(name for name, ledger in ledgers.items() if ledger.score >= best.score - best.tolerance)
 
 
 class Bookkeeper:

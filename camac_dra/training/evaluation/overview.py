@@ -1,11 +1,12 @@
-"""The overview charts in TensorBoard: key validation curves, with the best heuristic as a reference line.
+"""The overview charts in TensorBoard: key validation curves, with the verdict's rival as a reference line.
 
-The heuristic is logged as a separate run under the same tags as the training run, so TensorBoard draws both
+The rival is logged as a separate run under the same tags as the training run, so TensorBoard draws both
 runs in the same chart.
 """
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -15,8 +16,9 @@ from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.baseline_tasks import Task
 from camac_dra.training.evaluation.baselines import baseline_result
-from camac_dra.training.evaluation.comparison import held_out_measures, objective
+from camac_dra.training.evaluation.comparison import held_out_measures, score_of
 from camac_dra.training.evaluation.episodes import EvaluationResult, validation_episodes
+from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.reporting.progress import EventWriter
@@ -26,6 +28,7 @@ from camac_dra.utils.time_limit import time_limit
 GROUP = "0_overview"  # sorts before all other tags
 TRAINING_REWARD = f"{GROUP}/4_training_reward"
 _TAGS = {"score": f"{GROUP}/1_score", "cost": f"{GROUP}/2_cost", "lost_share": f"{GROUP}/3_lost_share"}
+_RIVAL_PREFIX = "best_rule_"
 _MIN_POINTS = 10  # per curve; previews are added if fewer evaluations are scheduled
 _PREVIEWS = 12
 _DECIMALS = 9  # rounding noise around zero would be drawn as an erratic curve
@@ -69,6 +72,16 @@ def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
     return {}
 
 
+def write_verdict(verdict: Verdict, folder: Path) -> None:
+    """Log the verdict as text in ``folder``.
+
+    Raises:
+        OutputError: the disk is full or the folder cannot be written.
+    """
+    with closing(EventWriter(folder)) as events:
+        events.add_text("verdict", verdict.text())
+
+
 def write_reference(
     config: Config, rule: str, run: Path, steps: Sequence[int], background: BaselineProcess | None = None
 ) -> None:
@@ -80,15 +93,16 @@ def write_reference(
     Raises:
         OutputError: the disk is full or the folder cannot be written.
     """
+    for earlier in run.glob(f"{_RIVAL_PREFIX}*"):  # an earlier comparison may have had another rival
+        shutil.rmtree(earlier, ignore_errors=True)
     try:
         with time_limit(config.training.evaluation_time_limit):
             result = baseline_result(Task(rule, validation=True), config, background)
     except OutOfTimeError:
         return
     assert isinstance(result, EvaluationResult)
-    measures = result.means()
-    scalars = overview_scalars({**measures, "score": measures[objective(config)]})
-    folder = run / f"best_rule_{rule}"
+    scalars = overview_scalars({**result.means(), "score": score_of(result, config)})
+    folder = run / f"{_RIVAL_PREFIX}{rule}"
     with output_errors(folder):
         folder.mkdir(exist_ok=True)
     with closing(EventWriter(folder, purge_step=0)) as events:

@@ -25,8 +25,7 @@ from camac_dra.training.evaluation.comparison import (
     Row,
     advice,
     answer,
-    best_rule,
-    is_tie,
+    format_result,
     is_trained,
     remarks,
 )
@@ -36,6 +35,7 @@ from camac_dra.training.evaluation.foreign import ForeignComparison, mean_interv
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.savings_text import cautions, is_agents, span
+from camac_dra.training.evaluation.verdict import Verdict, ranking_heading
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.reporting.page import (
     MAX_REPORT_RESOURCES,
@@ -131,13 +131,12 @@ def build_comparison_page(
     assert isinstance(comparison, Comparison)
     problem = config.environment.held_out()
     row = comparison.rows[policy.name]
-    baseline = best_rule(comparison)
     if (savings := comparison.savings) is not None:
         finding = _savings_finding(comparison, savings, problem, title, scores)
         finding = replace(finding, cautions=[*caveats, *finding.cautions])
         assumed = savings.at_once.ledger.assumptions
         tables = savings_report.tables(savings, problem)
-        if problem.observation_type != "slack":  # existing scripts for these agents read this table
+        if not problem.observes_slack:  # existing scripts for these agents read this table
             tables |= _episode_sections(config, policy, comparison)[1]
         return Page([finding], assumed, commands, settings, tables)
     sections, tables = _episode_sections(config, policy, comparison)
@@ -145,11 +144,12 @@ def build_comparison_page(
     finding = Finding(
         f"{title}: {_describe_problem(problem)}, in {comparison.num_episodes} test episodes of "
         f"{problem.max_episode_length} steps{unseen}",
-        _headline(row, baseline),
-        answer(row, baseline),
+        _headline(comparison, row),
+        answer(comparison),
         [
             *caveats,
-            *advice(row, baseline, comparison.run),
+            *_deploy_advice(comparison.verdict),
+            *advice(comparison),
             *([_SINGLE_RUN_NOTE] if is_trained(row) and row.runs == 1 else []),
         ],
         [*_key_metrics(row)],
@@ -168,14 +168,24 @@ def _savings_finding(
     """Return the report's content on cost savings, for a problem that uses recorded prices."""
     unknown = comparison.reference.unknown_because
     notes = [*([f"The optimum is not known: {unknown}"] if unknown else []), *remarks(comparison)]
+    verdict = comparison.verdict
     return Finding(
         f"{title}: {_describe_problem(problem)}, in {span(savings)}",
-        savings_report.headline(savings),
-        savings_report.lead(savings),
-        [*cautions(savings, comparison.run), *([_SINGLE_RUN_NOTE] if is_agents(savings.subject) else [])],
+        savings_report.headline(savings, verdict),
+        savings_report.lead(savings, verdict),
+        [
+            *cautions(savings),
+            *_deploy_advice(verdict),
+            *([_SINGLE_RUN_NOTE] if is_agents(savings.subject) else []),
+        ],
         [*savings_report.facts(savings)],
-        [*savings_report.sections(savings, problem, notes), *_learning_sections(scores)],
+        [*savings_report.sections(savings, verdict, problem, notes), *_learning_sections(scores)],
     )
+
+
+def _deploy_advice(verdict: Verdict | None) -> Iterator[str]:
+    if verdict is not None and (command := verdict.deploy_command()) is not None:
+        yield f"To run {verdict.rival} instead: {command}"
 
 
 def _episode_sections(
@@ -187,9 +197,9 @@ def _episode_sections(
     data are both empty.
     """
     problem = config.environment.held_out()
-    baseline = best_rule(comparison)
+    baseline = comparison.simple_rule
     cells = problem.max_episode_length * problem.num_agents * problem.num_resources
-    if cells > MAX_CELLS or baseline.name == policy.name or not issubclass(dynamics_class(problem), Queues):
+    if cells > MAX_CELLS or baseline is None or not issubclass(dynamics_class(problem), Queues):
         return [], {}
     rule = make_heuristic(baseline.name, config)
     before, after = (record_episode(method, config.held_out(), comparison.seed) for method in (rule, policy))
@@ -209,36 +219,20 @@ def _describe_problem(problem: EnvironmentConfig) -> str:
     return f"one agent uses {resources}" if alone else f"{problem.num_agents} agents share {resources}"
 
 
-def _headline(row: Row, baseline: Row) -> list[str]:
-    """Return the headline sentences that compare the policy with the baseline.
-
-    If the optimum is known, the sentences give each result as a percentage of the optimum.
-    """
-    subject = "Trained agents" if is_trained(row) else row.name
-    does = "do" if is_trained(row) else "does"
-    reaches = "reach" if is_trained(row) else "reaches"
+def _headline(comparison: Comparison, row: Row) -> list[str]:
+    """Return the headline sentences on the evaluated policy and its rival, the winner first."""
+    verdict = comparison.verdict
+    subject = "Trained agents reach" if is_trained(row) else f"{row.name} reaches"
+    result = f"{subject} {format_result(row)}{' per episode' if row.share_of_oracle is None else ''}."
+    if verdict is None:
+        return [result]
+    if verdict.outcome == "tie":
+        return [result, verdict.tie_headline("a simple rule")]
+    rival_result = format_result(comparison.rows[verdict.rival])
+    if verdict.outcome == "loss":
+        return [f"A simple rule reaches {rival_result}.", result]
     rule = "simple rule" if is_trained(row) else "other rule"
-    ahead = row.measures["efficiency"] >= baseline.measures["efficiency"]
-    if row.share_of_oracle is None or baseline.share_of_oracle is None:
-        if row is baseline:
-            return [f"{subject} earned {row.measures['efficiency']:.4g} per test episode."]
-        return [
-            f"{subject} {does} better than any {rule}."
-            if ahead
-            else f"A {rule} does better than {subject.lower()}."
-        ]
-    shares = [100.0 * row.share_of_oracle, 100.0 * baseline.share_of_oracle]
-    digits = int(round(shares[0]) == round(shares[1]))
-    percent, baseline_percent = (f"{share:.{digits}f} %" for share in shares)
-    if row is baseline:
-        return [f"{subject} {reaches} {percent}."]
-    if is_tie(row, baseline):
-        return [f"{subject} {reaches} {percent}.", f"A {rule} does as well."]
-    lines = [
-        f"{subject} {reaches} {percent}.",
-        f"{'The best' if ahead else 'A'} {rule} reaches {baseline_percent}.",
-    ]
-    return lines if ahead else lines[::-1]
+    return [result, f"The best {rule}{'' if verdict.beats_all else ' tried here'} reaches {rival_result}."]
 
 
 def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
@@ -265,11 +259,10 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
     rows = sorted(
         zip(comparison.rows.values(), cells, strict=True), key=lambda pair: -pair[0].measures["efficiency"]
     )
-    better = [row.name for row, _ in rows].index(evaluated.name)
     unknown = comparison.reference.unknown_because
     text = [f"The optimum is not known: {unknown}" if unknown else _OPTIMUM_NOTE]
     return PageSection(
-        f"{better} of {len(rows) - 1} other policies do better" if better else "No other policy does better",
+        ranking_heading(comparison.verdict),
         [*text, *([] if evaluated.figures else [COLUMN_NOTES]), *remarks(comparison)],
         table=PageTable(
             "Results by policy",
@@ -312,7 +305,8 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSect
 def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequence[PageSection]) -> Finding:
     """Return the report's content for a comparison in a third-party environment."""
     trained, *others = comparison.rows
-    best = max(others, key=lambda row: row.per_agent.mean())
+    verdict = comparison.verdict
+    best = next(row for row in others if row.name == verdict.rival)
     trained_return = trained.per_agent.mean()
     best_return = best.per_agent.mean()
     headings, rows = comparison.cells()
@@ -322,12 +316,12 @@ def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequen
         for index, interval in intervals
     ]
     table = PageTable("Return per test episode", headings, rows, trained.name, dots=dots)
-    more = "more: " if best_return > trained_return else ""
+    relation = {"win": "earns", "tie": "ties with", "loss": "earns more:"}[verdict.outcome]
     return Finding(
         f"{title}: {comparison.num_episodes} test episodes, not seen in training",
         [
             f"Trained agents earn {trained_return:.4g}.",
-            f"The {best.name} baseline earns {more}{best_return:.4g}.",
+            f"The {best.name} baseline {relation} {best_return:.4g}.",
         ],
         f"The trained agents earn {trained_return:.4g} each per episode, "
         f"against {best_return:.4g} for {best.name}.",

@@ -7,6 +7,7 @@ from typing import Any
 
 from rich.table import Table
 
+from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.reporting.progress import make_result_table
 
 
@@ -19,6 +20,11 @@ class ComparisonResult(ABC):
 
     num_episodes: int
     seed: int
+
+    @property
+    @abstractmethod
+    def verdict(self) -> Verdict | None:
+        """The verdict on the evaluated policy, or None if it has no rival."""
 
     @abstractmethod
     def evaluation(self) -> dict[str, Any]:
@@ -40,4 +46,7 @@ class ComparisonResult(ABC):
         """Return the comparison as a terminal table, with the evaluated policy highlighted."""
         headings, rows = self.cells()
         title = f"{self.num_episodes} held-out episodes, seed {self.seed}"
-        return make_result_table(headings, rows, rows[0][0], title=title, caption=self.caption())
+        commands = [] if self.verdict is None else self.verdict.terminal_lines()
+        return make_result_table(
+            headings, rows, rows[0][0], title=title, caption=self.caption(), commands=commands
+        )

@@ -7,23 +7,27 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
-from camac_dra.training.evaluation.ledger import Ledger
+from camac_dra.training.evaluation.ledger import Ledger, strongest
+from camac_dra.training.evaluation.verdict import Verdict
 
 TRAINED = JointPolicy.name
 LEARNING = "learning"
+UNTRAINED = "untrained"
+AGENTS = (UNTRAINED, TRAINED, LEARNING)  # never rivals
 OPTIMUM = "optimum"
 _MIN_WEEKS = 3  # for a breakdown by week
 _MIN_DAYS = 2  # for a breakdown by day
 _DEFAULT_PERIODS = 12  # for shorter episodes, and for data without timestamps
-_TOLERANCE = 1e-6  # relative to the baseline; a smaller saving is rounding error
 _LABELS = {
+    UNTRAINED: "agents before training",
     TRAINED: "agents, frozen",
     LEARNING: "agents that keep learning",
     OPTIMUM: "perfect foresight",
@@ -40,7 +44,8 @@ _LABELS = {
 class Saving:
     """The amount that one policy saves per episode, compared with running all work immediately.
 
-    A field that is a ratio is NaN if its denominator is not positive.
+    A field that is a ratio is NaN if its denominator is not positive. A cost reduction is also NaN if the
+    remaining cost is negative, since a percentage would then mislead.
     """
 
     name: str
@@ -50,10 +55,40 @@ class Saving:
     gain: float  # in the objective
     share: float  # of the optimum's gain
     cost: float  # in the ledger's unit
+    saved: float  # cost reduction, in the ledger's unit
     less: float  # cost reduction, as a fraction of the baseline's cost
     share_by_period: np.ndarray  # (W,)
     cost_by_period: np.ndarray  # (W,)
     less_by_period: np.ndarray  # (W,)
+
+    @classmethod
+    def of(
+        cls, name: str, description: str, ledger: Ledger, at_once: Ledger, optimum: Ledger | None
+    ) -> Saving:
+        """Compare a policy's ``ledger`` with those of running at once and of the optimum, if it is known."""
+        starts = np.arange(0, len(at_once.cost), _choose_period(at_once)[1])
+
+        def by_period(values: np.ndarray) -> np.ndarray:
+            return np.add.reduceat(values.mean(axis=1), starts)
+
+        gain = by_period(ledger.objective - at_once.objective)
+        possible = by_period((optimum or at_once).objective - at_once.objective)
+        cost = by_period(ledger.cost)
+        baseline_cost = by_period(at_once.cost)
+        return cls(
+            name=name,
+            label=_LABELS.get(name, name),
+            description=description,
+            ledger=ledger,
+            gain=float(gain.sum()),
+            share=float(_ratio(gain.sum(), possible.sum(), at_once.tolerance)),
+            cost=float(cost.sum()),
+            saved=float((baseline_cost - cost).sum()),
+            less=float(_reduction(baseline_cost.sum(), cost.sum())),
+            share_by_period=_ratio(gain, possible, at_once.tolerance),
+            cost_by_period=cost,
+            less_by_period=_reduction(baseline_cost, cost),
+        )
 
     def to_dict(self) -> dict[str, Any]:
         """Return the metrics as plain values, with None for NaN."""
@@ -64,6 +99,7 @@ class Saving:
             "gain": self.gain,
             "share": _nan_to_none(self.share),
             "cost": self.cost,
+            "saved": self.saved,
             "less": _nan_to_none(self.less),
             "on_time": self.ledger.on_time,
             "by_period": {name: [*map(_nan_to_none, values)] for name, values in periods.items()},
@@ -74,7 +110,9 @@ class Saving:
 class Savings:
     """The savings of all compared policies, for a problem that has a price trace."""
 
-    rows: dict[str, Saving]  # in order: baseline, frozen agents, rules, learning agents, optimum
+    rows: dict[
+        str, Saving
+    ]  # in order: baseline, untrained and frozen agents, rules, learning agents, optimum
     subject: Saving  # the agents that keep learning, or else the evaluated policy
     period: str  # "week", "day" or "period"
     period_steps: int  # the last period may be shorter
@@ -91,38 +129,19 @@ class Savings:
         baseline = at_once.ledger
         optimum = reference.ledger
         assert baseline is not None  # on a price trace
-        period, steps = _choose_period(baseline)
-        starts = np.arange(0, len(baseline.cost), steps)
-        tolerance = _TOLERANCE * float(np.abs(baseline.objective).mean(axis=1).sum())
-
-        def by_period(values: np.ndarray) -> np.ndarray:
-            return np.add.reduceat(values.mean(axis=1), starts)
-
-        baseline_cost = by_period(baseline.cost)
-        possible = by_period((optimum or baseline).objective - baseline.objective)
-
-        def saving(name: str, description: str, ledger: Ledger) -> Saving:
-            gain = by_period(ledger.objective - baseline.objective)
-            cost = by_period(ledger.cost)
-            return Saving(
-                name=name,
-                label="everything at once" if name == at_once.name else _LABELS.get(name, name),
-                description=description,
-                ledger=ledger,
-                gain=float(gain.sum()),
-                share=float(_ratio(gain.sum(), possible.sum(), tolerance)),
-                cost=float(cost.sum()),
-                less=float(_ratio((baseline_cost - cost).sum(), baseline_cost.sum())),
-                share_by_period=_ratio(gain, possible, tolerance),
-                cost_by_period=cost,
-                less_by_period=_ratio(baseline_cost - cost, baseline_cost),
-            )
-
-        ordered = [at_once, *sorted(results, key=lambda result: result.name == LEARNING)]
-        rows = {one.name: saving(one.name, one.description, one.ledger) for one in ordered if one.ledger}
+        ordered = sorted(results, key=lambda result: (result.name != UNTRAINED, result.name == LEARNING))
+        rows = {
+            result.name: Saving.of(result.name, result.description, result.ledger, baseline, optimum)
+            for result in (at_once, *ordered)
+            if result.ledger is not None
+        }
+        rows[at_once.name] = replace(rows[at_once.name], label="everything at once")
         if optimum is not None:
-            rows[OPTIMUM] = saving(OPTIMUM, "knows all demand and prices in advance", optimum)
-        return cls(rows, rows.get(LEARNING, rows[results[0].name]), period, steps, tolerance)
+            rows[OPTIMUM] = Saving.of(
+                OPTIMUM, "knows all demand and prices in advance", optimum, baseline, optimum
+            )
+        period, steps = _choose_period(baseline)
+        return cls(rows, rows.get(LEARNING, rows[results[0].name]), period, steps, baseline.tolerance)
 
     @property
     def at_once(self) -> Saving:
@@ -139,10 +158,41 @@ class Savings:
         Trained agents, the optimum and the policy under evaluation are not candidates. If several candidates
         are tied, the one that comes first in ``rows`` is returned.
         """
-        excluded = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
-        candidates = [row for row in self.rows.values() if row.name not in excluded]
-        best = max((row.gain for row in candidates), default=0.0)
-        return next((row for row in candidates if row.gain >= best - self.tolerance), None)
+        excluded = (*AGENTS, OPTIMUM, self.subject.name)
+        ledgers = {name: row.ledger for name, row in self.rows.items() if name not in excluded}
+        return self.rows[strongest(ledgers)] if ledgers else None
+
+    def verdict(self, left_out: Sequence[str] = (), run: str | None = None) -> Verdict | None:
+        """Return the verdict on the subject against `best_baseline`, or None if there is no baseline."""
+        rival = self.best_baseline
+        if rival is None:
+            return None
+        missing = [name for name in PRICE_HEURISTICS if name not in self.rows]
+        return Verdict.of(
+            self.subject.name,
+            rival.name,
+            *self._sample_leads(rival),
+            optimum=self.rows[OPTIMUM].gain if OPTIMUM in self.rows else 0.0,
+            tolerance=self.tolerance,
+            left_out=list(dict.fromkeys([*left_out, *missing])),
+            run=run,
+        )
+
+    def _sample_leads(self, rival: Saving) -> tuple[np.ndarray, str]:
+        """Return estimates of the subject's lead from separate stretches of time, and a stretch's name.
+
+        The stretches have equal length, and cover at least a day and the longest deadline, so that work
+        crosses at most one boundary. Episodes may share their prices, so they count as samples only if they
+        are too short to split.
+        """
+        ledger = self.subject.ledger
+        leads = ledger.objective - rival.ledger.objective  # (T, E)
+        length = max(self.period_steps, ledger.deadline, round(ledger.steps_per_day or 1))
+        count = len(leads) // length
+        if count < 2:
+            return leads.sum(axis=0), "episode"
+        totals = np.array([part.sum() for part in np.array_split(leads.mean(axis=1), count)])
+        return count * totals, self.period if length == self.period_steps else "period"
 
     @property
     def nothing_to_save(self) -> bool:
@@ -181,6 +231,10 @@ def _choose_period(ledger: Ledger) -> tuple[str, int]:
 def _ratio(part: np.ndarray, whole: np.ndarray, minimum: float = 0.0) -> np.ndarray:
     """Return ``part / whole``, or NaN where ``whole`` does not exceed ``minimum``."""
     return np.divide(part, whole, out=np.full(np.shape(part), np.nan), where=whole > minimum)
+
+
+def _reduction(baseline_cost: np.ndarray, cost: np.ndarray) -> np.ndarray:
+    return np.where(cost >= 0.0, _ratio(baseline_cost - cost, baseline_cost), np.nan)
 
 
 def _nan_to_none(value: float) -> float | None:

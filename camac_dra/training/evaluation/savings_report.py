@@ -7,24 +7,27 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 
 import numpy as np
 import pandas as pd
 
-from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.models.heuristics.trace_planner import TracePlanner
-from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
+from camac_dra.training.evaluation.savings import LEARNING, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.savings_text import (
     cells,
     conclusion,
     cost_change,
     footnotes,
+    format_date,
     full_name,
     is_agents,
     noun,
     percent,
-    standing,
+    price_label,
+    price_name,
 )
+from camac_dra.training.evaluation.verdict import Verdict, ranking_heading
 from camac_dra.utils.reporting.page import (
     Curves,
     Line,
@@ -39,38 +42,37 @@ from camac_dra.utils.schema import EnvironmentConfig
 _DAYS_SHOWN = 4
 _STEPS_SHOWN = 96  # for data without timestamps
 _MAX_MARKS = 6  # on the x-axis
-_SAME_PRICE = 0.005  # mean prices within this relative difference count as equal
+_SAME_PRICE = 0.005  # mean prices within this many standard deviations count as equal
 
 
-def headline(savings: Savings) -> list[str]:
+def headline(savings: Savings, verdict: Verdict | None) -> list[str]:
     """Return the headline sentences that compare the evaluated policy with the best baseline.
 
     If the baseline does better than the policy, the sentence about the baseline comes first.
     """
     row = savings.subject
-    best_rule = savings.best_baseline
     if savings.nothing_to_save:
         return ["There is nothing to save here.", "Running everything at once is optimal."]
     subject = {LEARNING: "Learning agents", TRAINED: "Trained agents"}.get(row.name, row.name)
     result = f"{subject}: {cost_change(row)}."
-    if best_rule is None:
+    if verdict is None:
         return [result]
-    rank = standing(savings, row)
-    if rank > 0:
-        complete = PRICE_HEURISTICS.keys() <= savings.rows.keys()
-        return [result, f"No {'rule or planner' if complete else 'rule tried here'} does as well."]
-    other = "Running at once" if best_rule is savings.at_once else f"The rule {best_rule.name}"
-    other = "A central planner" if best_rule.name == TracePlanner.name else other
-    return [result, f"{other} does as well."] if rank == 0 else [f"{other} does better.", result]
+    if verdict.outcome == "win":
+        return [result, f"No {'rule or planner' if verdict.beats_all else 'rule tried here'} does as well."]
+    rivals = {savings.at_once.name: "running at once", TracePlanner.name: "a central planner"}
+    rival = rivals.get(verdict.rival, f"the rule {verdict.rival}")
+    if verdict.outcome == "tie":
+        return [result, verdict.tie_headline(rival)]
+    return [f"{rival.capitalize()} does better.", result]
 
 
-def lead(savings: Savings) -> str:
+def lead(savings: Savings, verdict: Verdict | None) -> str:
     """Return the opening paragraph of the savings report.
 
     The paragraph states how the evaluated policy performed. It also explains that savings are measured
     against running all work immediately.
     """
-    return f"{conclusion(savings)} The baseline is to run everything at once."
+    return " ".join([*conclusion(savings, verdict), "The baseline is to run everything at once."])
 
 
 def facts(savings: Savings) -> Iterator[tuple[str, str]]:
@@ -87,7 +89,9 @@ def facts(savings: Savings) -> Iterator[tuple[str, str]]:
     yield percent(row.ledger.on_time, 2), "of the work is on time"
 
 
-def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str]) -> list[PageSection]:
+def sections(
+    savings: Savings, verdict: Verdict | None, problem: EnvironmentConfig, remarks: Sequence[str]
+) -> list[PageSection]:
     """Return the sections of the savings report.
 
     They show the price and resource usage over a few days, the savings in each period (such as a week),
@@ -96,7 +100,7 @@ def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str
     return [
         _price_and_use_section(savings, problem),
         *_period_sections(savings),
-        _ranking_section(savings, remarks),
+        _ranking_section(savings, verdict, remarks),
     ]
 
 
@@ -125,7 +129,7 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Page
     """
     row = savings.subject
     baseline = savings.at_once
-    resource = int((baseline.ledger.price * baseline.ledger.use).sum(axis=0).argmax())
+    resource = int(np.abs(baseline.ledger.price * baseline.ledger.use).sum(axis=0).argmax())
     price = baseline.ledger.price[:, resource]
     day = baseline.ledger.steps_per_day
     daily = day is not None and 2.0 <= day <= len(price)
@@ -135,23 +139,25 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Page
     steps = np.arange(first, first + length)
     uses = [policy.ledger.use[:, resource] for policy in (row, baseline)]
     paid, baseline_paid = (float(price @ use / max(use.sum(), 1e-12)) for use in uses)
-    quantity = baseline.ledger.unit.subject
-    signal = "price" if quantity == "cost" else f"{quantity} intensity"
+    signal = price_name(savings)
     measured_in = f" {baseline.ledger.unit.price_unit}".rstrip()
     heading = f"Work runs at the same mean {signal}"
-    if abs(paid - baseline_paid) > _SAME_PRICE * abs(baseline_paid):
+    if np.ptp(price) > 0.0 and abs(paid - baseline_paid) > _SAME_PRICE * price.std():
         heading = f"Work moves to times of {'low' if paid < baseline_paid else 'high'} {signal}"
     text = (
         f"With {noun(row)}, work runs at a mean {signal} of {format_compact(paid, 3)}{measured_in}, "
         f"compared with {format_compact(baseline_paid, 3)} if all work runs at once. "
         "The chart shows the middle of the held-out period."
     )
+    marks = [(step, f"{label} {step // unit + daily}", "") for step in _evenly_spaced(steps[::unit], 4)]
+    if daily and (times := baseline.ledger.times):
+        marks = [(step, _format_time(times[step]), "") for step, _, _ in marks]
     curves = Curves(
         "price_and_use",
         f"Use of {problem.resource_ids[resource]} (left axis) and {signal} (right axis).",
         [Line(policy.label, use[steps], steps) for policy, use in zip((row, baseline), uses, strict=True)],
-        marks=[(step, f"{label} {step // unit + daily}", "") for step in _evenly_spaced(steps[::unit], 4)],
-        backdrop=Line(f"{signal}, in{measured_in}" if measured_in else signal, price[steps], steps),
+        marks=marks,
+        backdrop=Line(price_label(savings), price[steps], steps),
     )
     return PageSection(heading, [text], curves)
 
@@ -172,38 +178,38 @@ def _period_sections(savings: Savings) -> Iterator[PageSection]:
     if row.name == LEARNING and TRAINED in savings.rows:
         shown.append(savings.rows[TRAINED])
     caption = f"Share of the optimum's saving over running at once, {period} by {period}."
-    values = [policy.share_by_period for policy in shown]
+    values = [100 * policy.share_by_period for policy in shown]
+    y_format = "{:,.6g} %"
+    carried = f"Work carried into the next {period} is charged at the mean {price_name(savings)}"
+    text = [f"{carried}, so values can exceed 100 %."]
     if np.isnan(values).any():
+        unit = row.ledger.unit
         caption = (
-            f"Reduction in {row.ledger.unit.subject} compared with running at once, {period} by {period}."
+            f"Reduction in {unit.name or unit.subject} compared with running at once, {period} by {period}."
         )
-        values = [policy.less_by_period for policy in shown]
+        values = [savings.at_once.cost_by_period - policy.cost_by_period for policy in shown]
+        y_format = "{:,.6g}"
+        text = [f"{carried}."]
     heading = f"The saving, {period} by {period}"
-    text = [f"Work carried into the next {period} is charged at the mean price, so values can exceed 100 %."]
     if best_rule is not None:
-        ahead = int((values[0] > values[1] + 1e-6).sum())
+        ahead = int((values[0] > values[1] + 1e-6 * np.abs(values).max()).sum())
         subject = "The agents are" if is_agents(row) else f"{row.name} is"
         heading = f"{subject} ahead in {ahead} of {count} {period}s"
         text.insert(0, f"The comparison is with {best_rule.name}, the best rule or planner overall.")
     numbers = np.arange(count) + 1
-    lines = [
-        Line(_legend(policy, best_rule), 100 * y, numbers) for policy, y in zip(shown, values, strict=True)
-    ]
+    lines = [Line(_legend(policy, best_rule), y, numbers) for policy, y in zip(shown, values, strict=True)]
     marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _evenly_spaced(numbers, _MAX_MARKS)]
-    yield PageSection(heading, text, Curves("savings", caption, lines, y_format="{:,.6g} %", marks=marks))
+    starts = row.ledger.times[:: savings.period_steps]
+    if starts and period != "period" and row.ledger.cost.shape[1] == 1:  # episodes may differ in their dates
+        marks = [(n, format_date(starts[n - 1], year=False), "") for n, _, _ in marks]
+    yield PageSection(heading, text, Curves("savings", caption, lines, y_format=y_format, marks=marks))
 
 
-def _ranking_section(savings: Savings, remarks: Sequence[str]) -> PageSection:
+def _ranking_section(savings: Savings, verdict: Verdict | None, remarks: Sequence[str]) -> PageSection:
     """Return the section with the table of all policies."""
     headings, rows = cells(savings)
     subject = savings.subject
     policies = savings.rows.values()
-    others = [row for row in policies if row.name not in (subject.name, OPTIMUM)]
-    better = sum(row.gain > subject.gain + savings.tolerance for row in others)
-    heading = f"{better} of {len(others)} alternatives {'does' if better == 1 else 'do'} better"
-    if not better:
-        beaten = OPTIMUM in savings.rows and savings.rows[OPTIMUM].gain > subject.gain + savings.tolerance
-        heading = "Only perfect foresight does better" if beaten else "No alternative does better"
     table = PageTable(
         "Results on the same held-out period",
         headings,
@@ -214,7 +220,12 @@ def _ranking_section(savings: Savings, remarks: Sequence[str]) -> PageSection:
         if savings.nothing_to_save
         else [make_dot_entry(row.gain, (0.0,), is_main_series=row is subject) for row in policies],
     )
-    return PageSection(heading, [*footnotes(savings), *remarks], table=table)
+    return PageSection(ranking_heading(verdict), [*footnotes(savings), *remarks], table=table)
+
+
+def _format_time(time: str) -> str:
+    """Format an ISO time for an axis, as in ``1 Jun 13:00``, or ``1 Jun`` at midnight."""
+    return f"{format_date(time, year=False)} {datetime.fromisoformat(time):%H:%M}".removesuffix(" 00:00")
 
 
 def _legend(row: Saving, best_rule: Saving | None) -> str:

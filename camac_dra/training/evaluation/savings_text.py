@@ -7,32 +7,39 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from datetime import datetime
 
 from rich.table import Table
 
-from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
-from camac_dra.utils import shell
+from camac_dra.models.heuristics.trace_planner import TracePlanner
+from camac_dra.training.evaluation.savings import AGENTS, LEARNING, TRAINED, UNTRAINED, Saving, Savings
+from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.reporting.progress import make_result_table
 
-_TIE_TOLERANCE = 0.005  # share of the optimum's saving within which two policies tie
 _BOOKING_NOTE = (
     "Of optimum: a policy's saving as a share of the optimum's saving. Both savings are relative to running "
     "everything at once, and include late penalties. "
-    "Late work is charged the highest price before its deadline, and work still waiting at the end the mean."
+    "Late work is charged at the highest {price} before its deadline, and work still waiting at the end at "
+    "the mean."
 )
-_DEPLOY = "python -m camac_dra.run deploy"
+_WHAT_AGENTS_ADD = (
+    "Unlike the central planner, the agents let each team keep its own queue and forecast, and decisions go "
+    "on when a process dies."
+)
+_HOW_AGENTS_LEARN = (
+    "The agents learn to forecast by supervised regression. Before training, they use starting weights "
+    "fitted to generated series."
+)
 _MIN_EXTRA_LATENESS = 0.001  # share of all work; less extra lateness is not reported
 
 
-def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str]) -> Table:
+def savings_table(savings: Savings, verdict: Verdict | None, seed: int, remarks: Sequence[str]) -> Table:
     """Return the terminal table of savings, with the conclusion and the ``remarks`` below the table."""
     headings, rows = cells(savings)
-    advice = cautions(savings, run)
-    commands = []
-    if advice and _DEPLOY in advice[-1]:
-        finding, _, options = advice.pop().partition(f" {_DEPLOY} ")
-        commands = ["", finding, f"  {_DEPLOY}" + shell.line_break("    ") + options]
-    caption = "\n".join([conclusion(savings), *advice, "", *footnotes(savings), *remarks])
+    commands = [] if verdict is None else verdict.terminal_lines()
+    caption = "\n".join(
+        [*conclusion(savings, verdict), *cautions(savings), "", *footnotes(savings), *remarks]
+    )
     title = f"{span(savings)}, seed {seed}"
     return make_result_table(
         headings, rows, full_name(savings.subject), title=title, caption=caption, commands=commands
@@ -42,12 +49,16 @@ def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str])
 def footnotes(savings: Savings) -> list[str]:
     """Return the definitions of the table's columns."""
     ledger = savings.at_once.ledger
-    notes = [_BOOKING_NOTE]
+    notes = [_BOOKING_NOTE.format(price=price_name(savings))]
     if not ledger.unit.name:
         notes.append(
-            "Cost: the sum of price times usage. Usage is measured in unit-hours, or in unit-steps if the "
-            "data have no dates."
+            f"The {ledger.unit.subject} is the sum of {price_label(savings)} times usage. "
+            "Usage is measured in unit-hours, or in unit-steps if the data have no dates."
         )
+    if not _has_percentages(savings):
+        notes.append("Savings are amounts, not percentages, because some totals are zero or negative.")
+    if UNTRAINED in savings.rows:
+        notes.append(_HOW_AGENTS_LEARN)
     if ledger.price.shape[-1] > 1:
         notes.append(
             "The agents and the optimum minimise a different cost, which weights each resource by capacity."
@@ -59,18 +70,45 @@ def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
     """Return the column headings and one row of cells per policy."""
     unit = savings.at_once.ledger.unit
     largest = max(abs(row.cost) for row in savings.rows.values())
-    decimals = max(0, 3 - math.floor(math.log10(largest))) if largest > 0.0 else 0
     rows = [
         [
             full_name(row),
             percent(row.share),
-            f"{row.cost:,.{decimals}f}",
-            percent(row.less),
+            _amount(row.cost, largest),
+            percent(row.less) if _has_percentages(savings) else _amount(row.saved, largest),
             percent(row.ledger.on_time, 2),
         ]
         for row in savings.rows.values()
     ]
     return ["policy", "of optimum", unit.name or unit.subject, "saved", "on time"], rows
+
+
+def _has_percentages(savings: Savings) -> bool:
+    return not any(math.isnan(row.less) for row in savings.rows.values())
+
+
+def _amount(value: float, largest: float) -> str:
+    """Format an amount with the decimals that give ``largest`` four significant digits."""
+    decimals = max(0, 3 - math.floor(math.log10(largest))) if largest > 0.0 else 0
+    return f"{value:z,.{decimals}f}"
+
+
+def price_name(savings: Savings) -> str:
+    """Return what the price trace measures: ``price``, or an intensity such as ``CO2 intensity``."""
+    quantity = savings.at_once.ledger.unit.subject
+    return "price" if quantity == "cost" else f"{quantity} intensity"
+
+
+def price_label(savings: Savings) -> str:
+    """Return `price_name` with its unit, if that is known."""
+    unit = savings.at_once.ledger.unit.price_unit
+    return f"{price_name(savings)} in {unit}" if unit else price_name(savings)
+
+
+def format_date(time: str, *, year: bool = True) -> str:
+    """Format the day of an ISO time, as in ``1 Jun 2021``."""
+    day = datetime.fromisoformat(time)
+    return f"{day.day} {day:%b %Y}" if year else f"{day.day} {day:%b}"
 
 
 def full_name(row: Saving) -> str:
@@ -88,7 +126,7 @@ def percent(share: float, decimals: int = 1) -> str:
 
 
 def span(savings: Savings) -> str:
-    """Return a phrase that says how much held-out data was evaluated, such as ``12 held-out weeks``."""
+    """Return a phrase that says how much held-out data was evaluated, with its dates if it has any."""
     ledger = savings.at_once.ledger
     steps, episodes = ledger.cost.shape
     count = steps
@@ -100,9 +138,13 @@ def span(savings: Savings) -> str:
         count = round(steps / ledger.steps_per_day)
         unit = "day"
     unit += "s" * (count != 1)
-    if episodes == 1:
-        return f"{count:,} held-out {unit}"
-    return f"{episodes} held-out episodes of {count:,} {unit} (means)"
+    length = f"{count:,} held-out {unit}"
+    if episodes > 1:
+        length = f"{episodes} held-out episodes of {count:,} {unit} (means)"
+    if not ledger.times:
+        return length
+    dates = f"from {format_date(ledger.times[0])} to {format_date(ledger.times[-1])}"
+    return f"{length} {dates}" if episodes == 1 else f"{length}, the first {dates}"
 
 
 def noun(row: Saving) -> str:
@@ -114,83 +156,67 @@ def noun(row: Saving) -> str:
 
 
 def is_agents(row: Saving) -> bool:
-    """Return whether a row of the savings table describes trained agents (frozen or still learning)."""
-    return row.name in (TRAINED, LEARNING)
-
-
-def standing(savings: Savings, row: Saving) -> int:
-    """Compare the policy in ``row`` with the heuristic or planner that saves the most.
-
-    Return 1 if the policy saves more, -1 if it saves less, and 0 if the difference is negligible.
-    """
-    best_rule = savings.best_baseline or row
-    scale = savings.rows.get(OPTIMUM, best_rule).gain
-    lead = row.gain - best_rule.gain
-    return 0 if abs(lead) <= max(_TIE_TOLERANCE * abs(scale), savings.tolerance) else 1 if lead > 0.0 else -1
+    """Return whether a row of the savings table describes agents rather than a baseline."""
+    return row.name in AGENTS
 
 
 def cost_change(row: Saving) -> str:
     """Return a phrase that compares a policy's cost with the cost of running all work immediately.
 
-    An example is ``14.0 % less CO2``. If no percentage can be computed, the phrase gives the cost itself.
+    An example is ``14.0 % less CO2``. If no percentage can be computed, the phrase gives the amount.
     """
     quantity = row.ledger.unit.subject
     if math.isnan(row.less):
-        return f"{row.cost:.4g} in {quantity}"
+        amount = _amount(abs(row.saved), max(abs(row.saved), abs(row.cost)))
+        change = "a saving" if row.saved >= 0.0 else "an increase"
+        return f"{change} of {amount} {row.ledger.unit.name or f'in {quantity}'}"
     return f"{percent(abs(row.less))} {'less' if row.less > -5e-4 else 'more'} {quantity}"
 
 
-def conclusion(savings: Savings) -> str:
-    """Return the sentences that compare the evaluated policy with the best rule or planner."""
+def conclusion(savings: Savings, verdict: Verdict | None) -> list[str]:
+    """Return the paragraphs that give the evaluated policy's result, the verdict, and what learning adds."""
     row = savings.subject
-    best_rule = savings.best_baseline
     subject = noun(row).replace("the ", "The ", 1)
     ending = "" if is_agents(row) else "s"
     on_time = f"{percent(row.ledger.on_time, 2)} of the work on time"
     result = f"{subject} achieve{ending} {cost_change(row)}, with {on_time}."
     if savings.nothing_to_save:
-        return f"There is nothing to save: perfect foresight does no better than running at once. {result}"
-    if best_rule is None:
-        return result
-    best = f"the best {'' if is_agents(row) else 'other '}rule or planner, {best_rule.name}"
-    rank = standing(savings, row)
-    if math.isnan(row.share):
-        relation = ("as good as", "better than", "worse than")[rank]
-        return f"{result} Including late penalties, that is {relation} {best} ({cost_change(best_rule)})."
-    points = f"{100 * abs(row.share - best_rule.share):.1f} points"
-    relation = ("as much as", f"{points} more than", f"{points} less than")[rank]
-    reached = f"That is {percent(row.share)} of the optimum's saving, {relation} {best}"
-    frozen = ""
-    if row.name == LEARNING and TRAINED in savings.rows:
-        frozen = f" Frozen agents reach {percent(savings.rows[TRAINED].share)}."
-        if abs(savings.rows[TRAINED].gain - row.gain) <= 10.0 * savings.tolerance:
-            frozen = " Learning made no difference in this period: frozen agents do equally well."
-    return f"{result} {reached} ({percent(best_rule.share)}).{frozen}"
+        result = f"There is nothing to save: perfect foresight does no better than running at once. {result}"
+    if verdict is None:
+        return [result]
+    if not math.isnan(row.share):
+        result += (
+            f" That is {percent(row.share)} of the optimum's saving, against "
+            f"{percent(savings.rows[verdict.rival].share)} for the best rival, {verdict.rival}."
+        )
+    paragraphs = [result, verdict.text()]
+    if is_agents(row) and verdict.outcome == "tie" and verdict.rival == TracePlanner.name:
+        paragraphs.append(_WHAT_AGENTS_ADD)
+    return [*paragraphs, *_contributions(savings)]
 
 
-def cautions(savings: Savings, run: str) -> list[str]:
-    """Return warnings that help the reader interpret the savings of the evaluated policy.
+def _contributions(savings: Savings) -> list[str]:
+    """Return a sentence on what training and learning in place each add, if that was measured."""
+    shares = {name: row.share for name, row in savings.rows.items() if not math.isnan(row.share)}
+    changes = []
+    for stage, before, after in (("training", UNTRAINED, TRAINED), ("learning in place", TRAINED, LEARNING)):
+        if before in shares and after in shares:
+            points = round(100 * (shares[after] - shares[before]), 1)
+            changes.append(f"{stage} {'loses' if points < 0.0 else 'adds'} {abs(points):.1f} points")
+    if not changes:
+        return []
+    label, first = ("Untrained", UNTRAINED) if UNTRAINED in shares else ("Frozen", TRAINED)
+    return [f"{label} agents reach {percent(shares[first])}; {', and '.join(changes)}."]
 
-    For example, one warning says that more work misses its deadline than when all work runs immediately.
-    If a heuristic does at least as well as the trained agents, the last warning includes the command that
-    deploys that heuristic.
-    """
-    row = savings.subject
-    best_rule = savings.best_baseline
+
+def cautions(savings: Savings) -> list[str]:
+    """Return warnings that help the reader interpret the savings of the evaluated policy."""
     messages = []
-    if savings.at_once.ledger.on_time - row.ledger.on_time >= _MIN_EXTRA_LATENESS:
+    if savings.at_once.ledger.on_time - savings.subject.ledger.on_time >= _MIN_EXTRA_LATENESS:
         baseline_on_time = percent(savings.at_once.ledger.on_time, 2)
         messages.append(f"More work is late than when everything runs at once ({baseline_on_time} on time).")
     if savings.nothing_to_save:
-        messages.append("Waiting pays only if the price varies and work can wait (environment.patience).")
-    if not is_agents(row) or best_rule is None:
-        return messages
-    frozen = savings.rows.get(TRAINED, row)
-    if frozen.gain > row.gain + savings.tolerance:
-        messages.append("The frozen agents do better than those that keep learning.")
-    rank = max(standing(savings, row), standing(savings, frozen))
-    if rank <= 0:
-        command = shell.join(["--checkpoint", run, "--policy", best_rule.name])
-        relation = "better" if rank else "as good"
-        messages.append(f"{best_rule.name} is {relation} here. To run it: {_DEPLOY} {command}")
+        messages.append(
+            f"Waiting pays only if the {price_name(savings)} varies and work can wait (environment.patience)."
+        )
     return messages

@@ -1,0 +1,34 @@
+"""A hypothetical for the ``gpu_carbon`` scenario: the saving if each day's carbon were known in advance."""
+
+from __future__ import annotations
+
+from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.savings import OPTIMUM, Saving, Savings
+from camac_dra.training.evaluation.savings_text import cost_change, percent
+from camac_dra.utils.schema import Config
+
+PUBLISHED = "13:00"  # on the day before, as in day-ahead markets
+
+
+def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) -> Saving:
+    """Evaluate ``policy`` on the held-out episodes of ``savings``, with the next day's carbon published.
+
+    Publication changes neither the optimum nor the cost of running at once, so both come from ``savings``.
+    """
+    held_out = config.held_out()
+    options = {**held_out.environment.dynamics.options, "price_published": PUBLISHED}
+    informed = held_out.with_value("environment.dynamics.options", options)
+    result = evaluate(policy, informed, config.training.evaluation_episodes, config.training.evaluation_seed)
+    assert result.ledger is not None  # on a price trace
+    optimum = savings.rows[OPTIMUM].ledger if OPTIMUM in savings.rows else None
+    return Saving.of(result.name, result.description, result.ledger, savings.at_once.ledger, optimum)
+
+
+def describe_day_ahead(saving: Saving) -> str:
+    """Return a sentence that gives the result of `day_ahead_saving` and labels it as hypothetical."""
+    return (
+        f"Hypothetical: if the next day's carbon were known from {PUBLISHED}, the frozen agents would "
+        f"achieve {cost_change(saving)} ({percent(saving.share)} of the optimum's saving), with "
+        f"{percent(saving.ledger.on_time, 2)} of the work on time."
+    )

@@ -1,0 +1,153 @@
+"""The verdict on whether a policy wins, ties or loses against its strongest rival.
+
+The terminal, the report, TensorBoard and ``comparison.json`` all show the same `Verdict`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from typing import Any, Literal
+
+import numpy as np
+
+from camac_dra.utils import shell
+from camac_dra.utils.reporting.statistics import LEVEL
+
+NEGLIGIBLE_SHARE = 0.005  # of the optimum; a smaller lead is a tie, however consistent it is
+_MAX_CLOSE_POINTS = 10.0  # a tie whose interval reaches further says little
+_POINTS = "points"
+_DEPLOY = "python -m camac_dra.run deploy"
+_RELATIONS = {"win": "a win against", "tie": "a tie with", "loss": "a loss against"}
+
+Outcome = Literal["win", "tie", "loss"]
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The result of a paired comparison between the evaluated policy and its strongest rival."""
+
+    subject: str
+    rival: str
+    outcome: Outcome
+    lead: float  # in ``unit``; negative if the rival is ahead
+    interval: tuple[float, float] | None  # confidence interval of the lead; None with a single sample
+    unit: str  # "points" of the optimum, or "per episode" if there is no optimum
+    sample: str  # "week", "day", "period" or "episode"
+    num_samples: int
+    left_out: tuple[str, ...]  # rivals that were not run, and that the verdict does not cover
+    run: str | None  # the run from which the rival can be deployed, if any
+
+    @classmethod
+    def of(
+        cls,
+        subject: str,
+        rival: str,
+        leads: np.ndarray,
+        sample: str = "episode",
+        *,
+        optimum: float = 0.0,
+        tolerance: float = 0.0,
+        left_out: Sequence[str] = (),
+        run: str | None = None,
+    ) -> Verdict:
+        """Decide the outcome from ``leads``, which holds each sample's estimate of the lead per episode.
+
+        A lead is a tie if its interval includes zero, or if it is negligible compared with ``optimum``, the
+        best possible score (0 if unknown). Scores up to ``tolerance`` count as rounding error.
+        """
+        lead = float(leads.mean())
+        margin = _margin_of_error(leads)
+        outcome: Outcome = "tie"
+        if abs(lead) > max(margin or 0.0, NEGLIGIBLE_SHARE * optimum, tolerance):
+            outcome = "win" if lead > 0.0 else "loss"
+        unit, scale = (_POINTS, 100.0 / optimum) if optimum > tolerance else ("per episode", 1.0)
+        return cls(
+            subject=subject,
+            rival=rival,
+            outcome=outcome,
+            lead=scale * lead,
+            interval=None if margin is None else (scale * (lead - margin), scale * (lead + margin)),
+            unit=unit,
+            sample=sample,
+            num_samples=len(leads),
+            left_out=tuple(left_out),
+            run=run,
+        )
+
+    @property
+    def beats_all(self) -> bool:
+        """Whether the subject wins, an interval supports the win, and no rival was left out."""
+        return self.outcome == "win" and self.interval is not None and not self.left_out
+
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether the outcome is a tie whose interval also allows for a large lead on either side."""
+        if self.outcome != "tie" or self.interval is None or self.unit != _POINTS:
+            return False
+        return max(map(abs, self.interval)) > _MAX_CLOSE_POINTS
+
+    def tie_headline(self, rival: str) -> str:
+        """Return a report's headline for a tie. ``rival`` describes the rival in plain words."""
+        return f"It is a tie with {rival}{', on too little data' if self.is_inconclusive else ''}."
+
+    def deploy_command(self, separator: str = " ") -> str | None:
+        """Return the command that deploys the rival, or None if the subject wins or there is no run.
+
+        ``separator`` goes between the command and its options.
+        """
+        if self.outcome == "win" or self.run is None:
+            return None
+        return _DEPLOY + separator + shell.join(["--checkpoint", self.run, "--policy", self.rival])
+
+    def terminal_lines(self) -> list[str]:
+        """Return the deploy command, if any, with an explicit line break, so that it can be pasted."""
+        command = self.deploy_command(shell.line_break("    "))
+        return [] if command is None else ["", f"To run {self.rival} instead:", f"  {command}"]
+
+    def text(self) -> str:
+        """Return the sentences that state the outcome and the evidence for it."""
+        result = f"Verdict: {_RELATIONS[self.outcome]} {self.rival}."
+        lead = f"The lead is {self._format(self.lead)} {self.unit}"
+        sentences = [result, f"{lead}, but a single {self.sample} gives no interval, so it may be chance."]
+        if self.interval is not None:
+            low, high = self.interval
+            bounds = f"{self._format(low)} to {self._format(high)}"
+            samples = f"{self.num_samples} {self.sample}s"
+            sentences = [result, f"{lead} ({100 * LEVEL:.0f} % interval from {samples}: {bounds})."]
+            if self.outcome == "tie" and not low <= 0.0 <= high:
+                sentences.append("That is too small to matter.")
+        if self.is_inconclusive:
+            sentences.append("There is too little held-out data to tell them apart.")
+        if self.left_out:
+            sentences.append(f"Not compared: {', '.join(self.left_out)}.")
+        return " ".join(sentences)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the ``verdict`` section of ``comparison.json``."""
+        plain = {name: value for name, value in asdict(self).items() if name != "run"}
+        return {**plain, "deploy_command": self.deploy_command()}
+
+    def _format(self, lead: float) -> str:
+        return f"{lead:+z.1f}" if self.unit == _POINTS else f"{lead:+z.4g}"
+
+
+def ranking_heading(verdict: Verdict | None) -> str:
+    """Return the heading of a report's table of all policies."""
+    if verdict is None:
+        return "Results by policy"
+    return f"The result is {_RELATIONS[verdict.outcome]} {verdict.rival}"
+
+
+def _margin_of_error(samples: np.ndarray) -> float | None:
+    """Return the half-width of Student's t interval for the mean, or None for a single sample.
+
+    With as few samples as there are held-out weeks, a bootstrap interval would be too narrow.
+    """
+    from scipy.special import stdtrit  # slow to load
+
+    count = len(samples)
+    if count < 2:
+        return None
+    return float(stdtrit(count - 1, (1.0 + LEVEL) / 2.0) * samples.std(ddof=1) / math.sqrt(count))

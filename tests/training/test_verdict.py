@@ -1,0 +1,142 @@
+"""The verdict: its interval, its outcome, and the rival that every output names."""
+
+from __future__ import annotations
+
+import json
+import re
+from html import unescape
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+from camac_dra.models.heuristics.trace_planner import TracePlanner
+from camac_dra.training.evaluation.comparison import Comparison
+from camac_dra.training.evaluation.report import build_comparison_page
+from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.training.experiment import Experiment
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.schema import Config
+from tests.priced import priced
+from tests.training.test_savings import Scripted, compared, table_text
+
+
+def decide(leads: Any) -> Verdict:
+    return Verdict.of("trained", "rule", np.array(leads, float), "week", optimum=200.0, run="my run")
+
+
+def alternating(folder: Path, hours: int = 48, **settings: Any) -> Config:
+    """Return a problem with 4 units of demand per hour, and prices alternating 3 and 1."""
+    return priced(folder, [3.0, 1.0] * (12 + hours // 2), np.full((24 + hours, 1), 4.0), 24, **settings)
+
+
+def title(config: Config, comparison: Comparison) -> str:
+    return " ".join(
+        build_comparison_page(config, Scripted("trained", 4.0), comparison, "t").findings[0].title
+    )
+
+
+@pytest.mark.parametrize(
+    ("leads", "outcome"),
+    [
+        ([9, 10, 11], "win"),
+        ([-9, -10, -11], "loss"),
+        ([2, 10, 18], "tie"),
+        ([0.9] * 3, "tie"),
+        ([0, 0], "tie"),
+    ],
+)
+def test_lead_counts_only_beyond_chance_and_half_a_point(leads: list[float], outcome: str) -> None:
+    verdict = decide(leads)
+    assert verdict.outcome == outcome
+    assert verdict.beats_all == (outcome == "win")
+    command = "python -m camac_dra.run deploy --checkpoint 'my run' --policy rule"
+    assert verdict.to_dict()["deploy_command"] == (None if outcome == "win" else command)
+
+
+def test_text_gives_the_lead_and_its_interval_in_points() -> None:
+    assert decide([2, 10, 18]).text() == (  # the margin is 4.303 * 4 / sqrt(3)
+        "Verdict: a tie with rule. The lead is +5.0 points (95 % interval from 3 weeks: -4.9 to +14.9). "
+        "There is too little held-out data to tell them apart."
+    )
+
+
+@pytest.mark.parametrize("weeks", [2, 3, 12])
+@pytest.mark.parametrize("carried", [0.0, 300.0])
+def test_equal_policies_rarely_win_or_lose(weeks: int, carried: float) -> None:
+    rng = np.random.default_rng(0)
+    leads = rng.normal(0.0, 100.0, (1000, weeks)) + np.diff(rng.normal(0.0, carried, (1000, weeks + 1)))
+    assert np.mean([decide(each).outcome != "tie" for each in leads]) < 0.065
+
+
+@pytest.mark.parametrize(
+    ("hours", "patience", "count", "sample"),
+    [(74, 2, 3, "day"), (96, 48, 2, "period"), (504, 2, 3, "week"), (30, 2, 1, "episode")],
+)
+def test_samples_cover_a_day_and_the_deadline(
+    tmp_path: Path, hours: int, patience: int, count: int, sample: str
+) -> None:
+    verdict = compared(alternating(tmp_path, hours, patience=patience), 1.0, 7.0).verdict
+    assert verdict is not None
+    assert (verdict.num_samples, verdict.sample) == (count, sample)
+    assert verdict.lead == pytest.approx(75.0)
+    assert (verdict.interval is None) == (count == 1) == ("may be chance" in verdict.text())
+
+
+def test_win_does_not_cover_a_planner_that_ran_out_of_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def give_up(*_: object) -> None:
+        raise OutOfTimeError("too slow")
+
+    monkeypatch.setenv("CAMAC_DRA_CACHE_DIR", "")
+    monkeypatch.setattr(
+        "camac_dra.training.evaluation.baseline_tasks.make_heuristic", lambda name, config: rules[name]
+    )
+    rules = {
+        name: Scripted(name, 4.0) for name in ("least_slack", "cheap_hours", "price_rank", "receding_horizon")
+    }
+    config = alternating(tmp_path)
+    assert "No rule or planner" in title(config, compared(config, 1.0, 7.0, names=None))
+    monkeypatch.setattr(rules["receding_horizon"], "requests", give_up)
+    comparison = compared(config, 1.0, 7.0, names=None)
+    assert "No rule tried here" in title(config, comparison)
+    assert "Not compared: receding_horizon." in table_text(comparison)
+
+
+@pytest.fixture
+def optimal_planner(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TracePlanner, "requests", Scripted("", 0.0, 8.0).requests)
+
+
+@pytest.mark.usefixtures("optimal_planner")
+def test_tie_with_the_planner_says_what_agents_add(tmp_path: Path) -> None:
+    config = alternating(tmp_path)
+    tie = compared(config, 0.0, 8.0, names="receding_horizon")
+    assert "a tie with a central planner." in title(config, tie)
+    assert "own queue" in table_text(tie)
+    assert "own queue" not in table_text(compared(config, 4.0, names="receding_horizon"))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("optimal_planner")
+def test_all_outputs_show_the_same_verdict_and_rival(tmp_path: Path) -> None:
+    training = {"num_episodes": 2, "evaluation_episodes": 1, "output_dir": str(tmp_path)}
+    environment = alternating(tmp_path).environment.model_dump(exclude_defaults=True)
+    with Experiment.start(build_config({"environment": environment, "training": training})) as experiment:
+        experiment.train()
+        experiment.evaluate_against_baselines(["least_slack"])
+        verdict = experiment.evaluate_against_baselines(["least_slack", "receding_horizon"]).verdict
+    run = experiment.run.path
+    assert verdict is not None
+    stored = json.loads((run / "comparison.json").read_text())
+    assert stored["verdict"]["rival"] == stored["savings"]["best_rival"] == "receding_horizon"
+    assert [folder.name for folder in run.glob("best_rule_*")] == ["best_rule_receding_horizon"]
+    logged = (
+        EventAccumulator(str(run)).Reload().Tensors("verdict/text_summary")[-1].tensor_proto.string_val[0]
+    )
+    for text in ((run / "comparison.txt").read_text(), (run / "report.html").read_text(), logged.decode()):
+        assert verdict.text() in " ".join(unescape(re.sub("<[^>]*>", "", text)).split())
