@@ -64,6 +64,7 @@ setup(
             "**/*.csv.gz",
             "**/*.json",
             "**/*.md",
+            "**/*.npz",
             "**/LICENSE*",
             "**/*.html",
             "**/*.css",

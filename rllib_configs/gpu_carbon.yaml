@@ -42,14 +42,12 @@ environment:
 
 model:
   type: market
-  hidden_sizes: [32]
-  learning_rate: 0.003
+  bidding: forecast
+  learning_rate: 0.0001
 
 training:
-  num_episodes: 80  # half as many lose up to 3 points of the optimum's saving, depending on the seed
-  num_epochs: 6
-  batch_size: 256
-  evaluation_interval: 5  # a validation takes as long as an iteration
+  num_episodes: 10
+  evaluation_interval: 1
   evaluation_episodes: 1
 
 coordination:

@@ -94,10 +94,11 @@ def resolve_checkpoint_and_config(
         return saved_config(text, name, settings, trust=args.trust)
 
     config = load_config(overrides)
-    if config.model.bidding == "slack":
+    if config.model.bidding is not None:
         trained = saved_config(text, name, trust=True).model  # safe: no referenced code is imported here
-        if trained.type == "market" and trained.bidding != "slack":  # keep the observations used in training
-            config = load_config({**overrides, "model.bidding": "queue"})
+        bidding = trained.bidding or "queue"
+        if trained.type == "market" and bidding != config.model.bidding:  # keep the observations of training
+            config = load_config({**overrides, "model.bidding": bidding})
     return folder, config
 
 

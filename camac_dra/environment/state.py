@@ -12,6 +12,8 @@ import numpy as np
 
 from camac_dra.environment.allocation.contention import Resolution
 
+HISTORY_DAYS = 17  # length of the history from which forecasts are made and learned
+
 World = dict[str, np.ndarray]
 """A scenario's state between steps, as named arrays (B, ...)."""
 

@@ -13,6 +13,7 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.distributions import ActionDistribution
+from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
     EntityScaler,
     ObservationScaler,
@@ -73,6 +74,11 @@ class JointPolicy:
         self.config = config
         self.action_mode = action_mode
         self.memory: torch.Tensor | None = None  # (B, N, M) hidden state of recurrent networks
+
+    @property
+    def forecasts(self) -> bool:
+        """Whether the agents bid from forecasts, which they share with the others in the same call."""
+        return isinstance(getattr(self.actors[0], "torso", None), ForecastNetwork)
 
     # Most likely or sampled actions
 
@@ -217,6 +223,8 @@ class JointPolicy:
 
         Returns one pair per policy: the positions of its agents in the batch, and its outputs (rows, O).
         """
+        if self.forecasts:
+            return self._forecast_bids(observations.numpy(), agents)
         parts = []
         for selector, team_indices, actor in self._agents_by_actor(agents):
             rows = observations[:, selector].flatten(0, 1)
@@ -228,6 +236,20 @@ class JointPolicy:
                 inputs = actor(rows)  # (O, rows)
             parts.append((selector, inputs.t()))
         return parts
+
+    def _forecast_bids(
+        self, observations: np.ndarray, agents: np.ndarray | None
+    ) -> list[tuple[Any, torch.Tensor]]:
+        """Return the `_head_inputs` of agents that hear each other's forecasts before they bid."""
+        groups = [
+            (selector, actor.torso, actor.torso.view(observations[:, selector]))
+            for selector, _, actor in self._agents_by_actor(agents)
+        ]
+        heard = np.concatenate([network.announce(view) for _, network, view in groups], axis=1)
+        return [
+            (selector, torch.from_numpy(network.bid(view, heard)).flatten(0, 1).flatten(1))
+            for selector, network, view in groups
+        ]
 
     def _agents_by_actor(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
         """Group ``agents`` by the actor network that controls them, and yield one tuple per group.

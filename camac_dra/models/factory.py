@@ -27,6 +27,7 @@ from camac_dra.models.distributions import (
 )
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.evaluation_mode import EvaluationMode, differentiable
+from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.models.layers import (
     MLP,
     POLICY_GAIN,
@@ -177,6 +178,8 @@ def _build_policy_layers(
     shape = input_shape(model, team)
     if model.type == "market":
         resources = head.action_shape[1]
+        if model.bidding == "forecast":
+            return ForecastNetwork(resources), None
         if model.bidding == "slack":
             layers = model.hidden_sizes, model.activation
             return SlackNetwork(resources, math.prod(shape), *layers, generator), None

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 import math
 from collections import OrderedDict
 from collections.abc import Sequence
+from typing import TypeVar
 
 import torch
 from torch import nn
@@ -19,6 +21,7 @@ HIDDEN_GAIN = math.sqrt(2.0)
 POLICY_GAIN = 0.01  # initial policies are nearly uniform (Andrychowicz et al. 2021)
 MIN_NORMALIZED_WIDTH = 8  # layer normalisation removes two degrees of freedom, which a narrower layer needs
 
+Network = TypeVar("Network", bound=nn.Module)
 Seed = int | torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
 ACTIVATIONS: dict[str, type[nn.Module]] = {"relu": nn.ReLU, "elu": nn.ELU, "tanh": Tanh}
@@ -241,3 +244,12 @@ def split_entities(observations: torch.Tensor, num_features: int) -> tuple[torch
         f"observations must have shape (rows, {num_features}), or (rows, entities, {num_features + 1}) with "
         f"the mask in the last column, got {tuple(observations.shape)}"
     )
+
+
+def stack_networks(networks: Sequence[Network]) -> Network:
+    """Return one network with copies of the given networks' tensors, joined along their leading axis."""
+    stacked = copy.deepcopy(networks[0])
+    states = [network.state_dict() for network in networks]
+    for name, tensor in stacked.state_dict(keep_vars=True).items():
+        tensor.data = torch.cat([state[name] for state in states])
+    return stacked

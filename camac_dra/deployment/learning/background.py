@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 
-from camac_dra.training.online_learning import LearnerState, OnlineLearner, Update
+from camac_dra.training.online_learning import AgentLearner, LearnerState, Update
 
 
 @dataclass(frozen=True)
@@ -30,20 +31,25 @@ class LearningProgress:
 
 
 class BackgroundLearner:
-    """Runs the training updates of an `OnlineLearner` in a background thread, so they never delay actions.
+    """Runs the training updates of an `AgentLearner` in a background thread, so they never delay actions.
 
     In each step, a Ray actor chooses its agents' actions inside a `deciding` block. An update starts only
     after such a block, and pauses whenever the actor is inside a later one. At most one update runs at a
     time. All methods must be called from the actor's own thread.
     """
 
-    def __init__(self, learner: OnlineLearner) -> None:
+    def __init__(self, learner: AgentLearner) -> None:
         self._learner = learner
         self._executor = ThreadPoolExecutor(1, "camac-learning")
         self._running: Future[LearningProgress] | None = None
         self._idle = threading.Event()
         self._idle.set()
         self._next_step: int | None = None
+
+    @property
+    def network(self) -> Any:
+        """The agents' current networks, which no update will mutate."""
+        return self._learner.acting
 
     @property
     def updating(self) -> bool:
@@ -69,11 +75,15 @@ class BackgroundLearner:
 
         Axes: n agents in this actor, P prices, R resources, F observation features.
         """
+        self.observe(step, observations)
+        return self._learner.act(observations)
+
+    def observe(self, step: int, observations: np.ndarray) -> None:
+        """Store the observations (n, F) of one step for training."""
         if step != self._next_step:
             self._learner.mark_gap()
         self._next_step = step + 1
         self._learner.observe(observations)
-        return self._learner.act(observations)
 
     def collect(self, seconds: float = 0.0) -> LearningProgress | None:
         """Wait up to ``seconds`` for the background training update to finish, and return its result.

@@ -29,7 +29,12 @@ from camac_dra.models.checkpoints import (
     read_part,
 )
 from camac_dra.models.files import reporting_corruption, tensors_to_arrays
-from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
+from camac_dra.training.online_learning import (
+    AgentLearner,
+    LearnerState,
+    OnlineSettings,
+    make_online_learner,
+)
 from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
@@ -107,7 +112,7 @@ class LearningStore:
         self._lock = None if folder is None else lock_directory(writable_directory(folder))
         self._checkpoints = None if folder is None else CheckpointStore(folder, _CHECKPOINTS_KEPT)
         try:
-            learner = OnlineLearner(agent_networks(policy, agents), agents, settings)
+            learner = make_online_learner(policy, agents, settings)
             self._restore(learner, checkpoint)
         except BaseException:
             self._unlock()
@@ -122,7 +127,7 @@ class LearningStore:
         self.updates = 0  # per-agent updates in this deployment
         self.accepted = 0
 
-    def _restore(self, learner: OnlineLearner, checkpoint: Path) -> None:
+    def _restore(self, learner: AgentLearner, checkpoint: Path) -> None:
         """Load the progress of earlier online learning into ``learner``, if there is any.
 
         The progress comes from the latest save in this store's folder. That save must belong to the same

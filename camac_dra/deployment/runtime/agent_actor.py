@@ -31,6 +31,7 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.forecast_exchange import FORECASTS, exchange_forecasts
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.environment.agreement import in_fair_shares
 from camac_dra.environment.allocation.constraints import Constraints
@@ -39,8 +40,15 @@ from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.forecasting.network import ForecastNetwork
+from camac_dra.models.layers import stack_networks
 from camac_dra.models.networks.communication import MessagingPolicy
-from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
+from camac_dra.training.online_learning import (
+    LearnerState,
+    OnlineSettings,
+    agent_networks,
+    make_online_learner,
+)
 from camac_dra.utils.errors import BusClosedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig
@@ -113,6 +121,10 @@ class AgentHost:
         if self._listener is not None:
             size = self._listener.message_size
             self._exchange = MessageExchange(make_channel(topic=MESSAGES), environment, topology, size)
+        self._forecaster: ForecastNetwork | None = None  # as trained
+        if isinstance(spec.policy, JointPolicy) and spec.policy.forecasts:
+            self._forecaster = stack_networks(agent_networks(spec.policy, agents))
+            self._forecast_channel = make_channel(topic=FORECASTS)
         self._negotiator: Negotiator | None = None
         if coordination.protocol in ("distributed_consensus", "gossip"):
             self._negotiator = Negotiator(
@@ -210,6 +222,8 @@ class AgentHost:
 
         If the policy has learned to communicate, the agents first exchange messages with their neighbours.
         """
+        if self._forecaster is not None:
+            return self._bid_from_forecasts(self._forecaster, inputs, deadline)
         state = inputs.state
         observed = inputs.state.observations
         if self._listener is None:
@@ -227,13 +241,25 @@ class AgentHost:
         incoming = self._exchange.run(state.step, outgoing, deadline, gone=inputs.gone, cut=inputs.cut)
         return self._listener.act(rows, incoming.messages, incoming.mask, self.agent_indices), incoming.cost
 
+    def _bid_from_forecasts(
+        self, network: ForecastNetwork, inputs: DecisionInputs, deadline: float
+    ) -> tuple[np.ndarray, CommunicationCost]:
+        """Exchange forecasts of arrivals with the other processes; return bids (n, P, R) and the cost."""
+        state = inputs.state
+        if self._learner is not None:
+            self._learner.observe(state.step, state.observations)
+            network = self._learner.network
+        view = network.view(state.observations[None])
+        heard, cost = exchange_forecasts(self._forecast_channel, network.announce(view), inputs, deadline)
+        return network.bid(view, heard)[0], cost
+
 
 def _make_learner(spec: HostSpec) -> BackgroundLearner | None:
     """Return the online learner for a process's agents, or None if the weights are frozen."""
     if spec.learning is None:
         return None
     assert isinstance(spec.policy, JointPolicy)
-    learner = OnlineLearner(agent_networks(spec.policy, spec.agents), spec.agents, spec.learning)
+    learner = make_online_learner(spec.policy, spec.agents, spec.learning)
     if spec.learned is not None:
         learner.set_state(spec.learned)
     return BackgroundLearner(learner)

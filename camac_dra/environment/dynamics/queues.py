@@ -21,12 +21,11 @@ from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.state import Draw, Past
+from camac_dra.environment.state import HISTORY_DAYS, Draw, Past
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import in_steps
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-HISTORY_DAYS = 17  # length of the history from which forecasts are made and learned
 _HORIZON_DAYS = 2
 
 

@@ -36,6 +36,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within, slacks
 from camac_dra.environment.allocation.market import capacity_per_served_unit
 from camac_dra.environment.dynamics_api import Dynamics
+from camac_dra.environment.observations.forecast import ForecastObserver
 from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourDemand
 from camac_dra.environment.observations.slack import SlackObserver
 from camac_dra.environment.state import EnvironmentState
@@ -431,6 +432,8 @@ def make_observer(
     Raises:
         ConfigurationError: the scenario does not support this observation type.
     """
+    if config.observation_type == "forecast":
+        return ForecastObserver(constraints, dynamics)
     if config.observation_type == "slack":
         return SlackObserver(constraints, dynamics)
     if config.observation_type == "field":

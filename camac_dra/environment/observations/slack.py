@@ -75,6 +75,39 @@ def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
     return hidden
 
 
+def required_patience(dynamics: Dynamics) -> np.ndarray:
+    """Return the agents' deadlines (N,) in steps; raise `ConfigurationError` if there are none."""
+    patience = getattr(dynamics, "patience", None)
+    if patience is None:
+        raise ConfigurationError(
+            f"environment.observation_type: {dynamics.problem.observation_type!r} needs deadlines. "
+            "Set environment.patience, such as 12h"
+        )
+    return patience
+
+
+def work_due_by_slack(state: EnvironmentState, dynamics: Dynamics, patience: np.ndarray) -> np.ndarray:
+    """Return how much of each agent's pending work (B, N, S, R) can wait at most 0, 1, ..., S - 1 steps.
+
+    Besides deadlines, two limits can make work more urgent:
+
+    - Work that would exceed the backlog limit is due immediately.
+    - If an agent's usage per step is limited, work that takes several steps must start that much earlier.
+    """
+    assert state.offer.recent is not None
+    slacks = np.arange(patience.max())
+    due = due_within(state.pending, state.offer.recent, patience, slacks)
+    if dynamics.problem.backlog_limit is not None:
+        overflow = state.pending - dynamics.problem.backlog_limit * dynamics.constraints.fair_share
+        due = np.maximum(due, overflow[:, :, None])
+    limited = np.isfinite(dynamics.constraints.agent_limit)  # (N, R)
+    if limited.any():  # work that takes several steps must start that much earlier
+        rate = np.where(limited, dynamics.constraints.agent_limit, state.pending)  # (B, N, R)
+        served = rate[:, :, None] * slacks[:, None]
+        due = np.maximum.accumulate((due - served)[:, :, ::-1], axis=2)[:, :, ::-1] + served
+    return due
+
+
 class SlackObserver:
     """Builds observations that show each agent how urgent its queued work is.
 
@@ -85,11 +118,7 @@ class SlackObserver:
 
     def __init__(self, constraints: Constraints, dynamics: Dynamics) -> None:
         """Set up the observer; raise `ConfigurationError` if the problem has no deadlines."""
-        patience = getattr(dynamics, "patience", None)
-        if patience is None:
-            raise ConfigurationError(
-                "environment.observation_type: 'slack' needs deadlines. Set environment.patience, such as 12h"
-            )
+        patience = required_patience(dynamics)
         self._constraints = constraints
         self._dynamics = dynamics
         self._problem = dynamics.problem
@@ -118,7 +147,7 @@ class SlackObserver:
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, F) float32."""
-        due = self._work_due_by_slack(state)  # (B, N, S, R)
+        due = work_due_by_slack(state, self._dynamics, self._patience)  # (B, N, S, R)
         self._write_prices(state)
         self._write_clock(state.time)
         self._write_pool(state, due)
@@ -126,26 +155,6 @@ class SlackObserver:
         self._table[:, :, NUM_COLUMNS] = shares[:, :, 0]
         self._table[:, :, NUM_COLUMNS + 1 :] = shares[:, :, 1:] - shares[:, :, :-1]
         return self._table.reshape(*self._table.shape[:2], -1).copy()
-
-    def _work_due_by_slack(self, state: EnvironmentState) -> np.ndarray:
-        """Return how much of each agent's pending work (B, N, S, R) can wait at most 0, 1, ..., S - 1 steps.
-
-        Besides deadlines, two limits can make work more urgent:
-
-        - Work that would exceed the backlog limit is due immediately.
-        - If an agent's usage per step is limited, work that takes several steps must start that much earlier.
-        """
-        assert state.offer.recent is not None
-        due = due_within(state.pending, state.offer.recent, self._patience, self._slacks)
-        if self._problem.backlog_limit is not None:
-            overflow = state.pending - self._problem.backlog_limit * self._constraints.fair_share
-            due = np.maximum(due, overflow[:, :, None])
-        limited = np.isfinite(self._constraints.agent_limit)  # (N, R)
-        if limited.any():  # work that takes several steps must start that much earlier
-            rate = np.where(limited, self._constraints.agent_limit, state.pending)  # (B, N, R)
-            served = rate[:, :, None] * self._slacks[:, None]
-            due = np.maximum.accumulate((due - served)[:, :, ::-1], axis=2)[:, :, ::-1] + served
-        return due
 
     def _write_prices(self, state: EnvironmentState) -> None:
         """Write the price-related features into the table that holds the agents' observations.

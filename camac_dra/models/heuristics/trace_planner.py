@@ -1,14 +1,14 @@
 """A central planner that applies model predictive control to problems with a price trace.
 
-Its forecast for each time of day is the mean of the values seen at that time during the last week.
+It has the agents' forecasters, information and reserve, so that it is their strongest rival.
 
 Axes: H steps ahead, T periods, B parallel environments, N agents, C classes of agents, R resources,
-K capacity groups, D steps of a day.
+K capacity groups.
 """
 
 from __future__ import annotations
 
-import math
+import copy
 
 import numpy as np
 from scipy import sparse
@@ -16,62 +16,39 @@ from scipy import sparse
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.rewards.objective import Objective
+from camac_dra.environment.observations.timeline import Series, Timeline
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.heuristics.history import DEFAULT_STEPS_PER_DAY, History, slot_of_day, steps_per_day
+from camac_dra.models.forecasting.arrivals import arrivals_by_step
+from camac_dra.models.forecasting.network import ForecastNetwork
+from camac_dra.models.forecasting.pool import RESERVE
+from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import check_time_left, seconds_left
 
-_DAYS = 7  # days averaged in the profile
-_HORIZON_FACTOR = 3  # horizon as a multiple of the longest deadline
-_MAX_PERIODS = 36
-_DELAY_PENALTY = 1e-5  # cost of waiting a period, relative to the largest gain: ties go to the earlier step
-
-
-class DailyProfile:
-    """A forecaster that predicts a quantity by its mean at the same time of day over the last week."""
-
-    def __init__(self, day: int, num_envs: int, shape: tuple[int, ...]) -> None:
-        """Create a profile with no data yet; ``day`` is the number of steps per day."""
-        self._values = np.zeros((num_envs, day, _DAYS, *shape))
-        self._counts = np.zeros((num_envs, day), int)
-        self._envs = np.arange(num_envs)
-
-    def add(self, slots: np.ndarray, values: np.ndarray) -> None:
-        """Record ``values`` (B or 1, ...) observed at the time-of-day indices ``slots`` (B or 1,)."""
-        self._values[self._envs, slots, self._counts[self._envs, slots] % _DAYS] = values
-        self._counts[self._envs, slots] += 1
-
-    def forecast(self, slots: np.ndarray, steps: int) -> np.ndarray:
-        """Return the forecast (H, B, ...), starting at the time-of-day indices ``slots``.
-
-        For a time of day that has no data yet, the forecast is the mean of all the data.
-        """
-        sums = self._values.sum(axis=2)  # (B, D, ...)
-        counts = np.minimum(self._counts, _DAYS).reshape(*self._counts.shape, *(1,) * (sums.ndim - 2))
-        overall = sums.sum(axis=1, keepdims=True) / np.maximum(counts.sum(axis=1, keepdims=True), 1)
-        means = np.where(counts > 0, sums / np.maximum(counts, 1), overall)
-        return means[self._envs, (slots + np.arange(steps)[:, None]) % self._counts.shape[1]]
+_TRAINING_DAYS = 100  # the regressions would have forgotten earlier ones
+_LEARNING_RATE = 1e-4
+# Costs are in spreads of the price, so that the plan does not depend on its unit or offset.
+_MAX_COST = 100.0
+_LATE_COST = 10.0 * _MAX_COST  # of the least valuable work: no spike makes dropping it pay
+_DELAY_COST = 1e-4  # per period, so that ties go to the earlier step
 
 
 class TracePlanner(Heuristic):
     """The ``receding_horizon`` baseline for problems that replay recorded prices.
 
-    It solves a linear programme at every step, using the current capacity. The price and demand at each time
-    of day are forecast by their means over the last week.
-
-    The plan looks ahead three times as far as the longest deadline, or three days if there are no deadlines.
-    This horizon is split into at most 36 periods. Interchangeable agents are pooled into classes. For each
-    class and period, the programme decides how much work is served and how much is left waiting.
+    At every step it solves a linear programme over `Queues.horizon`, and carries out the first step. For each
+    period and each class of interchangeable agents, the programme decides how much work is served and how
+    much is left waiting. Its forecasters learn once a day.
     """
 
     name = "receding_horizon"
-    description = "centrally replans at every step, using last week's daily profile of price and demand"
+    description = "centrally replans at every step, with learned forecasts and any published prices"
     central = True
-    _history: History | None = None
+    _trained: ForecastNetwork | None = None
+    _day: int | None = None
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
@@ -79,49 +56,71 @@ class TracePlanner(Heuristic):
         return None if problem.dynamics.has_price_trace else NEEDS_PRICE
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Store the data of the training period, whose last week is used to initialise the forecasts."""
-        self._history = History.of(training)
+        """Train the forecasters on the training period, day by day."""
+        history = History.of(training)
+        self._day = history.day
+        self._trained = ForecastNetwork(training.num_resources)
+        timeline = Timeline(history.dynamics, 1, self._day)
+        rng = np.random.default_rng(0)
+        length = history.dynamics.episode_length
+        for step in range(length):
+            check_time_left()
+            draw = history.dynamics.draw(rng, step)
+            timeline.add(draw, draw.arrivals)
+            days_left, steps_left = divmod(length - 1 - step, self._day)
+            if steps_left == 0 and days_left < _TRAINING_DAYS:
+                self._trained.learn(timeline.series(), _LEARNING_RATE)
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Initialise the forecasts from the last week of training data, and set up the linear programme."""
+        """Give each environment its own copy of the forecasters, and set up the linear programme."""
         import scipy.optimize  # noqa: F401  # slow import; keep it out of the decision latency
 
-        history = self._history
         problem = env.config
         patience = getattr(env.dynamics, "patience", None)
-        self._day = history.day if history else steps_per_day(env.dynamics) or DEFAULT_STEPS_PER_DAY
         uncoupled = problem.with_value("coupling", "additive")  # coupled resources are planned one by one
-        self._classes = classes = AgentClasses.of(uncoupled, env.constraints, patience, env.state.weights)
+        self._classes = AgentClasses.of(uncoupled, env.constraints, patience, env.state.weights)
         self._service = UrgentFirst(problem, env.constraints, patience)
-        self._objective = Objective.of(classes.weights, classes.constraints, problem)
-        self._prices = DailyProfile(self._day, env.num_envs, (1, env.num_resources))
-        self._demand = DailyProfile(self._day, env.num_envs, (len(classes.members), env.num_resources))
-        if history is not None:
-            for step in range(len(history.slots))[-_DAYS * self._day :]:
-                self._prices.add(history.slots[step], history.price[step])
-                self._demand.add(history.slots[step], classes.pooled(history.arrivals[step]))
-        self._steps = _HORIZON_FACTOR * (self._day if patience is None else int(patience.max()))
-        stride = math.ceil((self._steps - 1) / (_MAX_PERIODS - 1))
-        self._starts = np.array([0, *range(1, self._steps, stride)])  # (T,)
-        self._lengths = np.diff(self._starts, append=self._steps)[:, None, None, None]
+        self._holding_cost = problem.holding_cost
+        trained = self._trained or ForecastNetwork(env.num_resources)
+        self._networks = [copy.deepcopy(trained) for _ in range(env.num_envs)]
+        self._timeline = Timeline(env.dynamics, env.num_envs, self._day)
+        self._ends = self._timeline.horizon.edges  # (T,) the first period is the current step
+        self._lengths = np.diff(self._ends, prepend=-1)[:, None, None, None]
+        self._starts = self._ends + 1 - self._lengths.ravel()
         self._matrix = self._constraint_matrix(env)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Plan the steps ahead, and return the plan's first step as requests (B, N, R) that fit capacity."""
         state = env.state
         classes = self._classes
-        slots = slot_of_day(env.dynamics, state.time, self._day)
-        price, arrivals = (profile.forecast(slots, self._steps) for profile in (self._prices, self._demand))
-        self._prices.add(slots, state.price[:, :1])
-        self._demand.add(slots, classes.pooled(np.maximum(state.pending - state.backlog, 0.0)))
-        price[0] = state.price[:, :1]
-        arrivals[0] = classes.pooled(state.pending)
+        self._timeline.add(state.draw, state.pending - state.backlog)
+        series = self._timeline.series()
+        if (state.time + 1) % series.horizon.day == 0:
+            for index, network in enumerate(self._networks):
+                network.learn(series.of_env(index), _LEARNING_RATE)
+        price, spread = self._forecast_prices(series)
+        arrivals = classes.pooled(np.concatenate([state.pending[None], self._forecast_arrivals(series)]))
         due = self._service.due(state.pending, state.offer.recent)
-        served = self._solve(price, arrivals, self._max_waiting(arrivals, due), state.capacity)
+        served = self._solve(price, spread, arrivals, self._max_waiting(arrivals, due), state.capacity)
         wanted = split_by_slack(due, served, classes.members)
         if env.config.coupling == "leontief":  # a bundle follows its most urgent resource
             wanted = state.pending * (wanted / np.maximum(state.pending, SMALLEST)).max(axis=2, keepdims=True)
         return self._service.grants(due, wanted, state.capacity)
+
+    def _forecast_prices(self, series: Series) -> tuple[np.ndarray, np.ndarray]:
+        """Return each period's price above the current one (T, B, 1, R), in spreads, and those (B, 1, R)."""
+        forecasts = [network.prices(series.of_env(index)) for index, network in enumerate(self._networks)]
+        change = np.moveaxis(np.concatenate([forecast.change for forecast in forecasts]), -1, 0)
+        spread = np.concatenate([forecast.spread[..., 0] for forecast in forecasts])
+        spread = np.where(spread > 0.0, spread, np.abs(change).max(axis=0) + 1e-100)
+        return np.insert(change / spread, 0, 0.0, axis=0).clip(-_MAX_COST, _MAX_COST), spread
+
+    def _forecast_arrivals(self, series: Series) -> np.ndarray:
+        """Return the arrivals (H, B, N, R) of the coming steps."""
+        hourly = [
+            network.arrivals(series.of_env(index).arrivals) for index, network in enumerate(self._networks)
+        ]
+        return np.moveaxis(arrivals_by_step(np.concatenate(hourly), series.horizon), -1, 0)
 
     def _constraint_matrix(self, env: VectorEnvironment) -> sparse.csc_array:
         """Return the constraint matrix of the linear programme.
@@ -144,7 +143,7 @@ class TracePlanner(Heuristic):
         """
         classes = self._classes
         limit = self._service.backlog_limit[classes.members.argmax(axis=1)]  # (C, R) finite only if unpooled
-        ends = self._starts + self._lengths.ravel() - 1  # (T,)
+        ends = self._ends
         cumulative = arrivals.cumsum(axis=0)  # (H, B, C, R)
         if classes.patience is None:
             return np.minimum(cumulative[ends], limit)
@@ -154,7 +153,12 @@ class TracePlanner(Heuristic):
         return np.clip(cumulative[ends] - np.where(oldest > 0, later, expired), 0.0, limit)
 
     def _solve(
-        self, price: np.ndarray, arrivals: np.ndarray, max_waiting: np.ndarray, capacity: np.ndarray
+        self,
+        price: np.ndarray,
+        spread: np.ndarray,
+        arrivals: np.ndarray,
+        max_waiting: np.ndarray,
+        capacity: np.ndarray,
     ) -> np.ndarray:
         """Solve the linear programme and return the amounts (B, C, R) to serve in the first step.
 
@@ -166,18 +170,18 @@ class TracePlanner(Heuristic):
         """
         from scipy.optimize import Bounds, LinearConstraint, milp  # half the overhead of `linprog`
 
-        objective = self._objective
         lengths = self._lengths
-        saved = objective.served + objective.lost  # value of serving a unit instead of losing it
-        serving = saved - objective.price * np.add.reduceat(price, self._starts) / lengths  # (T, B, C, R)
-        scale = max(float(np.abs(serving).max()), 1e-12)
-        waiting = -objective.waiting * lengths - _DELAY_PENALTY * scale
-        waiting[-1] += saved - objective.price * price.mean(axis=0)
+        weights = self._classes.weights[..., None]  # (B, C, 1)
+        late_cost = _LATE_COST * weights / weights.min()
+        serving = late_cost - price  # (T, B, C, R) value of serving a unit instead of losing it
+        waiting = -np.minimum(weights * self._holding_cost / spread, _MAX_COST) * lengths - _DELAY_COST
+        waiting[-1] += late_cost - price.mean(axis=0)
         max_served = np.broadcast_to(self._classes.constraints.agent_limit * lengths, serving.shape)
         period_capacity = np.broadcast_to(capacity, (serving.shape[1], *capacity.shape[1:])) * lengths
+        period_capacity[1:] *= 1.0 - RESERVE
         limits = np.concatenate([np.add.reduceat(arrivals, self._starts).ravel(), period_capacity.ravel()])
         result = milp(
-            np.concatenate([serving.ravel(), waiting.ravel()]) / -scale,
+            -np.concatenate([serving.ravel(), waiting.ravel()]),
             constraints=LinearConstraint(self._matrix, ub=limits),
             bounds=Bounds(0.0, np.concatenate([max_served.ravel(), max_waiting.ravel()])),
             options={"presolve": False, "time_limit": min(max(seconds_left(), 0.0), 1e9)},

@@ -13,7 +13,6 @@ the slack values at which the network estimates a cost.
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Sequence
 from itertools import pairwise
 
@@ -50,7 +49,7 @@ class SlackNetwork(nn.Module):
     """Maps observations to bids, each of which is the fraction of pending work to request at one price.
 
     An instance holds n independent networks, and every parameter has a leading axis of size n. A single
-    policy has n = 1. `stack` combines many agents' networks, so that they run in one batched matrix product.
+    policy has n = 1. `stack_networks` combines many agents' networks to run in one batched matrix product.
 
     Attributes:
         price_scale: (n,) the typical tariff during training. Prices are divided by this value before they
@@ -91,15 +90,6 @@ class SlackNetwork(nn.Module):
         between = np.array([np.interp(slacks, self.knots, row) for row in np.eye(len(self.knots))])
         self.register_buffer("interpolation", torch.tensor(between, dtype=torch.float32), persistent=False)
 
-    @classmethod
-    def stack(cls, networks: Sequence[SlackNetwork]) -> SlackNetwork:
-        """Return one batched network holding copies of the given networks, which must have equal shapes."""
-        stacked = copy.deepcopy(networks[0])
-        states = [network.state_dict() for network in networks]
-        for name, tensor in stacked.state_dict(keep_vars=True).items():
-            tensor.data = torch.cat([state[name] for state in states])
-        return stacked
-
     def tables(self, observations: torch.Tensor) -> torch.Tensor:
         """Reshape observations (..., F) to one row per resource (..., R, C + S)."""
         return observations.unflatten(-1, (-1, self.num_resources)).transpose(-1, -2)
@@ -107,8 +97,8 @@ class SlackNetwork(nn.Module):
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
         """Return bids (rows, P * R) for observations (rows, F).
 
-        If this instance holds n networks (see `stack`), the rows are split into n consecutive blocks of equal
-        size. The first network processes the first block, and so on.
+        If this instance holds n networks, the rows are split into n consecutive blocks of equal size.
+        The first network processes the first block, and so on.
         """
         tables = self.tables(observations).reshape(len(self.price_scale), -1, NUM_COLUMNS + self.num_slacks)
         columns, queue = tables.split([NUM_COLUMNS, self.num_slacks], -1)

@@ -366,6 +366,17 @@ class Config(Section):
                 f"must be PPO, APPO or IMPALA with environment.factory, got {algorithm!r}",
             )
 
+    def _bidding_contradictions(self) -> Iterator[tuple[str, str]]:
+        environment = self.environment
+        model = self.model
+        if model.bidding in DEADLINE_MARKETS and environment.patience is None:
+            yield (
+                "environment.patience",
+                f"is required when model.bidding is {model.bidding!r}. Set a deadline such as 12h",
+            )
+        if model.bidding == "forecast" and not environment.dynamics.has_price_trace:
+            yield "model.bidding", "'forecast' needs a price trace. Set environment.dynamics.replay.price"
+
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each conflict between settings, including those in different sections."""
         environment = self.environment
@@ -378,13 +389,7 @@ class Config(Section):
                 f"{model.type!r} {why}, so it cannot be used with environment.factory. Choose a model that "
                 "accepts flat observations, such as actor_critic",
             )
-        if model.bidding in DEADLINE_MARKETS and environment.patience is None:
-            yield (
-                "environment.patience",
-                f"is required when model.bidding is {model.bidding!r}. Set a deadline such as 12h",
-            )
-        if model.bidding == "forecast" and not environment.dynamics.has_price_trace:
-            yield "model.bidding", "'forecast' needs a price trace. Set environment.dynamics.replay.price"
+        yield from self._bidding_contradictions()
         if model.type == "communication" and training.policies != "shared":
             yield (
                 "training.policies",

@@ -53,6 +53,7 @@ class If(Enum):
     DISCOUNTS = "model.type", "is not", "market", "evolution"
     FRAGMENTS = "model.type", "is not", "market", "evolution", "auction"
     MARKET = "model.type", "is", "market"
+    NOT_FORECAST = "model.bidding", "is not", "forecast"
     NOT_EVOLUTION = "model.type", "is not", "evolution"
     EVOLUTION = "model.type", "is", "evolution"
     DQN = "learns", "is", "dqn", "vdn", "qmix"

@@ -73,9 +73,10 @@ class ModelConfig(Section):
         lambda: [128, 128],
         "List the number of units in each hidden layer. An empty list gives a linear model, which only "
         "actor_critic, policy_gradient, dqn, vdn, qmix, sac and evolution support.",
+        If.NOT_FORECAST,
     )
     activation: Literal["relu", "elu", "tanh"] = setting(
-        "tanh", "Choose the activation function of the hidden layers."
+        "tanh", "Choose the activation function of the hidden layers.", If.NOT_FORECAST
     )
     convolution: bool | None = setting(
         None,

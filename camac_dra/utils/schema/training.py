@@ -103,7 +103,12 @@ class TrainingConfig(Section):
     torch_threads: Count = setting(1, "Set the number of PyTorch threads per process.", resumable=True)
 
     batch_size: Count = setting(
-        2048, "Set the number of agent steps per minibatch.", If.MINIBATCHES, If.NOT_EVOLUTION, resumable=True
+        2048,
+        "Set the number of agent steps per minibatch.",
+        If.MINIBATCHES,
+        If.NOT_FORECAST,
+        If.NOT_EVOLUTION,
+        resumable=True,
     )
     num_epochs: Count | None = setting(
         None,

@@ -1,0 +1,151 @@
+"""Observations for agents that bid from forecasts.
+
+An agent observes its own queue and past arrivals, the public prices, and the totals of its pool: the agents
+that belong to the same capacity groups. Prices are centred and scaled, so that an observation does not depend
+on their unit or offset. Amounts are in `Constraints.unit`.
+
+Axes: B environments, N agents, R resources, K capacity groups, W hours of history, T coming periods.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.groups import Groups
+from camac_dra.environment.observations.slack import required_patience, work_due_by_slack
+from camac_dra.environment.observations.timeline import (
+    MAX_PERIODS,
+    WINDOW,
+    Horizon,
+    Series,
+    Timeline,
+    known_mean,
+    known_median,
+)
+from camac_dra.environment.state import EnvironmentState
+
+_UNKNOWN = -9.0  # stands for NaN, since observations are finite; known values are at least -2
+_MAX_HOLDING_COST = 2.0  # per step: the whole range of the scaled prices, so that waiting never pays
+_IDLE_LOAD = 1e-9  # lets pools without arrivals split a capacity
+
+
+class Scalar(IntEnum):
+    """The leading rows of an observation, which is a flattened table with one column per resource."""
+
+    DAY = 0  # in steps
+    HORIZON = 1  # in steps
+    PREMIUM = 2  # the last clearing price; `with_premium` writes to this row
+    PATIENCE = 3  # in steps
+    VALUE_RANK = 4  # of the agent's weight, from 0 (lowest) to 1
+    HOLDING_COST = 5  # per step, on the scale of the prices
+    POOL = 6  # index
+    POOL_CAPACITY = 7
+    POOL_LOAD = 8  # mean arrivals per step
+
+
+def _row_counts(periods: int) -> list[int]:
+    """Return the rows of the scalars, price, error, published prices, arrivals, queue and pool's queue."""
+    return [len(Scalar), WINDOW, WINDOW, periods, WINDOW, periods + 1, periods + 1]
+
+
+@dataclass(frozen=True)
+class ForecastView:
+    """The decoded observations of n agents."""
+
+    scalars: np.ndarray  # (B, n, R, len(Scalar))
+    series: Series
+    due: np.ndarray  # (B, n, R, T + 1) the agent's work that is due by each of `Horizon.edges`
+    pool_due: np.ndarray  # (B, n, R, T + 1)
+
+    @classmethod
+    def of(cls, observations: np.ndarray, num_resources: int) -> ForecastView:
+        """Decode the observations (B, n, F) of one step."""
+        table = observations.reshape(*observations.shape[:2], -1, num_resources).swapaxes(2, 3)
+        horizon = Horizon(int(table[0, 0, 0, Scalar.DAY]), int(table[0, 0, 0, Scalar.HORIZON]))
+        bounds = np.cumsum(_row_counts(len(horizon.middles))[:-1])
+        scalars, price, error, published, arrivals, due, pool_due = np.split(table, bounds, axis=-1)
+        series = Series(horizon, *map(_decode, (price[:, 0], error[:, 0], published[:, 0], arrivals)))
+        return cls(scalars.astype(float), series, due.astype(float), pool_due.astype(float))
+
+
+def _decode(values: np.ndarray) -> np.ndarray:
+    return np.where(values == _UNKNOWN, np.nan, values.astype(float))
+
+
+class ForecastObserver:
+    """Builds the observations that `ForecastView` decodes."""
+
+    def __init__(self, constraints: Constraints, dynamics: Any) -> None:
+        """Set up the observer; raise `ConfigurationError` if the problem has no deadlines."""
+        self._constraints = constraints
+        self._dynamics = dynamics
+        self._patience = required_patience(dynamics)  # (N,)
+        self._pool = np.unique(constraints.membership.T, axis=0, return_inverse=True)[1].ravel()  # (N,)
+        self._pools = Groups.from_membership(self._pool == np.unique(self._pool)[:, None])
+        rows = sum(_row_counts(min(dynamics.horizon, MAX_PERIODS)))
+        self.shape: tuple[int, ...] = (rows * dynamics.num_resources,)
+
+    def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
+        """Start new episodes, whose history is the scenario's past."""
+        self._timeline = Timeline(self._dynamics, len(weights))
+        ranks = np.stack([np.unique(row, return_inverse=True)[1] for row in weights])  # (B, N)
+        self._scalars = scalars = np.zeros((*weights.shape, self._dynamics.num_resources, len(Scalar)))
+        scalars[..., Scalar.DAY] = self._timeline.horizon.day
+        scalars[..., Scalar.HORIZON] = self._timeline.horizon.steps
+        scalars[..., Scalar.PATIENCE] = self._patience[:, None]
+        scalars[..., Scalar.VALUE_RANK] = (ranks / np.maximum(ranks.max(axis=1, keepdims=True), 1))[..., None]
+        scalars[..., Scalar.POOL] = self._pool[:, None]
+
+    def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
+        """Return observations (B, N, F) float32."""
+        self._timeline.add(state.draw, state.pending - state.backlog)
+        series = self._timeline.series()
+        unit = self._constraints.unit[:, None]
+        centre, scale = _price_scale(series)
+        prices = np.concatenate([series.price - centre, series.error, series.published - centre], axis=-1)
+        prices = np.nan_to_num(np.clip(prices / scale, -2.0, 2.0), nan=_UNKNOWN)
+        due = work_due_by_slack(state, self._dynamics, self._patience)  # (B, N, slacks, R)
+        due = due.take(series.horizon.edges, axis=2, mode="clip").swapaxes(2, 3) / unit
+        self._write_scalars(state, series, scale[:, None, :, 0])
+        parts = [
+            self._scalars,
+            np.broadcast_to(prices[:, None], (*due.shape[:3], prices.shape[-1])),
+            np.fmax(series.arrivals / unit, _UNKNOWN),
+            due,
+            self._pool_total(due),
+        ]
+        return np.concatenate(parts, axis=-1, dtype=np.float32).swapaxes(2, 3).reshape(*due.shape[:2], -1)
+
+    def _write_scalars(self, state: EnvironmentState, series: Series, price_scale: np.ndarray) -> None:
+        groups = self._constraints.groups
+        unit = self._constraints.unit
+        load = known_mean(series.arrivals, axis=-1) / unit + _IDLE_LOAD  # (B, N, R)
+        pool_load = self._pool_total(load)
+        # Pools that share a group plan with parts of its capacity, in proportion to their loads.
+        capacity = pool_load * groups.min_over_groups(state.capacity / unit / groups.load(load))
+        holding_cost = state.weights[..., None] * self._dynamics.problem.holding_cost / price_scale
+        self._scalars[..., Scalar.PREMIUM] = state.last_paid
+        self._scalars[..., Scalar.HOLDING_COST] = np.minimum(holding_cost, _MAX_HOLDING_COST)
+        self._scalars[..., Scalar.POOL_LOAD] = pool_load
+        self._scalars[..., Scalar.POOL_CAPACITY] = np.minimum(capacity, 1.0 / _IDLE_LOAD)  # may be unlimited
+
+    def _pool_total(self, amounts: np.ndarray) -> np.ndarray:
+        """Replace each agent's ``amounts`` (B, N, ...) by the sum over its pool."""
+        totals = self._pools.load(amounts.reshape(*amounts.shape[:2], -1))
+        return totals[:, self._pool].reshape(amounts.shape)
+
+
+def _price_scale(series: Series) -> tuple[np.ndarray, np.ndarray]:
+    """Return a centre and a scale, (B, R, 1) each, that map all known prices into [-1, 1].
+
+    Around the median, float32 keeps the differences between ordinary prices, however large a spike is.
+    """
+    prices = np.concatenate([series.price, series.published], axis=-1)
+    centre = np.nan_to_num(known_median(prices, axis=-1))
+    scale = np.fmax.reduce(np.abs(prices - centre), axis=-1, keepdims=True)
+    return centre, np.where(scale > 0.0, scale, 1.0)

@@ -1,0 +1,1 @@
+"""Forecasts of prices and arrivals, and the bids that follow from them."""

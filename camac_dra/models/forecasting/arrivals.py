@@ -1,0 +1,68 @@
+"""A forecast of an agent's arrivals: its daily profile, plus a regression on recent deviations from it.
+
+The forecast is linear, so the forecasts of bursty agents add up to an unbiased one for their pool.
+
+Axes: n agents, B environments, R resources, W hours of history, L lead times, X predictors.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+import torch
+
+from camac_dra.environment.observations.timeline import HOURS, Horizon, known_mean
+from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples, within_two_days
+from camac_dra.models.forecasting.forecaster import RidgeRegression
+
+_PERSISTENCE = 0.95  # of a deviation, per hour, until the data say otherwise
+_NUM_PREDICTORS = 4
+_RIDGE_PENALTY = 500.0
+
+
+class ArrivalForecaster(torch.nn.Module):
+    """Forecasts the arrivals of n agents, with one regression for each of them or one for all."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        prior = torch.zeros(1, HOURS, _NUM_PREDICTORS)
+        prior[..., 0] = torch.from_numpy(_PERSISTENCE**LEADS)
+        self.regression = RidgeRegression(prior, _RIDGE_PENALTY)
+
+    def forward(self, history: np.ndarray) -> np.ndarray:
+        """Return the arrivals per step in each of the next 48 hours (B, n, R, 48), given (B, n, R, W)."""
+        profile, predictors = _profile_and_predictors(history.swapaxes(0, 1))
+        deviation = self.regression(self._by_regression(predictors, 2)).numpy().reshape(profile.shape)
+        days = [profile + deviation, profile + deviation[..., -1:] * _PERSISTENCE**LEADS]
+        return np.maximum(np.concatenate(days, axis=-1), 0.0).swapaxes(0, 1)
+
+    def update(self, history: np.ndarray) -> None:
+        """Learn from the latest day of ``history`` (B, n, R, W)."""
+        history = history.swapaxes(0, 1)
+        variance = known_mean(np.square(history - known_mean(history, -1)[..., None]), -1)  # (n, B, R)
+        # Every regression gains one day's weight, of which busier agents get more.
+        total = variance.reshape(len(self.regression.prior), -1).sum(axis=1)
+        scale = np.sqrt(np.where(total > 1e-12, total, np.inf))[:, None, None, None]
+        windows, outcomes = last_day_of_examples(history / scale)
+        profile, predictors = _profile_and_predictors(windows)
+        self.regression.update(self._by_regression(predictors, 2), self._by_regression(outcomes - profile, 1))
+
+    def _by_regression(self, values: np.ndarray, trailing_axes: int) -> torch.Tensor:
+        """Reshape (n, ..., *trailing) to (regressions, rows, *trailing)."""
+        rows = values.reshape(len(self.regression.prior), -1, *values.shape[-trailing_axes:])
+        return torch.from_numpy(rows.astype(np.float32))
+
+
+def _profile_and_predictors(history: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the mean day (..., L), and the deviations from it (..., L, X) that predict the next ones."""
+    days = history[..., -LOOKBACK:].reshape(*history.shape[:-1], -1, HOURS)
+    profile = known_mean(days, -2, np.nan)
+    profile = np.where(np.isnan(profile), known_mean(profile, -1)[..., None], profile)
+    last_day, last_week = (np.nan_to_num(days[..., day, :] - profile) for day in (-1, -7))
+    columns = (last_day[..., -1:], last_day.mean(axis=-1, keepdims=True), last_day, last_week)
+    return profile, np.stack(np.broadcast_arrays(*columns), axis=-1)
+
+
+def arrivals_by_step(hourly: np.ndarray, horizon: Horizon) -> np.ndarray:
+    """Spread a forecast (..., 48) over the steps of the horizon (..., steps)."""
+    hours = np.ceil(np.arange(1, horizon.steps + 1) * HOURS / horizon.day).astype(int)
+    return hourly[..., within_two_days(hours) - 1]

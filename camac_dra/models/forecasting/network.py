@@ -1,0 +1,79 @@
+"""The policy of agents that bid from forecasts. The central planner uses the same forecasts.
+
+Axes: B environments, n agents, R resources, F observed values, P premiums.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+import torch
+from torch import nn
+
+from camac_dra.environment.observations.forecast import ForecastView
+from camac_dra.environment.observations.timeline import Series
+from camac_dra.models.forecasting.arrivals import ArrivalForecaster
+from camac_dra.models.forecasting.bids import announcements_of, make_bids
+from camac_dra.models.forecasting.features import NUM_PREDICTORS, Features, last_day_of_examples
+from camac_dra.models.forecasting.forecaster import Forecaster
+from camac_dra.models.forecasting.prices import PriceForecast, forecast_prices
+
+Examples = tuple[torch.Tensor, torch.Tensor]  # the features and targets that `Forecaster.loss` takes
+
+
+class ForecastNetwork(nn.Module):
+    """Forecasters of the price, of the error of published prices, and of arrivals, and the bids they imply.
+
+    One instance serves any number of agents. After `stack_networks`, it holds one set of weights per agent.
+    A decision has two phases: all agents `announce`, and then they `bid`.
+    """
+
+    def __init__(self, num_resources: int) -> None:
+        """Create the network with the starting weights."""
+        super().__init__()
+        self.num_resources = num_resources
+        self.price = Forecaster.pretrained()
+        self.error = Forecaster.pretrained()
+        self.arrivals = ArrivalForecaster()
+
+    def view(self, observations: np.ndarray) -> ForecastView:
+        """Decode observations (B, n, F)."""
+        return ForecastView.of(observations, self.num_resources)
+
+    def announce(self, view: ForecastView) -> np.ndarray:
+        """Return each agent's forecast of its own arrivals, as a message (B, n, R, ...) to the others."""
+        return announcements_of(view, self.arrivals(view.series.arrivals))
+
+    def bid(self, view: ForecastView, announcements: np.ndarray) -> np.ndarray:
+        """Return bids (B, n, P, R), given all announcements that were heard, joined along axis 1."""
+        return make_bids(view, self.prices(view.series), announcements)
+
+    def prices(self, series: Series) -> PriceForecast:
+        """Return the expected price of each coming period."""
+        return forecast_prices(series, self.price, self.error)
+
+    def update_regressions(self, series: Series) -> dict[str, Examples]:
+        """Refit the regressions with the latest day, and return that day's examples by forecaster name."""
+        self.arrivals.update(series.arrivals)
+        examples = {}
+        for name, history in (("price", series.price), ("error", series.error)):
+            windows, outcomes = map(np.concatenate, last_day_of_examples(np.concatenate(history)))
+            described = Features.of(windows)
+            features = torch.from_numpy(described.values)[None]
+            targets = torch.from_numpy(described.targets(outcomes))[None]
+            if targets.isfinite().any():
+                getattr(self, name).regression.update(features[..., :NUM_PREDICTORS], targets)
+                examples[name] = (features, targets)
+        return examples
+
+    def learn(self, series: Series, learning_rate: float) -> tuple[np.ndarray, np.ndarray]:
+        """Learn in place from the latest day.
+
+        Returns the price network's loss on that day beforehand, or NaN without examples, and whether its new
+        weights were accepted, with one entry per set of weights.
+        """
+        results = {
+            name: getattr(self, name).descend(*examples, learning_rate)
+            for name, examples in self.update_regressions(series).items()
+        }
+        count = len(self.price.regression.prior)
+        return results.get("price", (np.full(count, np.nan), np.zeros(count, bool)))

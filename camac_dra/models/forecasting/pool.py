@@ -1,0 +1,45 @@
+"""The first step of a pool's cheapest schedule, without a solver.
+
+With divisible work, the cheapest schedule fills the steps in order of price. The current step therefore gets
+the work that the cheaper steps cannot take. By the max-flow min-cut theorem, that work is the largest total
+excess of demand over capacity in any disjoint intervals of time, which a dynamic programme finds.
+
+Axes: T coming periods, S coming steps; ``...`` stands for leading axes that broadcast.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+RESERVE = 0.03  # share of the future capacity that a plan leaves for unexpected work
+
+
+def interval_demand(arrivals: np.ndarray, patience: int, edges: np.ndarray) -> np.ndarray:
+    """Return the work (..., T, T) that arrives in period s or later, and is due in period t or earlier.
+
+    ``arrivals`` (..., S) must each run within ``patience`` steps. ``edges`` are `Horizon.edges`.
+    """
+    arrived = np.concatenate([np.zeros_like(arrivals[..., :1]), arrivals.cumsum(axis=-1)], axis=-1)
+    due = arrived[..., np.maximum(edges[1:] + 1 - patience, 0)]
+    return np.maximum(due[..., None, :] - arrived[..., edges[:-1], None], 0.0)
+
+
+def work_to_run_now(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray) -> np.ndarray:
+    """Return the amount (...) of the backlog that cannot run more cheaply later.
+
+    Args:
+        due: (..., T + 1) the backlog that is due now, and by the end of each period.
+        demand: (..., T, T) the `interval_demand` of all future arrivals.
+        capacity: (..., T) the capacity that is cheaper than the current step's, with all leading axes.
+    """
+    periods = capacity.shape[-1]
+    supplied = capacity.cumsum(axis=-1)
+    supplied_before = supplied - capacity
+    excess = np.zeros(capacity.shape[:-1])  # of the work that arrives after period `start`
+    balance = np.empty(capacity.shape)  # the excess after each period, less the capacity up to its end
+    for start in reversed(range(periods)):
+        balance[..., start] = excess - supplied[..., start]
+        worst = (demand[..., start, start:] + balance[..., start:]).max(axis=-1)
+        excess = np.maximum(excess, worst + supplied_before[..., start])
+    with_backlog = (due[..., 1:] + demand[..., 0, :] + balance).max(axis=-1)
+    return np.maximum(with_backlog - excess, due[..., 0])

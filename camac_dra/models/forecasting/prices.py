@@ -1,0 +1,78 @@
+"""The expected price of each coming period, from the history and from published prices.
+
+A published value may be the price itself or a forecast of it. Both are treated alike: a second forecaster
+predicts the error of the published values, which is always zero for true prices.
+
+Axes: n stacked forecasters, B environments, R resources, M = B * R series, T coming periods.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+
+from camac_dra.environment.observations.timeline import HOURS, Horizon, Series
+from camac_dra.models.forecasting.features import LEADS, LOOKBACK, Features, within_two_days
+from camac_dra.models.forecasting.forecaster import Forecaster
+
+_TREND_DECAY = 0.9  # per hour of the second day
+
+
+@dataclass(frozen=True)
+class PriceForecast:
+    """Expected prices, on the scale of the `Series`."""
+
+    change: np.ndarray  # (B, n, R, T) from the current price; 0 if that is unknown
+    error: np.ndarray  # (B, n, R, T) expected absolute error
+    spread: np.ndarray  # (B, 1, R, 1) usual variation within a day; 0 for a constant price
+
+
+def forecast_prices(series: Series, of_price: Forecaster, of_error: Forecaster) -> PriceForecast:
+    """Return the published prices, corrected by their expected error, and a forecast for other periods."""
+    horizon = series.horizon
+    history, errors, published = (
+        values.reshape(-1, values.shape[-1]) for values in (series.price, series.error, series.published)
+    )
+    hours = horizon.middles[None] * HOURS / horizon.day  # (1, T)
+    windows, hours_published = _extend_history(history, published, horizon)
+    features = Features.of(windows)
+    mean, error = _forecast_at(of_price, features, np.maximum(hours - hours_published, 0.0))
+    is_published = ~np.isnan(published)
+    mean = np.where(is_published, published, mean)
+    error = np.where(is_published, 0.0, error)
+    if np.nan_to_num(errors).any():
+        correction, correction_error = _forecast_at(of_error, Features.of(errors), hours)
+        mean = mean + correction * (is_published | (hours_published > 0))
+        error = np.where(is_published, correction_error, error)
+    is_priced = ~np.isnan(history[:, -1:])
+    parts = (np.where(is_priced, mean - history[:, -1:], 0.0), error * is_priced, features.spread[None])
+    shape = series.price.shape[:2]
+    return PriceForecast(*(part.reshape(len(part), *shape, -1).swapaxes(0, 1) for part in parts))
+
+
+def _extend_history(
+    history: np.ndarray, published: np.ndarray, horizon: Horizon
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return windows (M, LOOKBACK) that end at the last published hour, and the lead (M, 1) of that hour."""
+    hours = np.arange(1, horizon.steps * HOURS // horizon.day + 1)
+    hourly = published[:, horizon.edges[1:].searchsorted(hours * horizon.day / HOURS)]
+    last = (hours * ~np.isnan(hourly)).max(axis=1, keepdims=True, initial=0)
+    extended = np.concatenate([history[:, -LOOKBACK:], hourly], axis=1)
+    return np.take_along_axis(extended, last + np.arange(LOOKBACK), axis=1), last
+
+
+@torch.no_grad()
+def _forecast_at(forecaster: Forecaster, features: Features, hours: np.ndarray) -> tuple[np.ndarray, ...]:
+    """Return the forecast and its expected error, (n, M, T) each, at the lead times ``hours`` (M or 1, T)."""
+    mean, error = (part.numpy() for part in forecaster(torch.from_numpy(features.values)[None]))
+    now = np.zeros_like(mean[..., :1])
+    # The second day repeats the first, but starts where that ended.
+    means = np.concatenate([now, mean, mean + mean[..., -1:] * _TREND_DECAY**LEADS], axis=-1)
+    errors = np.concatenate([now, error, error], axis=-1)
+    rows = np.arange(len(features.values))[:, None]
+    paths = np.stack([means, errors])
+    before, after = (paths[:, :, rows, within_two_days(hours.astype(int) + shift)] for shift in (0, 1))
+    mean, error = features.spread * (before + hours % 1.0 * (after - before))
+    return features.level + mean, error

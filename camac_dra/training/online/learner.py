@@ -1,0 +1,101 @@
+"""The base class of online learners. Axes: n agents, F observed values, P premiums, R resources."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Generic
+
+import numpy as np
+import torch
+
+from camac_dra.models.layers import Network, stack_networks
+
+LearnerState = dict[str, np.ndarray]
+"""The learned state of n agents. The first axis of every array indexes the agents."""
+
+
+@dataclass(frozen=True)
+class OnlineSettings:
+    """The settings of online learning. ``day`` is the number of steps per day."""
+
+    day: int
+    learning_rate: float
+    seed: int
+    updates_per_day: int = 2
+
+    @property
+    def interval(self) -> int:
+        """The number of steps between consecutive learning updates."""
+        return max(1, self.day // self.updates_per_day)
+
+
+@dataclass(frozen=True)
+class Update:
+    """The result of one online learning update. Each field has one entry per agent, shape (n,)."""
+
+    loss: np.ndarray  # of the candidate; NaN if no step of the history was valid
+    accepted: np.ndarray  # bool, whether the candidate replaced the acting network
+
+
+class AgentLearner(ABC, Generic[Network]):
+    """Lets each of n agents act with its own network, and keep training it.
+
+    The networks are batched only for speed, which does not affect what an agent learns. `update` may run in
+    a different thread from `act` and `observe`, but calls to `update` must not overlap each other.
+
+    Attributes:
+        acting: the bidding networks. An update replaces this object and never mutates it.
+        steps: the number of observations so far.
+    """
+
+    def __init__(self, networks: Sequence[Network], settings: OnlineSettings) -> None:
+        """Start from copies of the trained ``networks``, one per agent."""
+        self.acting = stack_networks(networks)
+        self.steps = 0
+        self._settings = settings
+        self._accepted = np.zeros(len(networks), int)
+
+    @abstractmethod
+    def act(self, observations: np.ndarray) -> np.ndarray:
+        """Return bids (n, P, R) for observations (n, F)."""
+
+    @abstractmethod
+    def observe(self, observations: np.ndarray) -> None:
+        """Count a step, and keep its observations (n, F) for training."""
+
+    @abstractmethod
+    def update(self, pause: Callable[[], object] = lambda: None) -> Update:
+        """Train on recent observations. ``pause`` is called between the parts of the work, and may block."""
+
+    def mark_gap(self) -> None:
+        """Note that steps were missed, which matters only to a learner that keeps its own history."""
+
+    @property
+    def update_is_due(self) -> bool:
+        """Whether a learning update is due. No update is due until there is one day of history."""
+        return self.steps >= self._settings.day and self.steps % self._settings.interval == 0
+
+    def get_state(self) -> LearnerState:
+        """Return a copy of the state. Do not call this during an update."""
+        return {
+            **{name: tensor.numpy().copy() for name, tensor in self._tensors().items()},
+            "steps": np.full(len(self._accepted), self.steps),
+            "accepted": self._accepted.copy(),
+        }
+
+    def set_state(self, state: LearnerState) -> None:
+        """Restore a state, whose agents may have been saved by different learners.
+
+        Raises:
+            KeyError, ValueError: the state does not match this learner's networks.
+        """
+        for name, tensor in self._tensors().items():
+            tensor.copy_(torch.tensor(state[name].reshape(tensor.shape)))
+        self.steps = int(state["steps"].max())
+        self._accepted = state["accepted"].reshape(self._accepted.shape).copy()
+
+    def _tensors(self) -> dict[str, torch.Tensor]:
+        """Return the tensors of the state by name, without copying them."""
+        return self.acting.state_dict(prefix="acting.")
