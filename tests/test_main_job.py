@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,10 @@ def test_main_job_trains_deploys_and_compares(
     assert "Decisions:   96 in" in output
     assert "over capacity 0 times" in output
     (comparison,) = tmp_path.glob("runs/*/comparison.json")
-    names = {row["name"] for row in json.loads(comparison.read_text())["rows"]}
-    assert {"trained", "learning", "price_rank"} <= names
+    stored = json.loads(comparison.read_text())
+    shares = {row["name"]: row["share"] for row in stored["savings"]["rows"]}
+    assert {"untrained", "trained", "learning", "price_rank"} <= shares.keys()
+    assert (comparison.parent / f"best_rule_{stored['verdict']['rival']}").is_dir()
+    (informed,) = re.findall(r"Hypothetical: .*? \(([\d.]+) %", " ".join(output.split()))
+    assert 100 * shares["trained"] + 0.1 < float(informed) <= 100
     assert (comparison.parent / "deployed" / "learned").is_dir()

@@ -18,7 +18,7 @@ from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.run import main
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.reporting.progress import Display
-from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of
+from tests.training.small_runs import SignalAfter, assert_same_training, event_steps, metrics_of
 
 TIMEOUT = 240.0  # per command, long enough for the slowest machine
 TINY = {
@@ -192,9 +192,14 @@ def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path
     assert "\nAssumed: " in shown
     assert "t CO2" in shown
     (comparison,) = tmp_path.glob("runs/*/comparison.json")
-    rows = {row["name"]: row for row in json.loads(comparison.read_text())["savings"]["rows"]}
-    rivals = ("trained", "cheap_hours", "price_rank", "receding_horizon")
-    assert rows["learning"]["share"] > max(0.85, *(rows[name]["share"] for name in rivals))
+    stored = json.loads(comparison.read_text())
+    rows = {row["name"]: row for row in stored["savings"]["rows"]}
+    assert rows["learning"]["share"] >= 0.88
+    rules = ("cheap_hours", "price_rank")
+    assert rows["learning"]["share"] > max(rows[name]["share"] for name in ("untrained", "trained", *rules))
+    assert stored["verdict"]["rival"] == "receding_horizon"
+    assert stored["verdict"]["outcome"] in ("tie", "win")
+    assert len(event_steps(comparison.parent)["evaluation/score"]) == 10
     assert rows["learning"]["on_time"] >= 0.999
     for pattern in ("report.html", "events.out.*", "checkpoints/*", "deployed/learned/iteration_*"):
         assert list(comparison.parent.glob(pattern))

@@ -116,7 +116,7 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
     [
         ([1.0, 5.0, 9.0, 9.1], "30 training episodes were enough"),
         ([1.0, 3.0, 5.0, 9.0], "The agents were still improving"),
-        ([5.0, 4.0, 3.0, 2.0], "Training did not improve the agents"),
+        ([5.0, 4.0, 3.0, 2.0], "Further training did not improve the agents"),
     ],
 )
 def test_page_reports_whether_more_training_would_help(earned: list[float], heading: str) -> None:

@@ -13,7 +13,7 @@ import pytest
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation.baselines import select_heuristics
-from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines, held_out_measures
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
@@ -274,3 +274,13 @@ def test_report_gives_dates_and_speaks_of_carbon(config: Config) -> None:
         assert section.curves is not None
         assert [label for _, label, _ in section.curves.marks] == ["3 Jan", "4 Jan"]
         assert "price" not in section.heading
+
+
+def test_ranking_of_forecasting_checkpoints_ignores_the_offset_of_the_price(tmp_path: Path) -> None:
+    def lead(offset: float) -> float:
+        config = priced(tmp_path, [1.0 + offset, 3.0 + offset] * 24, np.full((48, 1), 4.0), 24)
+        config = config.with_value("model.bidding", "forecast")
+        waiting = held_out_measures(config, Scripted("trained", 8.0, 0.0))
+        return waiting["score"] - held_out_measures(config, Scripted("trained", 4.0))["score"]
+
+    assert lead(-100.0) == pytest.approx(lead(0.0))

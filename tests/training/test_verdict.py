@@ -107,6 +107,20 @@ def test_win_does_not_cover_a_planner_that_ran_out_of_time(
     assert "Not compared: receding_horizon." in table_text(comparison)
 
 
+def test_untrained_agents_show_what_learning_adds_and_are_no_rival(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "camac_dra.training.evaluation.comparison.untrained_policy", lambda _: Scripted("trained", 2.0, 6.0)
+    )
+    comparison = compared(alternating(tmp_path), 0.0, 8.0, learning=Scripted("learning", 1.0, 7.0))
+    assert comparison.verdict is not None
+    assert (comparison.verdict.subject, comparison.verdict.rival) == ("learning", "least_slack")
+    text = table_text(comparison)
+    assert "reach 50.0 %; training adds 50.0 points, and learning in place loses 25.0 points" in text
+    assert "supervised regression" in text
+
+
 @pytest.fixture
 def optimal_planner(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TracePlanner, "requests", Scripted("", 0.0, 8.0).requests)

@@ -33,10 +33,10 @@ from camac_dra.training.evaluation.episodes import (
 )
 from camac_dra.training.evaluation.foreign import compare_foreign, run_policy
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.savings import AGENTS, LEARNING, Savings
+from camac_dra.training.evaluation.savings import AGENTS, LEARNING, UNTRAINED, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
-from camac_dra.training.online_learning import LearningPolicy, learns_online
+from camac_dra.training.online_learning import LearningPolicy, learns_online, untrained_policy
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -211,6 +211,7 @@ def evaluate_against_baselines(
     1. If the agents support online learning, evaluate them a second time with learning enabled.
     2. Compute the optimum, using at most half of the time limit.
     3. Evaluate the heuristics. A heuristic that runs out of time is left out of the results.
+    4. If the agents forecast, evaluate them with their starting weights.
 
     Args:
         policy: the policy to evaluate.
@@ -242,15 +243,21 @@ def evaluate_against_baselines(
     if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
         learning = LearningPolicy(policy)
     seconds = training.evaluation_time_limit
+
+    def add_variant(name: str, variant: RequestPolicy) -> None:
+        try:
+            with time_limit(seconds / 2):
+                check_time_left()
+                results.append(replace(evaluate(variant, held_out, episodes, seed), name=name))
+        except OutOfTimeError as error:
+            left_out[name] = str(error)
+
     with time_limit(seconds):
         if learning is not None:
-            try:
-                with time_limit(seconds / 2):
-                    check_time_left()
-                    results.append(replace(evaluate(learning, held_out, episodes, seed), name=LEARNING))
-            except OutOfTimeError as error:
-                left_out[LEARNING] = str(error)
+            add_variant(LEARNING, learning)
         baselines = run_baselines(config, heuristics, background)
+        if (untrained := untrained_policy(policy)) is not None:
+            add_variant(UNTRAINED, untrained)
     results += [result for result in baselines.results if result.name != policy.name]
     rows = {result.name: summarise([result], baselines.reference) for result in results}
     savings = (

@@ -290,7 +290,7 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSect
     gained = np.maximum.accumulate(values) - values[0]
     enough = int(np.argmax(gained >= _CONVERGED_SHARE * gained[-1]))
     if gained[-1] <= 0.0:
-        heading = "Training did not improve the agents"
+        heading = "Further training did not improve the agents"
         text = "No evaluation scored higher than the first."
     elif enough == len(scores) - 1:
         heading = "The agents were still improving"

@@ -13,7 +13,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.models.heuristics.trace_planner import TracePlanner
-from camac_dra.training.evaluation.savings import LEARNING, TRAINED, Saving, Savings
+from camac_dra.training.evaluation.savings import LEARNING, TRAINED, UNTRAINED, Saving, Savings
 from camac_dra.training.evaluation.savings_text import (
     cells,
     conclusion,
@@ -39,6 +39,7 @@ from camac_dra.utils.reporting.page import (
 from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.schema import EnvironmentConfig
 
+_DESCRIPTIONS = {UNTRAINED: "keep the starting weights", TRAINED: "keep the checkpoint's weights"}
 _DAYS_SHOWN = 4
 _STEPS_SHOWN = 96  # for data without timestamps
 _MAX_MARKS = 6  # on the x-axis
@@ -190,12 +191,14 @@ def _period_sections(savings: Savings) -> Iterator[PageSection]:
         values = [savings.at_once.cost_by_period - policy.cost_by_period for policy in shown]
         y_format = "{:,.6g}"
         text = [f"{carried}."]
+    if len(row.ledger.cost) % savings.period_steps:
+        text.append(f"The last {period} is incomplete.")
     heading = f"The saving, {period} by {period}"
     if best_rule is not None:
         ahead = int((values[0] > values[1] + 1e-6 * np.abs(values).max()).sum())
         subject = "The agents are" if is_agents(row) else f"{row.name} is"
         heading = f"{subject} ahead in {ahead} of {count} {period}s"
-        text.insert(0, f"The comparison is with {best_rule.name}, the best rule or planner overall.")
+        text.insert(0, f"The comparison is with {best_rule.name}, the best rival over all {period}s.")
     numbers = np.arange(count) + 1
     lines = [Line(_legend(policy, best_rule), y, numbers) for policy, y in zip(shown, values, strict=True)]
     marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _evenly_spaced(numbers, _MAX_MARKS)]
@@ -215,7 +218,7 @@ def _ranking_section(savings: Savings, verdict: Verdict | None, remarks: Sequenc
         headings,
         rows,
         full_name(subject),
-        {full_name(row): row.description or "keep the checkpoint's weights" for row in policies},
+        {full_name(row): _DESCRIPTIONS.get(row.name, row.description) for row in policies},
         []
         if savings.nothing_to_save
         else [make_dot_entry(row.gain, (0.0,), is_main_series=row is subject) for row in policies],
