@@ -18,7 +18,8 @@ from camac_dra.tables.cells.zones import zones_in
 from camac_dra.tables.configuration import Derived
 from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.prices.alignment import Prices, align_prices
-from camac_dra.tables.prices.reading import PriceOptions, read_prices
+from camac_dra.tables.prices.options import PriceOptions
+from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable, join_tables
 from camac_dra.tables.prices.summary import describe_prices
 from camac_dra.tables.prices.time_zones import demand_zone, iana_name, in_zone, price_zone, with_offsets

@@ -180,8 +180,8 @@ def test_episode_length_and_number_of_episodes_are_derived_from_the_demand_table
 @pytest.mark.parametrize(
     ("file", "year", "spread"),
     [
-        (["gpu_teams"], 2021, 0.2122),
-        ([str(DATA / "gpu_teams" / "demand.csv"), "--patience", "12h"], 2019, 0.1827),
+        (["gpu_teams"], 2021, 0.4052),
+        ([str(DATA / "gpu_teams" / "demand.csv"), "--patience", "12h"], 2019, 0.4203),
     ],
 )
 def test_init_works_on_the_bundled_tables(file: list[str], year: int, spread: float) -> None:

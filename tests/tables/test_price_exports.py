@@ -10,7 +10,8 @@ import pandas as pd
 import pytest
 
 from camac_dra.tables.cells.zones import zones_in
-from camac_dra.tables.prices.reading import PriceOptions, read_prices
+from camac_dra.tables.prices.options import PriceOptions
+from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable, join_tables
 from camac_dra.utils.errors import TraceError
 
@@ -115,6 +116,30 @@ def test_options_override_what_headings_imply(
     time: str, price: str, options: dict[str, str], start: str
 ) -> None:
     assert first_start(read({time: HOURS, price: PRICES}, **options)) == start
+
+
+@pytest.mark.parametrize(
+    ("times", "seconds"),
+    [
+        ({"time": HOURS, "published_utc": HOURS.shift(-3)}, 3600),
+        ({"Date (HE)": [f"{time:%m/%d/%Y} {time.hour + 1:02}" for time in HOURS]}, 3600),
+        (
+            {
+                "start": HOURS.tz_localize("UTC").tz_convert("Etc/GMT+5"),
+                "end": HOURS.shift().tz_localize("UTC"),
+            },
+            3600,
+        ),
+        (
+            {"Date": HOURS.repeat(4).date, "Hour": HOURS.repeat(4).hour + 1, "Interval": [1, 2, 3, 4] * 30},
+            900,
+        ),
+    ],
+)
+def test_intervals_are_found_in_other_layouts(times: dict[str, object], seconds: int) -> None:
+    table = read(pd.DataFrame(times).assign(price=2.5))
+    assert first_start(table) == "15 00:00"
+    assert set(table.series[0].ends - table.series[0].starts) == {seconds}
 
 
 def test_stamps_option_must_not_contradict_the_table() -> None:

@@ -12,7 +12,8 @@ import pytest
 
 from camac_dra.tables import Demand
 from camac_dra.tables.prices.alignment import Prices, align_prices
-from camac_dra.tables.prices.reading import PriceOptions, read_prices
+from camac_dra.tables.prices.options import PriceOptions
+from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.time_zones import demand_zone
 from camac_dra.utils.errors import TraceError
 

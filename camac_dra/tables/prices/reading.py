@@ -24,14 +24,12 @@ from camac_dra.tables.prices.columns import (
 )
 from camac_dra.tables.prices.intervals import build_series
 from camac_dra.tables.prices.options import PriceOptions
-from camac_dra.tables.prices.series import PriceSeries, PriceTable
+from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.stamps import find_stamps
 from camac_dra.tables.prices.tariffs import with_weekdays_in_rows
 from camac_dra.tables.table import Table
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
-
-__all__ = ["PriceOptions", "PriceSeries", "PriceTable", "read_prices"]
 
 _MAX_SHEETS = 5  # workbook sheets to try
 

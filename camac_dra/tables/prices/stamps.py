@@ -28,6 +28,7 @@ from camac_dra.utils.errors import TraceError
 
 _ENDING = re.compile(r"\w*ending|ends?|ended|ende|he|fin|until|bis|to")
 _STARTING = re.compile(r"start\w*|begin\w*|from|von|debut")
+_BOOKKEEPING = re.compile(r"publi|updat|creat|issue|modif|chang")  # times of the record, not of the price
 _AEMO_ZONE = offset_zone(10 * HOUR)
 _MAX_OFFSET = 14 * HOUR
 _PERIODS_PER_HOUR = (1, 2, 4, 12)
@@ -90,9 +91,10 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
     twins = [one for one in table.columns if _runs_parallel(one, when)]
     absolute = [one for one in twins if not one.local or zones_in(one.name) == [UTC]]
     local = [one.name for one in twins if one not in absolute and not _names_end(one.name)]
-    if absolute and options.time is None and table.column(when.names[0]) not in absolute:
-        local = when.names
-        when = find_time(absolute) or when
+    if absolute and options.time is None:
+        if table.column(when.names[0]) not in absolute:
+            local = when.names
+        when = find_time([one for one in absolute if one.utc_offset == absolute[0].utc_offset]) or when
     for name in when.names:
         table.check_unambiguous(table.column(name))
     if when.rival:
@@ -121,7 +123,7 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
 
 def _runs_parallel(column: Column, when: TimeCandidate) -> bool:
     """Return whether a column has the times of ``when``, up to one offset in summer and one in winter."""
-    if column.kind is not Kind.TIME:
+    if column.kind is not Kind.TIME or any(map(_BOOKKEEPING.match, words(column.name))):
         return False
     offsets = pd.Series(column.rows() - when.times).dropna().unique()
     return 0 < len(offsets) <= 2 and bool(np.ptp(offsets) <= HOUR and np.abs(offsets).max() <= _MAX_OFFSET)
@@ -153,9 +155,9 @@ def _count_misfits(stamps: Stamps, zone: tzinfo) -> int:
     if stamps.unix or not stamps.dated or len(times) < 2:
         return 0
     before, after = unix_times(times, zone)
-    repeats = (counts > np.median(counts)) != (before < after)
+    repeats = abs((counts > np.median(counts)).sum() - (before < after).sum())
     gaps = before[1:] - np.maximum(before, after)[:-1] > np.median(np.diff(times))
-    return int(repeats.sum() + gaps.sum())
+    return int(repeats + gaps.sum())
 
 
 def _numbered_periods(table: Table, stamps: Stamps) -> Stamps | None:
@@ -167,6 +169,10 @@ def _numbered_periods(table: Table, stamps: Stamps) -> Stamps | None:
     per_hour = next((one for one in _PERIODS_PER_HOUR if np.nanmax(periods) / one in (23, 24, 25)), None)
     if per_hour is None or np.nanmin(periods) != 1:
         return None
+    if per_hour == 1 and (part := next(filter(_numbers_parts_of_hour, table.columns), None)):
+        per_hour = part.distinct
+        periods = (periods - 1) * per_hour + part.rows()
+        stamps = replace(stamps, names=[*stamps.names, part.name])
     rows = np.flatnonzero(np.isfinite(days + periods))
     days = days[rows]
     length = HOUR / per_hour
@@ -185,6 +191,12 @@ def _numbered_periods(table: Table, stamps: Stamps) -> Stamps | None:
             "A day has 25 hours. To read them all, pass the table's zone with --price_timezone."
         )
     return replace(stamps, rows=rows[valid], times=times[valid], written_edge="end")
+
+
+def _numbers_parts_of_hour(column: Column) -> bool:
+    """Recognize a column such as ERCOT's "Delivery Interval", which counts from 1 to 4 in each hour."""
+    named = column.whole and "interval" in words(column.name)
+    return named and column.distinct in _PERIODS_PER_HOUR and np.nanmax(column.values) == column.distinct
 
 
 def _marks_ends(table: Table, stamps: Stamps, requested: str | None) -> bool:
