@@ -9,19 +9,18 @@ $(if $(word 2,$(OUT)),$(error OUT must not contain spaces))
 OPENB ?=
 # Paths of job logs for `whole_jobs`; without them it generates one.
 JOB_LOGS ?=
+# A folder with further price series for `prices`; see docs/learning.md.
+PRICES ?=
 # An interpreter that has BenchMARL adds its MAPPO to `third_party`; see docs/benchmarks.md.
 BENCHMARL ?=
 
 # These measure results, not time, and run two at a time.
-shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
+shared := online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := third_party time_to_report time_to_quality learner training_cost online_actors rllib_speed tables whole_jobs year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
+alone := third_party time_to_report time_to_quality learner training_cost prices rllib_speed tables whole_jobs year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
-online_summer := online_learning.py --only summer
-online_shifts := online_learning.py --only shifts
-online_faults := online_learning.py --only faults
-online_actors := online_learning.py --only actors
-online_memory := online_learning.py --only memory
+prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
+online_memory := online_learning.py
 market := learning.py --config market --seeds 3
 consensus := learning.py --config consensus --seeds 3 --heuristics greedy
 fast := learning.py --config fast --seeds 3 --heuristics price

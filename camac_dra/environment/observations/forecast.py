@@ -103,7 +103,7 @@ class ForecastObserver:
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, F) float32."""
-        self._timeline.add(state.draw, state.pending - state.backlog)
+        self._timeline.observe(state)
         series = self._timeline.series()
         unit = self._constraints.unit[:, None]
         centre, scale = _price_scale(series)

@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.dynamics_api import day_length
-from camac_dra.environment.state import HISTORY_DAYS, Draw
+from camac_dra.environment.state import HISTORY_DAYS, Draw, EnvironmentState
 
 HOURS = 24
 WINDOW = HISTORY_DAYS * HOURS
@@ -84,6 +84,11 @@ class Timeline:
             for step in range(past.price.shape[1]):
                 self._append(past.price[:, step], past.published[:, step], past.arrivals[:, step])
 
+    def observe(self, state: EnvironmentState) -> None:
+        """Record the next step. Arrivals in step 0 are unknown, since a real plant starts with a backlog."""
+        arrivals = state.pending - state.backlog
+        self.add(state.draw, arrivals if state.time else np.full_like(arrivals, np.nan))
+
     def add(self, draw: Draw, arrivals: np.ndarray) -> None:
         """Record the next step's prices, and its ``arrivals`` (B, N, R)."""
         announced = self._published[:, 0]
@@ -122,11 +127,9 @@ class Timeline:
 
 def known_mean(values: np.ndarray, axis: int, default: np.ndarray | float = 0.0) -> np.ndarray:
     """Return the mean of the values that are not NaN, or ``default`` where there are none."""
-    mean = values.mean(axis=axis)
-    if not np.isnan(mean).any():
-        return mean
-    count = (~np.isnan(values)).sum(axis=axis)
-    return np.where(count > 0, np.nansum(values, axis=axis) / np.maximum(count, 1), default)
+    known = ~np.isnan(values)
+    count = known.sum(axis=axis)
+    return np.where(count > 0, values.sum(axis=axis, where=known) / np.maximum(count, 1), default)
 
 
 def known_median(values: np.ndarray, axis: int) -> np.ndarray:

@@ -14,9 +14,9 @@ from camac_dra.environment.observations.timeline import HOURS, Horizon, known_me
 from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples, within_two_days
 from camac_dra.models.forecasting.forecaster import RidgeRegression
 
-_PERSISTENCE = 0.95  # of a deviation, per hour, until the data say otherwise
-_NUM_PREDICTORS = 4
-_RIDGE_PENALTY = 500.0
+_PERSISTENCE = 0.97  # of a deviation, per hour, until the data say otherwise
+_NUM_PREDICTORS = 2
+_RIDGE_PENALTY = 1500.0
 
 
 class ArrivalForecaster(torch.nn.Module):
@@ -57,9 +57,10 @@ def _profile_and_predictors(history: np.ndarray) -> tuple[np.ndarray, np.ndarray
     days = history[..., -LOOKBACK:].reshape(*history.shape[:-1], -1, HOURS)
     profile = known_mean(days, -2, np.nan)
     profile = np.where(np.isnan(profile), known_mean(profile, -1)[..., None], profile)
-    last_day, last_week = (np.nan_to_num(days[..., day, :] - profile) for day in (-1, -7))
-    columns = (last_day[..., -1:], last_day.mean(axis=-1, keepdims=True), last_day, last_week)
-    return profile, np.stack(np.broadcast_arrays(*columns), axis=-1)
+    predictors = np.empty((*profile.shape, _NUM_PREDICTORS))
+    predictors[..., 0] = days[..., -1, -1:] - profile[..., -1:]  # now
+    predictors[..., 1] = days[..., -7, :] - profile  # a week before each coming hour
+    return profile, np.where(np.isnan(predictors), 0.0, predictors)
 
 
 def arrivals_by_step(hourly: np.ndarray, horizon: Horizon) -> np.ndarray:

@@ -103,7 +103,7 @@ class Forecaster(nn.Module):
             size = torch.cat([gradient.flatten(1) for gradient in gradients], 1).square().mean(1).sqrt()
             previous = [parameter.clone() for parameter in parameters]
             for parameter, gradient in zip(parameters, gradients, strict=True):
-                parameter -= learning_rate * gradient / size[:, None, None]
+                parameter.sub_(learning_rate * gradient / size[:, None, None])
             accepted = self.loss(features, targets) < loss
             for parameter, value in zip(parameters, previous, strict=True):
                 parameter[~accepted] = value[~accepted]

@@ -32,7 +32,6 @@ class History:
     price: np.ndarray  # (T, R)
     capacity: np.ndarray  # (T, K, R)
     day: int  # length of the price cycle in steps
-    slots: np.ndarray  # (T,) step of the day
     published: np.ndarray | None = None  # (T, P, R) see `published_within_deadline`
 
     @classmethod
@@ -58,13 +57,10 @@ class History:
         price = np.concatenate([draw.price for draw in draws])
         capacity = [constraints.capacity if draw.capacity is None else draw.capacity[0] for draw in draws]
         day = steps_per_day(dynamics) or price_cycle(price)
-        # Without a clock, assume that the held-out period directly follows the training period.
-        times = range(length - len(draws), length) if steps_per_day(dynamics) else range(-len(draws), 0)
-        slots = np.concatenate([slot_of_day(dynamics, time, day) for time in times])
         arrivals = np.concatenate([draw.arrivals for draw in draws])
         coming = [draw.published for draw in draws if draw.published is not None]
         published = np.concatenate(coming) if coming else None
-        return cls(dynamics, weights, arrivals, price, np.stack(capacity), day, slots, published)
+        return cls(dynamics, weights, arrivals, price, np.stack(capacity), day, published)
 
 
 def published_within_deadline(dynamics: Dynamics, draw: Draw) -> np.ndarray | None:
@@ -83,18 +79,6 @@ def steps_per_day(dynamics: Dynamics) -> int | None:
     """
     steps = getattr(dynamics, "steps_per_day", None)
     return None if steps is None or steps < 2.0 else round(steps)
-
-
-def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
-    """Return the time of day (B or 1,) at episode step ``time``, as the number of steps since midnight.
-
-    ``day`` is the number of steps per day, so the result lies between 0 and ``day - 1``. If the scenario does
-    not model the time of day, the episode is assumed to begin at midnight.
-    """
-    if steps_per_day(dynamics) is None:
-        return np.array([time % day])
-    angle = np.ravel(np.arctan2(*dynamics.clock(time)))
-    return np.floor(angle / (2.0 * np.pi) * day + 1e-6).astype(int) % day
 
 
 def price_cycle(price: np.ndarray) -> int:

@@ -24,9 +24,8 @@ from camac_dra.models.forecasting.pool import RESERVE
 from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
-from camac_dra.utils.errors import OracleError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.time_limit import check_time_left, seconds_left
+from camac_dra.utils.time_limit import check_time_left
 
 _TRAINING_DAYS = 100  # the regressions would have forgotten earlier ones
 _LEARNING_RATE = 1e-4
@@ -73,7 +72,7 @@ class TracePlanner(Heuristic):
 
     def begin(self, env: VectorEnvironment) -> None:
         """Give each environment its own copy of the forecasters, and set up the linear programme."""
-        import scipy.optimize  # noqa: F401  # slow import; keep it out of the decision latency
+        from camac_dra.environment.linear_programme import Solver  # slow to load
 
         problem = env.config
         patience = getattr(env.dynamics, "patience", None)
@@ -87,13 +86,14 @@ class TracePlanner(Heuristic):
         self._ends = self._timeline.horizon.edges  # (T,) the first period is the current step
         self._lengths = np.diff(self._ends, prepend=-1)[:, None, None, None]
         self._starts = self._ends + 1 - self._lengths.ravel()
+        self._solver = Solver(scale=False)
         self._matrix = self._constraint_matrix(env)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Plan the steps ahead, and return the plan's first step as requests (B, N, R) that fit capacity."""
         state = env.state
         classes = self._classes
-        self._timeline.add(state.draw, state.pending - state.backlog)
+        self._timeline.observe(state)
         series = self._timeline.series()
         if (state.time + 1) % series.horizon.day == 0:
             for index, network in enumerate(self._networks):
@@ -168,8 +168,6 @@ class TracePlanner(Heuristic):
             OutOfTimeError: the active time limit has expired.
             OracleError: the solver found no plan.
         """
-        from scipy.optimize import Bounds, LinearConstraint, milp  # half the overhead of `linprog`
-
         lengths = self._lengths
         weights = self._classes.weights[..., None]  # (B, C, 1)
         late_cost = _LATE_COST * weights / weights.min()
@@ -180,13 +178,7 @@ class TracePlanner(Heuristic):
         period_capacity = np.broadcast_to(capacity, (serving.shape[1], *capacity.shape[1:])) * lengths
         period_capacity[1:] *= 1.0 - RESERVE
         limits = np.concatenate([np.add.reduceat(arrivals, self._starts).ravel(), period_capacity.ravel()])
-        result = milp(
-            -np.concatenate([serving.ravel(), waiting.ravel()]),
-            constraints=LinearConstraint(self._matrix, ub=limits),
-            bounds=Bounds(0.0, np.concatenate([max_served.ravel(), max_waiting.ravel()])),
-            options={"presolve": False, "time_limit": min(max(seconds_left(), 0.0), 1e9)},
-        )
-        check_time_left()
-        if result.x is None:
-            raise OracleError(f"{self.name}: the LP solver found no solution: {result.message}")
-        return np.maximum(result.x[: serving[0].size], 0.0).reshape(serving.shape[1:])
+        gains = np.concatenate([serving.ravel(), waiting.ravel()])
+        upper = np.concatenate([max_served.ravel(), max_waiting.ravel()])
+        plan = self._solver.maximise(gains, self._matrix, limits, upper).x
+        return np.maximum(plan[: serving[0].size], 0.0).reshape(serving.shape[1:])

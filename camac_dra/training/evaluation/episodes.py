@@ -36,6 +36,7 @@ _BOOTSTRAP_SEED = 0
 _MIN_OPTIMUM = 0.1  # relative to the mean optimum; a share of a smaller optimum would be an outlier
 _BYTES_PER_NUMBER = 8
 # The pace is measured over this many chunks of an episode, so one slow step cannot abort a long episode.
+_MAX_FORECAST_VALIDATION_RATIO = 4.0
 _PACED_PARTS = 100
 
 Decides = Literal["alone", "together", "centrally"]
@@ -217,6 +218,8 @@ def validation_episodes(config: Config) -> int:
     that the total number of steps is the same. For example, half the length means twice as many episodes.
     """
     length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
+    if config.model.bidding == "forecast":  # its training is so short that more would dominate the run
+        length_ratio = min(length_ratio, _MAX_FORECAST_VALIDATION_RATIO)
     return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
 
 
