@@ -44,6 +44,13 @@ def deferrable_backlog(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
     return np.take_along_axis(recent, (patience - 1)[None, :, None, None], axis=3)[..., 0]
 
 
+def late_prices(price: np.ndarray, patience: np.ndarray | None) -> np.ndarray:
+    """Return the price (T, ...) charged for work that is lost in each step: the highest within a deadline."""
+    deadline = 1 if patience is None else int(patience.max())
+    padded = np.concatenate([np.repeat(price[:1], deadline - 1, axis=0), price])
+    return np.lib.stride_tricks.sliding_window_view(padded, deadline, axis=0).max(axis=-1)
+
+
 def slacks(patience: np.ndarray | None) -> np.ndarray:
     """Return the bin edges (C,) that observations use to group queued work by its slack.
 

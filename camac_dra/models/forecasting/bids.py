@@ -20,6 +20,7 @@ from camac_dra.models.forecasting.prices import PriceForecast
 
 _POOL, _PATIENCE, _LOAD, _FORECAST = range(4)  # the columns of an announcement; the forecast fills the rest
 _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
+_ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
 _DOUBT = 0.7  # width of the range of prices in which a period is partly cheaper, in expected errors
 _MIN_WIDTH = 0.005  # the same for an exact price, in spreads
 
@@ -85,7 +86,8 @@ def _bid_by_urgency(view: ForecastView, amount: np.ndarray) -> np.ndarray:
     pool_work = np.diff(view.pool_due, prepend=0.0)
     taken = np.clip(amount[..., None] - (view.pool_due - pool_work), 0.0, pool_work)
     wanted = (np.diff(view.due, prepend=0.0) * (taken / np.maximum(pool_work, SMALLEST))).cumsum(axis=-1)
-    shares = np.clip(wanted / np.maximum(view.due[..., -1:], SMALLEST), 0.0, 1.0)  # (B, n, R, T + 1)
+    shares = np.maximum(wanted, 0.0) / np.maximum(view.due[..., -1:], SMALLEST)  # (B, n, R, T + 1)
+    shares = np.where(shares < _ROUNDED_DOWN, _ROUNDED_DOWN * shares, 1.0)
     urgency = np.arange(_SLACK_LEVELS, 0, -1)
     periods = np.maximum(np.rint(shares.shape[-1] ** (urgency / _SLACK_LEVELS)).astype(int), urgency)
     deferrable = shares.take(periods, axis=-1, mode="clip")

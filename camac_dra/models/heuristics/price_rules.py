@@ -12,7 +12,7 @@ from itertools import product
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
-from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog
+from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog, late_prices
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
@@ -98,6 +98,7 @@ class PriceRule(Heuristic):
         arrivals = classes.pooled(history.arrivals)  # (T, C, R)
         waiting, served, paid, waited = np.zeros((4, len(grid), *arrivals.shape[1:]))  # (G, C, R)
         recent = np.zeros((1, *arrivals.shape[1:], service.num_slacks + 1))
+        late_price = late_prices(history.price, dynamics.patience)
         for step, price in enumerate(history.price):
             check_time_left()
             pending = waiting + arrivals[step]
@@ -112,7 +113,7 @@ class PriceRule(Heuristic):
             if classes.patience is not None:
                 waiting = np.minimum(waiting, deferrable_backlog(recent, classes.patience))
             served += grants
-            paid += price * grants
+            paid += price * grants + late_price[step] * (pending - grants - waiting)
             waited += waiting
         objective = Objective.of(classes.weights, classes.constraints, problem)
         lost = arrivals.sum(axis=0) - served - waiting

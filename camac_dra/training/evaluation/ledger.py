@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from datetime import UTC, timedelta
 
 import numpy as np
-from numpy.lib.stride_tricks import sliding_window_view
 
+from camac_dra.environment.allocation.deadlines import late_prices
 from camac_dra.environment.dynamics.queues import CostUnit, Queues
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.oracle import Episodes
@@ -103,7 +103,7 @@ class Bookkeeper:
         per_unit = 1.0 / dynamics.constraints.unit  # (R,)
         deadline = _longest_deadline(dynamics)
         postponed = np.diff(backlog, axis=0, prepend=0.0)
-        charges = mean_price * postponed + _late_price(price, deadline) * lost  # (T, E, R)
+        charges = mean_price * postponed + late_prices(price, dynamics.patience) * lost  # (T, E, R)
         postponed_value = np.diff(backlog_value, axis=0, prepend=0.0)
         return Ledger(
             objective=values + postponed_value - charges @ per_unit / len(per_unit),
@@ -135,7 +135,7 @@ def optimum_ledger(episodes: Episodes) -> Ledger:
     assert isinstance(dynamics, Queues)  # only queues have a price trace
     prices = np.stack([draw.price for draw in episodes.draws])  # (T, E, R)
     # The surcharge keeps the plan from dropping cheap work to make room for work that would run in a spike.
-    late_price = _late_price(prices, _longest_deadline(dynamics)) + np.ptp(prices, axis=0)
+    late_price = late_prices(prices, dynamics.patience) + np.ptp(prices, axis=0)
     plan = dynamics.plan(weights, episodes.draws, prices.mean(axis=0), late_price)
     objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
     bookkeeper = Bookkeeper(dynamics, weights)
@@ -152,12 +152,6 @@ def optimum_ledger(episodes: Episodes) -> Ledger:
 
 def _longest_deadline(dynamics: Queues) -> int:
     return 1 if dynamics.patience is None else int(dynamics.patience.max())
-
-
-def _late_price(price: np.ndarray, deadline: int) -> np.ndarray:
-    """Return, for each step of ``price`` (T, E, R), the highest price of the last ``deadline`` steps."""
-    padded = np.pad(price, [(deadline - 1, 0), (0, 0), (0, 0)], mode="edge")
-    return sliding_window_view(padded, deadline, axis=0).max(axis=-1)
 
 
 def _local_times(dynamics: Queues, steps: int) -> tuple[str, ...]:

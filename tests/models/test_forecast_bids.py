@@ -1,0 +1,143 @@
+"""The decisions of agents that bid from forecasts, and of the planner that has the same forecasts."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from scipy.optimize import linprog
+
+from camac_dra.environment.observations.timeline import Timeline
+from camac_dra.models.forecasting.pool import interval_demand, work_to_run_now
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.online_learning import LearningPolicy
+from tests.forecasting import DEMAND, PRICES, SPLIT, STEPS, forecast_problem, held_out_env, new_agents, play
+
+
+@pytest.fixture(params=["agents", "planner"])
+def run(request, tmp_path):
+    def run(*arguments, **settings):
+        config = forecast_problem(tmp_path, *arguments, **settings)
+        if request.param == "planner":
+            return play(make_heuristic("receding_horizon", config), config)
+        return play(LearningPolicy(new_agents(config)), config)
+
+    return run
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_closed_form_equals_the_linear_programme_with_mixed_patience(seed):
+    rng = np.random.default_rng(seed)
+    steps = 16
+    price = rng.normal(size=steps + 1)
+    capacity = rng.uniform(3, 12, steps)
+    backlog = rng.uniform(0, 3, steps + 1) * (np.arange(steps + 1) < 9)
+    arrivals = {patience: rng.uniform(0, 3, steps) for patience in (2, 5, 9)}
+    jobs = [(0, slack, amount) for slack, amount in enumerate(backlog)]
+    jobs += [(t + 1, t + p, work[t]) for p, work in arrivals.items() for t in range(steps + 1 - p)]
+    job, step = np.array(
+        [(j, t) for j, (first, last, _) in enumerate(jobs) for t in range(first, last + 1)]
+    ).T
+    matrix = np.vstack([job == np.arange(len(jobs))[:, None], step == np.arange(1, steps + 1)[:, None]])
+    plan = linprog(price[step] - 100, matrix, [*np.array(jobs)[:, 2], *capacity]).x
+
+    demand = sum(interval_demand(work, p, np.arange(steps + 1)) for p, work in arrivals.items())
+    amount = work_to_run_now(backlog.cumsum(), demand, capacity * (price[1:] < price[0]))
+    assert amount == pytest.approx(plan[step == 0].sum())
+
+
+@pytest.mark.parametrize(("published", "factor", "offset"), [(None, 1e3, -1e6), ("13:00", 1e-9, 0.0)])
+def test_grants_do_not_depend_on_the_unit_or_offset_of_the_price(run, published, factor, offset):
+    grants, _ = run(published=published)
+    assert np.abs(grants[..., 0] - DEMAND[SPLIT:]).max() > 5
+    np.testing.assert_allclose(run(factor * PRICES + offset, published=published)[0], grants, atol=0.01)
+
+
+@pytest.mark.parametrize(("published", "known_from"), [(None, 24), ("13:00", 13)])
+def test_a_price_changes_decisions_only_once_it_is_known(run, published, known_from):
+    cheaper_tomorrow = PRICES - 4.0 * (np.arange(STEPS) >= SPLIT + 24)
+    before, after = (run(prices, published=published)[0] for prices in (PRICES, cheaper_tomorrow))
+    assert np.flatnonzero((before != after).any(axis=(1, 2)))[0] == known_from
+
+
+@pytest.mark.parametrize("whole_units", [[], ["cpu"]])
+def test_a_long_spike_drops_no_work(run, whole_units):
+    prices = PRICES.copy()
+    prices[SPLIT + 5 : SPLIT + 20] = 1e9
+    assert run(prices, whole_units=whole_units)[1].sum() < 1e-3
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"prices": np.full(STEPS, 0.1)},
+        {"prices": np.full(STEPS, 0.1), "published": "always"},
+        {"holding_cost": 5.0},
+    ],
+)
+def test_work_runs_at_once_if_waiting_gains_nothing(run, settings):
+    np.testing.assert_allclose(run(**settings)[0][..., 0], DEMAND[SPLIT:], atol=1e-4)
+
+
+@pytest.mark.parametrize("step", ["1h", "10min", "3h"])
+def test_work_waits_for_the_cheapest_published_step(run, step):
+    demand = np.zeros((16, 3, 2))
+    demand[4, 1:] = 6.0
+    prices = [5, 5, 5, 5, 5, 4, 3, 4, 5, 5, -1, -2, 5, 5, 5, 5]
+    grants, _ = run(prices, demand, "always", split=4, step=step)
+    np.testing.assert_allclose([grants[2, 1], grants[7, 2]], 6.0, atol=1e-4)
+
+
+def test_rounding_requests_no_extra_whole_unit(run):
+    falling = -np.arange(30.0)
+    grants, _ = run(falling, DEMAND[:30], "always", split=1, whole_units=["cpu"])
+    assert grants[3:16, 1, 0].tolist() == DEMAND[1:14, 1].tolist()
+
+
+def test_without_history_work_runs_at_once_at_first_and_is_never_late(run):
+    grants, late = run(PRICES[:30], DEMAND[:30], split=1)
+    np.testing.assert_allclose(grants[0, :, 0], DEMAND[1], atol=1e-4)
+    assert late.sum() < 1e-3
+
+
+def test_the_least_valuable_work_is_late_in_an_overload(run):
+    _, late = run(PRICES[:4], np.full((4, 3), 12.0), split=2, patience=1, weights=[3.0, 1.0, 2.0])
+    np.testing.assert_allclose(late[0, :, 0], [0, 6, 0], atol=1e-4)
+
+
+@pytest.mark.parametrize(
+    "constraints",
+    [
+        {"num_groups": 3},
+        {"agent_limits": {"cpu": 9}},
+        {"groups": [{"name": "g", "agents": ["agent_2"], "limits": {"cpu": 9}}]},
+    ],
+)
+def test_work_moves_to_cheap_hours_within_further_limits(run, constraints):
+    grants, late = run(constraints=constraints)
+    assert late.sum() < 1e-3
+    assert np.average(PRICES[SPLIT:], weights=grants[:, 2, 0]) < PRICES[SPLIT:].mean() - 0.3
+
+
+def test_a_missing_price_is_bridged_for_two_hours_and_then_defers_nothing(tmp_path):
+    config = forecast_problem(tmp_path)
+    env = held_out_env(config)
+    network = new_agents(config).actors[0].torso
+    timeline = Timeline(env.dynamics, 1)
+    timeline.observe(env.state)
+    expects_a_fall = []
+    for _ in range(3):
+        timeline.add(replace(env.state.draw, price_known=False), env.state.pending)
+        forecast = network.prices(timeline.series())
+        expects_a_fall.append((forecast.change - forecast.error).min() < 0)
+    assert expects_a_fall == [True, True, False]
+
+
+def test_the_bias_of_a_published_forecast_is_removed(tmp_path):
+    config = forecast_problem(tmp_path, published="13:00")
+    env = held_out_env(config)
+    timeline = Timeline(env.dynamics, 1)
+    timeline.observe(env.state)
+    exact = timeline.series()
+    biased = replace(exact, published=exact.published + 7.0, error=exact.error - 7.0)
+    change = new_agents(config).actors[0].torso.prices(biased).change[0, 0, 0]
+    np.testing.assert_allclose(change[:23], PRICES[SPLIT + 1 : SPLIT + 24] - PRICES[SPLIT], atol=1e-9)
