@@ -105,9 +105,10 @@ def _describe_unused(columns: Sequence[Column], options: PriceOptions) -> list[s
     if others and options.column is None:
         notes.append(f"Not used: {abridge(others)}. --price_column COLUMN selects another column.")
     if forecasts and options.forecast is None:
+        column = shell.quote(forecasts[0]) if len(forecasts) == 1 else "COLUMN"
         notes.append(
             f"Forecasts not used: {abridge(forecasts)}. If one is published on the day before, the agents "
-            f"can plan with it: add --price_forecast {shell.quote(forecasts[0])}."
+            f"can plan with it: add --price_forecast {column}."
         )
     return notes
 
