@@ -61,9 +61,10 @@ def all_cases(has_data: bool) -> Iterator[Case]:
     yield Case("main_job", "gpu_carbon", None, others=("untrained", "frozen"))
     for name in names:
         yield Case("unpublished", name, Problem(name))
-        yield Case("day_ahead", name, Problem(name, published="price"), (PLANNER,))
-        yield Case("day_ahead_720", name, Problem(name, published="price", gpus=720.0), (PLANNER,))
         yield Case("rise", name, Problem(name, weeks=4, rise=4.0))
+        if "dayahead" in name:
+            yield Case("day_ahead", name, Problem(name, published="price"), (PLANNER,))
+            yield Case("day_ahead_720", name, Problem(name, published="price", gpus=720.0), (PLANNER,))
         if "pjm" in name:
             yield Case("forecast", name, Problem(name, published="forecast"))
     for demand in VARIANTS if has_data else VARIANTS[1:]:
