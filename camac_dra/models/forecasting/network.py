@@ -21,7 +21,7 @@ Examples = tuple[torch.Tensor, torch.Tensor]  # the features and targets that `F
 
 
 class ForecastNetwork(nn.Module):
-    """Forecasters of the price, of the error of published prices, and of arrivals, and the bids they imply.
+    """The forecasters of the price and of arrivals, and the bids they imply.
 
     One instance serves any number of agents. After `stack_networks`, it holds one set of weights per agent.
     A decision has two phases: all agents `announce`, and then they `bid`.
@@ -32,7 +32,6 @@ class ForecastNetwork(nn.Module):
         super().__init__()
         self.num_resources = num_resources
         self.price = Forecaster.pretrained()
-        self.error = Forecaster.pretrained()
         self.arrivals = ArrivalForecaster()
 
     def view(self, observations: np.ndarray) -> ForecastView:
@@ -49,21 +48,19 @@ class ForecastNetwork(nn.Module):
 
     def prices(self, series: Series) -> PriceForecast:
         """Return the expected price of each coming period."""
-        return forecast_prices(series, self.price, self.error)
+        return forecast_prices(series, self.price)
 
-    def update_regressions(self, series: Series) -> dict[str, Examples]:
-        """Refit the regressions with the latest day, and return that day's examples by forecaster name."""
+    def update_regressions(self, series: Series) -> Examples | None:
+        """Refit the regressions with the latest day, and return its examples of the price, if it has any."""
         self.arrivals.update(series.arrivals)
-        examples = {}
-        for name, history in (("price", series.price), ("error", series.error)):
-            windows, outcomes = map(np.concatenate, last_day_of_examples(np.concatenate(history)))
-            described = Features.of(windows)
-            features = torch.from_numpy(described.values)[None]
-            targets = torch.from_numpy(described.targets(outcomes))[None]
-            if targets.isfinite().any():
-                getattr(self, name).regression.update(features[..., :NUM_PREDICTORS], targets)
-                examples[name] = (features, targets)
-        return examples
+        windows, outcomes = map(np.concatenate, last_day_of_examples(np.concatenate(series.price)))
+        described = Features.of(windows)
+        features = torch.from_numpy(described.values)[None]
+        targets = torch.from_numpy(described.targets(outcomes))[None]
+        if not targets.isfinite().any():
+            return None
+        self.price.regression.update(features[..., :NUM_PREDICTORS], targets)
+        return features, targets
 
     def learn(self, series: Series, learning_rate: float) -> tuple[np.ndarray, np.ndarray]:
         """Learn in place from the latest day.
@@ -71,9 +68,7 @@ class ForecastNetwork(nn.Module):
         Returns the price network's loss on that day beforehand, or NaN without examples, and whether its new
         weights were accepted, with one entry per set of weights.
         """
-        results = {
-            name: getattr(self, name).descend(*examples, learning_rate)
-            for name, examples in self.update_regressions(series).items()
-        }
+        if (examples := self.update_regressions(series)) is not None:
+            return self.price.descend(*examples, learning_rate)
         count = len(self.price.regression.prior)
-        return results.get("price", (np.full(count, np.nan), np.zeros(count, bool)))
+        return np.full(count, np.nan), np.zeros(count, bool)

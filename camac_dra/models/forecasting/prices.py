@@ -1,7 +1,7 @@
 """The expected price of each coming period, from the history and from published prices.
 
-A published value may be the price itself or a forecast of it. Both are treated alike: a second forecaster
-predicts the error of the published values, which is always zero for true prices.
+A published value may be the price itself or a forecast of it. Both are treated alike: they are corrected by
+their expected error, which is always zero for true prices.
 
 Axes: n stacked forecasters, B environments, R resources, M = B * R series, T coming periods.
 """
@@ -13,10 +13,11 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
-from camac_dra.environment.observations.timeline import HOURS, Horizon, Series
+from camac_dra.environment.observations.timeline import HOURS, Horizon, Series, known_median
 from camac_dra.models.forecasting.features import LEADS, LOOKBACK, Features, within_two_days
 from camac_dra.models.forecasting.forecaster import Forecaster
 
+_ERROR_QUANTILES = (0.01, 0.99)  # beyond which an error is a spike
 _TREND_DECAY = 0.9  # per hour of the second day
 
 
@@ -29,7 +30,7 @@ class PriceForecast:
     spread: np.ndarray  # (B, 1, R, 1) usual variation within a day; 0 for a constant price
 
 
-def forecast_prices(series: Series, of_price: Forecaster, of_error: Forecaster) -> PriceForecast:
+def forecast_prices(series: Series, forecaster: Forecaster) -> PriceForecast:
     """Return the published prices, corrected by their expected error, and a forecast for other periods."""
     horizon = series.horizon
     history, errors, published = (
@@ -38,18 +39,33 @@ def forecast_prices(series: Series, of_price: Forecaster, of_error: Forecaster) 
     hours = horizon.middles[None] * HOURS / horizon.day  # (1, T)
     windows, hours_published = _extend_history(history, published, horizon)
     features = Features.of(windows)
-    mean, error = _forecast_at(of_price, features, np.maximum(hours - hours_published, 0.0))
+    mean, error = _forecast_at(forecaster, features, np.maximum(hours - hours_published, 0.0))
     is_published = ~np.isnan(published)
     mean = np.where(is_published, published, mean)
     error = np.where(is_published, 0.0, error)
     if np.nan_to_num(errors).any():
-        correction, correction_error = _forecast_at(of_error, Features.of(errors), hours)
+        correction, correction_error = _forecast_error(errors, hours)
         mean = mean + correction * (is_published | (hours_published > 0))
         error = np.where(is_published, correction_error, error)
     is_priced = ~np.isnan(history[:, -1:])
     parts = (np.where(is_priced, mean - history[:, -1:], 0.0), error * is_priced, features.spread[None])
     shape = series.price.shape[:2]
     return PriceForecast(*(part.reshape(len(part), *shape, -1).swapaxes(0, 1) for part in parts))
+
+
+def _forecast_error(errors: np.ndarray, hours: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the error of published values at the lead times ``hours``, and its uncertainty, (M, T) each.
+
+    The model is an AR(1) process around the median of the hourly ``errors`` (M, W).
+    """
+    bias = np.nan_to_num(known_median(errors, axis=1))
+    deviations = np.nan_to_num(errors - bias)
+    deviations = deviations.clip(*np.quantile(deviations, _ERROR_QUANTILES, axis=1, keepdims=True))
+    covariance = (deviations[:, 1:] * deviations[:, :-1]).sum(axis=1, keepdims=True)
+    variance = np.square(deviations).sum(axis=1, keepdims=True)
+    persistence = np.clip(covariance / np.where(variance > 0.0, variance, np.inf), 0.0, 1.0) ** hours
+    usual_size = np.abs(deviations).mean(axis=1, keepdims=True)
+    return bias + persistence * deviations[:, -1:], usual_size * np.sqrt(1.0 - persistence**2)
 
 
 def _extend_history(

@@ -49,21 +49,14 @@ class ForecastMarket(Learner[Actor]):
         return self.update(minibatches * self.num_epochs, env_steps)
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the total loss of the forecasters that have examples in ``batch``."""
-        losses = [
-            forecaster.loss(batch[series], batch[f"{series}_targets"])
-            for series, forecaster in self.policies[name].torso.named_children()
-            if series in batch
-        ]
-        return torch.cat(losses).sum(), {}
+        """Return the price network's loss."""
+        return self.policies[name].torso.price.loss(batch["features"], batch["targets"]).sum(), {}
 
     def _fit_regressions(self, name: str, fragment: Fragment) -> Iterator[Batch]:
         """Add each day of a fragment to a policy's regressions, and yield the day's examples."""
         network: ForecastNetwork = self.policies[name].torso
         for observations in fragment.observations[:-1][list(fragment.seen)]:
             view = network.view(observations[:, self.team.members(name)])
-            batch: Batch = {}
-            for series, (features, targets) in network.update_regressions(view.series).items():
-                batch |= {series: features, f"{series}_targets": targets}
-            if batch:
-                yield batch
+            if (examples := network.update_regressions(view.series)) is not None:
+                features, targets = examples
+                yield {"features": features, "targets": targets}
