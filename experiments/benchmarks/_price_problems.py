@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
@@ -42,13 +43,14 @@ def main_job(seed: int, settings: dict[str, Any]) -> Config:
     return build_config("gpu_carbon", {**seeds, "training.report": False, **settings})
 
 
-def train(config: Config, folder: Path) -> Path:
+def train(make_config: Callable[[], Config], folder: Path) -> Path:
     """Return the best checkpoint of the training run in ``folder``, which is run only once."""
     folder.mkdir(parents=True, exist_ok=True)
     best = folder / "best"
     with FileLock(folder / "lock"):
         if not best.exists():
-            with Experiment.start(config.with_value("training.output_dir", str(folder))) as experiment:
+            config = make_config().with_value("training.output_dir", str(folder))
+            with Experiment.start(config) as experiment:
                 experiment.train()
                 checkpoint = experiment.best_checkpoint()
             checkpoint.rename(best)

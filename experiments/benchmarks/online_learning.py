@@ -52,7 +52,7 @@ def track_memory(folder: Path, decisions: int) -> list[dict[str, float]]:
     """Return the private memory after each tenth of the ``decisions``."""
     # Without the exchange of bids, whose memory deployment.py measures, a decision is faster.
     config = main_job(0, {"coordination.protocol": "centralized", "training.num_episodes": 1})
-    checkpoint = train(config, folder / "run")
+    checkpoint = train(lambda: config, folder / "run")
     policy = load_policy(checkpoint)
     plant = EndlessPlant(config.environment)
     settings = make_online_settings(policy, plant.env)

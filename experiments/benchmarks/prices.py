@@ -124,11 +124,11 @@ class Trial:
         problem = self.case.problem
         if problem is None:
             config = main_job(self.seed, settings)
-            return config, train(config, self.output / "runs" / f"main_job-{self.seed}")
+            return config, train(lambda: config, self.output / "runs" / f"main_job-{self.seed}")
         plain = problem.for_training()
         seed = self.seed if plain.demand == "snowflake" else 0  # other seeds share one history
         run = self.output / "runs" / f"{design}-{plain.series}-{plain.demand}-{plain.published}-{seed}"
-        checkpoint = train(plain.config(seed, self.data, folder / "training", settings), run)
+        checkpoint = train(lambda: plain.config(seed, self.data, run, settings), run)
         return problem.config(self.seed, self.data, folder, settings), checkpoint
 
 
