@@ -21,7 +21,7 @@ environment:
   num_resources: 1
   resource_limits:
     gpus: 856
-  # A GPU-hour is worth its average carbon in May, in kg per kWh. ASSUMED: a late one costs ten times that.
+  # A GPU-hour is worth its average carbon in May, in kg per kWh. ASSUMED: the penalty for a late one is ten times that.
   weights: [
     0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21,
     0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21, 0.21]

@@ -2,7 +2,7 @@
 
 Run it with ``python experiments/benchmarks/prices.py --data DIR``; docs/learning.md describes the files.
 Without ``--data``, only the shipped series are used. Each finished seed is kept in ``--output``, so the same
-command resumes.
+command resumes. Empty that folder after changing the code.
 """
 
 from __future__ import annotations
@@ -160,7 +160,10 @@ def _parse_arguments() -> argparse.Namespace:
     selection.add_argument(
         "--quick", action="store_true", help="Run one week of one series, and keep nothing."
     )
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if arguments.quick and (arguments.output or arguments.data):
+        parser.error("--quick uses neither --output nor --data")
+    return arguments
 
 
 def main() -> None:

@@ -36,8 +36,8 @@ _BOOTSTRAP_SEED = 0
 _MIN_OPTIMUM = 0.1  # relative to the mean optimum; a share of a smaller optimum would be an outlier
 _BYTES_PER_NUMBER = 8
 # The pace is measured over this many chunks of an episode, so one slow step cannot abort a long episode.
-_MAX_FORECAST_VALIDATION_RATIO = 4.0
 _PACED_PARTS = 100
+_MAX_FORECAST_VALIDATION_RATIO = 4.0  # validation episodes per held-out episode
 
 Decides = Literal["alone", "together", "centrally"]
 StepCallback = Callable[[EnvironmentState, StepResult, EnvironmentState], None]
