@@ -24,11 +24,10 @@ from camac_dra.tables.prices.series import PriceTable, join_tables
 from camac_dra.tables.prices.summary import describe_prices
 from camac_dra.tables.prices.time_zones import demand_zone, iana_name, in_zone, price_zone, with_offsets
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.traces import ALWAYS, PriceTableConfig, PublicationSchedule
+from camac_dra.utils.schema.traces import ALWAYS, DAY_AHEAD, PriceTableConfig, PublicationSchedule
 
 _READING = tuple(PriceTableConfig.model_fields)  # each has the option --price_NAME
 _OPTIONS = tuple(f"price_{name}" for name in (*_READING, "published"))
-_FORECAST_PUBLISHED = "13:00"  # about when day-ahead markets publish
 _NO_PATIENCE = (
     "--price: needs --patience, because only work that can wait can move to a cheaper time. Set how long "
     "work can wait, as in --patience 4h. You can also set a time for each team or kind of work, as in "
@@ -147,7 +146,7 @@ def _publication(requested: str | None, prices: Prices, demand: Demand) -> str |
     """Return the setting ``price_published``."""
     published = requested
     if published is None and prices.forecasts is not None:
-        published = _FORECAST_PUBLISHED
+        published = DAY_AHEAD
     elif published is None and prices.repeats:
         published = ALWAYS
     if published not in (None, ALWAYS) and not demand.dated:

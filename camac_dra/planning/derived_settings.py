@@ -5,6 +5,8 @@ Axes: N agents, R resources with a price.
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 
 from camac_dra.tables import Demand
@@ -12,12 +14,14 @@ from camac_dra.tables.configuration import Costs, Schedule
 from camac_dra.tables.prices.alignment import Prices
 from camac_dra.tables.prices.series import spread_of
 from camac_dra.tables.prices.tariffs import WEEK
+from camac_dra.utils.schema.model import FORECAST_LEARNING_RATE
 
 _MAX_EPISODE = 700  # steps, unless the deadlines need longer episodes
 _MIN_DEADLINES = 4  # minimum episode length over the longest deadline, so truncation affects little work
 _TRAINING_STEPS = 13_000
 _MIN_EPISODES = 40
 _LOSS_COST = 9  # in spreads of the price, so lateness costs far more than waiting usually saves
+_MIN_LATE_COST_RATIO = 2.0  # minimum cost of late work, as a multiple of the highest price
 
 
 def derive_schedule(demand: Demand, patience: int, *, priced: bool = False) -> Schedule:
@@ -32,7 +36,7 @@ def derive_schedule(demand: Demand, patience: int, *, priced: bool = False) -> S
             length,
             num_episodes=10,
             hidden_sizes=None,
-            learning_rate=0.0001,
+            learning_rate=FORECAST_LEARNING_RATE,
             bidding="forecast",
             evaluation_interval=1,
         )
@@ -43,8 +47,10 @@ def derive_costs(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
     """Return the cost of late work and the agents' weights (N,), which are the values of a unit of work.
 
     The smallest weight is the spread of the price in the training period, or 1 if the price is constant.
+    Late work costs at least twice that period's highest price, so the reward never favours dropping work.
     """
     training = prices.values[: demand.first_held_out]  # (steps, R)
     spread = float(f"{max(map(spread_of, training.T)):.4g}") or 1.0
     weights = [float(f"{weight:.6g}") for weight in spread * worth / worth.min()]
-    return Costs(weights, _LOSS_COST, spread)
+    needed = math.ceil(_MIN_LATE_COST_RATIO * training.max() / spread - 1.0)  # late work also loses its value
+    return Costs(weights, max(_LOSS_COST, needed), spread)

@@ -42,7 +42,8 @@ _COSTS = """\
   # A weight is the value of a unit of work: the agent's relative --worth multiplied by {spread:g}.
   # That factor is the spread of the price in the training period, without its spikes.
   weights: {weights}
-  # ASSUMED: late work costs its price, plus a penalty of this many times its weight.
+  # ASSUMED: late work loses its value, and costs a penalty of this many times its weight.
+  # Together, that is at least twice the highest price in the training period.
   loss_cost: {loss_cost}
 """
 

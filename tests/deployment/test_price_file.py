@@ -166,6 +166,19 @@ def test_the_file_is_read_with_the_options_of_init_unless_it_is_plain(tmp_path: 
         plant_reading(tmp_path, f"time,load,da\n{rows}", **replay)
 
 
+@pytest.mark.parametrize(
+    ("heading", "cell", "published"),
+    [("", "", -1), (",da", ",", -1), (",forecast", ",", -1), (",forecast", ",7", 7), (",da", ",7", 7)],
+)
+def test_prices_are_read_alike_with_or_without_a_forecast(
+    tmp_path: Path, heading: str, cell: str, published: float
+) -> None:
+    options = {"forecast": "da", "timezone": "UTC", "stamps": "end"}
+    text = DAY.replace("\n", f"{cell}\n").replace(f"price{cell}", f"price{heading}")
+    plant = plant_reading(tmp_path, text, price_published="13:00", price_forecast=True, price_table=options)
+    assert (plant.shown_price[0], plant.published[0]) == (-2, published)
+
+
 def test_a_plain_file_may_have_a_forecast_column(tmp_path: Path) -> None:
     text = DAY.replace("\n", ",7\n").replace("price,7", "price,forecast")
     plant = plant_reading(tmp_path, text, price_published="13:00", price_forecast=True)

@@ -65,18 +65,53 @@ def test_configuration_without_prices_does_not_forecast() -> None:
 
 
 @pytest.mark.parametrize(
-    ("prices", "weight"),
+    ("prices", "weight", "loss_cost"),
     [
-        ([-990_000, -970_000] * 50, 20_000),
-        ([10, 9000, np.nan, 1e30] + [10, 30] * 48, 20),
-        ([0] * 80 + [5] * 20, 1),
+        ([-990_000, -970_000] * 50, 20_000, 9),
+        ([10, 9000, np.nan, 1e30] + [10, 30] * 48, 20, 899),
+        ([685, 715] * 50, 30, 47),
+        ([0] * 80 + [5] * 20, 1, 9),
     ],
 )
-def test_costs_follow_the_spread_of_the_price(prices: list[float], weight: float) -> None:
+def test_costs_follow_the_spread_and_the_highest_price(
+    prices: list[float], weight: float, loss_cost: int
+) -> None:
     write_tables(prices)
     assert main(PRICED) == 0
     problem = build_config("demand.yaml").environment
-    assert (problem.weights, problem.loss_cost) == ([weight, weight], 9)
+    assert (problem.weights, problem.loss_cost) == ([weight, weight], loss_cost)
+
+
+def init_with_utc_prices(demand_hours: int, price_hours: np.ndarray, *options: str) -> None:
+    times = pd.date_range("2024-06-03", periods=400, freq="h")
+    pd.DataFrame({"time": times, "maps": 3, "web": np.arange(400) % 5})[:demand_hours].to_csv(
+        "d.csv", index=False
+    )
+    pd.DataFrame({"time (UTC)": times[price_hours], "price": price_hours % 11}).to_csv("p.csv", index=False)
+    assert main(["init", "d.csv", "--patience", "4h", "--price", "p.csv", *options]) == 0
+
+
+@pytest.mark.parametrize(
+    ("demand_hours", "price_hours", "published"),
+    [
+        (168, np.delete(np.arange(168), 50), None),
+        (168, np.arange(2, 170), None),
+        (168, np.arange(20, 188), None),
+        (170, np.arange(168), None),
+        (336, np.arange(168), "always"),
+    ],
+)
+def test_a_dated_week_is_known_in_advance_only_if_it_repeats(
+    demand_hours: int, price_hours: np.ndarray, published: str | None
+) -> None:
+    init_with_utc_prices(demand_hours, price_hours)
+    assert build_config("d.yaml").environment.dynamics.replay.price_published == published
+
+
+@pytest.mark.parametrize("zone", [[], ["--timezone", "Europe/Berlin"]])
+def test_market_days_in_utc_get_a_warning(zone: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    init_with_utc_prices(100, np.arange(100), "--price_published", "13:00", *zone)
+    assert ("midnight in UTC" in " ".join(capsys.readouterr().out.split())) == (not zone)
 
 
 def test_demand_before_the_first_price_is_left_out() -> None:

@@ -94,12 +94,27 @@ def test_repeated_quarter_hours_are_averaged_if_the_zone_is_unknown() -> None:
         ("Time (UTC+05:30)", "UTC+05:30"),
         ("Date/Time (GMT/BST)", "Europe/London"),
         ("Timestamp, Pacific Time", "America/Los_Angeles"),
+        ("Time (Central Europe)", "Europe/Brussels"),
+        ("Central Africa Time", "Africa/Maputo"),
+        ("Australian Eastern Time", "Australia/Sydney"),
+        ("Australian Central Standard Time", "UTC+09:30"),
+        ("Time (+02:00)", "UTC+02:00"),
+        ("Time (AWST)", "Australia/Perth"),
+        ("Time (HKT)", "Asia/Hong_Kong"),
+        ("Time (MSK)", "Europe/Moscow"),
         ("Date et heure", None),
         ("earliest outcome", None),
     ],
 )
 def test_zone_is_found_in_a_heading(heading: str, zone: str | None) -> None:
     assert next(map(str, zones_in(heading)), None) == zone
+
+
+@pytest.mark.parametrize("heading", ["Time (IST)", "Central Asia Standard Time", "Eastern Indonesia Time"])
+def test_an_unknown_zone_is_asked_for(heading: str) -> None:
+    table = read({heading: HOURS, "price": PRICES})
+    assert table.zone_source is None
+    assert "--price_timezone" in table.notes[-1]
 
 
 @pytest.mark.parametrize(

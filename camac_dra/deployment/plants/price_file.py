@@ -163,15 +163,19 @@ class PriceFile:
         """Read the table with the options of ``init``, or without them if it is plain and they do not fit."""
         replay = self._problem.dynamics.replay
         headings = self._headings()
+        is_plain = "price" in headings and len(headings - _PLAIN_HEADINGS) <= 1
         has_forecast = replay is not None and replay.price_forecast and "forecast" in headings
-        plain = PriceOptions(str(self._path), forecast="forecast" if has_forecast else None)
+        plain = PriceOptions(
+            str(self._path), forecast="forecast" if has_forecast else None, forecast_optional=True
+        )
         read = partial(read_prices, resources=self._problem.resource_ids, zone=self._training.timezone)
         if replay is None or replay.price_table is None:
             return read(plain)
+        stored = replay.price_table.model_dump(exclude={"forecast"} if is_plain else None, exclude_none=True)
         try:
-            return read(replace(plain, **replay.price_table.model_dump(exclude_none=True)))
+            return read(replace(plain, **stored))
         except TraceError:
-            if "price" not in headings or len(headings - _PLAIN_HEADINGS) > 1:
+            if not is_plain:
                 raise  # guessing could pick another column or node
             return read(plain)
 

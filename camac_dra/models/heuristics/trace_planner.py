@@ -25,10 +25,10 @@ from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.model import FORECAST_LEARNING_RATE
 from camac_dra.utils.time_limit import check_time_left
 
 _TRAINING_DAYS = 100  # the regressions would have forgotten earlier ones
-_LEARNING_RATE = 1e-4
 # Costs are in spreads of the price, so that the plan does not depend on its unit or offset.
 _MAX_COST = 100.0
 _LATE_COST = 10.0 * _MAX_COST  # of the least valuable work: no spike makes dropping it pay
@@ -68,7 +68,7 @@ class TracePlanner(Heuristic):
             timeline.add(draw, draw.arrivals)
             days_left, steps_left = divmod(length - 1 - step, self._day)
             if steps_left == 0 and days_left < _TRAINING_DAYS:
-                self._trained.learn(timeline.series(), _LEARNING_RATE)
+                self._trained.learn(timeline.series(), FORECAST_LEARNING_RATE)
 
     def begin(self, env: VectorEnvironment) -> None:
         """Give each environment its own copy of the forecasters, and set up the linear programme."""
@@ -97,7 +97,7 @@ class TracePlanner(Heuristic):
         series = self._timeline.series()
         if (state.time + 1) % series.horizon.day == 0:
             for index, network in enumerate(self._networks):
-                network.learn(series.of_env(index), _LEARNING_RATE)
+                network.learn(series.of_env(index), FORECAST_LEARNING_RATE)
         price, spread = self._forecast_prices(series)
         arrivals = classes.pooled(np.concatenate([state.pending[None], self._forecast_arrivals(series)]))
         due = self._service.due(state.pending, state.offer.recent)

@@ -37,7 +37,7 @@ class Prices:
     resources: list[str]
     values: np.ndarray  # (T, R) in the table's own unit; may be negative
     forecasts: np.ndarray | None  # (T, R) NaN where there is none
-    repeats: bool  # whether one day or week of prices is repeated
+    repeats: bool  # whether the table is a tariff, or a dated day or week that is used more than once
     summaries: list[str]  # one line for the user per series
     notes: list[str]  # lines for the user about how the table was read
 
@@ -100,7 +100,7 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
     source = table
     if not demand.dated:
         source = replace(table, zone=UTC)
-    elif table.dated and (covered := steps.coverage(table, table.series[0])).min() < 1.0 - _TINY:
+    elif table.dated and not _can_fill(covered := steps.coverage(table, table.series[0]), steps.length):
         source = _as_tariff(table, table.zone if isinstance(table.zone, ZoneInfo) else local)
         if source.dated and not covered.any():
             steps = _shift_to_priced_year(table, steps, notes)
@@ -135,7 +135,7 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
         resources=list(by_resource),
         values=values[first:],
         forecasts=forecasts,
-        repeats=source.cycle is not None,
+        repeats=source.cycle is not None and (not table.dated or len(values) * steps.length > source.cycle),
         summaries=summaries,
         notes=list(dict.fromkeys(notes)),
     )
@@ -278,14 +278,19 @@ def _shift_to_priced_year(table: PriceTable, steps: _Steps, notes: list[str]) ->
     first, last = dates_of(series.starts[[0, -1]]).year
     for other in sorted(range(first - 1, last + 1), key=lambda one: (abs(one - year), -one)):
         moved = _Steps(seconds_of(dates + pd.DateOffset(years=other - year)), steps.length, steps.zone)
-        covered = moved.coverage(table, series)
-        if 1.0 - covered.mean() <= MAX_MISSING + _TINY and _longest_gap(covered)[1] * steps.length <= MAX_GAP:
+        if _can_fill(moved.coverage(table, series), steps.length):
             notes.append(
                 f"The prices do not cover the demand, which begins in {year}. Instead, the prices for the "
                 f"same dates in {other} are used. The weekdays may differ."
             )
             return moved
     return steps
+
+
+def _can_fill(covered: np.ndarray, step_seconds: float) -> bool:
+    """Return whether the gaps are few and short enough to fill, given each step's coverage (T,)."""
+    few = 1.0 - covered.mean() <= MAX_MISSING + _TINY
+    return bool(few and _longest_gap(covered)[1] * step_seconds <= MAX_GAP)
 
 
 def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
@@ -308,7 +313,7 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
     missing = 1.0 - covered.mean()
     first, length = _longest_gap(covered)
     start = _format_time(demand.times[first if length else int(covered.argmin())])
-    if missing > MAX_MISSING + _TINY or length * (demand.step_seconds or 0.0) > MAX_GAP:
+    if not _can_fill(covered, demand.step_seconds or 0.0):
         run = f", including {length:,} consecutive steps from {start}" * (0 < length < len(covered))
         raise TraceError(
             f"{name}: {missing:.0%} of the time has no price{run}. The prices cover {period}, and the "

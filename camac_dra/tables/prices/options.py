@@ -17,3 +17,4 @@ class PriceOptions:
     timezone: str | None = None  # of times without a UTC offset; overrides the heading
     node: str | None = None  # selects the rows with this cell, or with these comma-separated cells
     stamps: str | None = None  # "start" or "end": the edge of its interval that a time marks
+    forecast_optional: bool = False  # whether to go on without a forecast that is missing or unreadable

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, tzinfo
 from pathlib import Path
@@ -57,7 +57,10 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
     if options.node is not None:
         table = select_node(table, options.node)
     chosen = selected_column(table, options.column, "--price_column")
-    forecast = selected_column(table, options.forecast, "--price_forecast")
+    reading_forecast = suppress(TraceError) if options.forecast_optional else nullcontext()
+    forecast = None
+    with reading_forecast:
+        forecast = selected_column(table, options.forecast, "--price_forecast")
     numbers = [one for one in table.columns if one.kind is Kind.NUMBER and one is not forecast]
     prices = [chosen, forecast, *filter(price_rank, numbers)]
     try:
@@ -79,9 +82,11 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
             "Give each resource its own rows instead, with its name in another column"
         )
     series = [build_series(table, stamps, column, owners, own) for column, owners, own in assigned]
-    forecasts = [
-        build_series(table, stamps, forecast, owners, own) for _, owners, own in assigned if forecast
-    ]
+    forecasts = []
+    with reading_forecast:
+        forecasts = [
+            build_series(table, stamps, forecast, owners, own) for _, owners, own in assigned if forecast
+        ]
     units = {find_unit(table, column.name) for column in used}
     return PriceTable(
         name=table.name,

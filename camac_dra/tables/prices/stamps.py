@@ -16,7 +16,7 @@ import pandas as pd
 from camac_dra.tables.cells.headings import words
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
-from camac_dra.tables.cells.zones import offset_zone, zones_in
+from camac_dra.tables.cells.zones import mentions_zone, offset_zone, zones_in
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.time_columns import HOUR_ENDING, TimeCandidate, find_time
 from camac_dra.tables.options import Columns, RoleOverrides
@@ -143,6 +143,11 @@ def _with_zone(table: Table, stamps: Stamps, headings: Sequence[str], options: P
         return replace(stamps, zone=zone, zone_source=f"the heading {heading!r}")
     if _is_aemo(table, stamps) and not stamps.unix:
         return replace(stamps, zone=_AEMO_ZONE, zone_source="AEMO's file format")
+    if not stamps.unix and (unknown := next(filter(mentions_zone, headings), None)):
+        table.notes.append(
+            f"The zone in the heading {unknown!r} is unknown or ambiguous, and is ignored. Name it with "
+            "--price_timezone ZONE, such as Asia/Kolkata."
+        )
     return stamps
 
 

@@ -90,6 +90,11 @@ def _describe_publication(table: PriceTable, zone: str | None, published: str | 
             f"Days also begin at midnight in {zone}. If the market's days follow {table.zone}, the hours "
             "between the two midnights are revealed a day early or late."
         )
+    elif zone == "UTC":
+        lines.append(
+            "Days also begin at midnight in UTC. If the market's days do not, some hours are revealed a day "
+            "early or late: add --timezone ZONE, with the market's zone."
+        )
     return lines
 
 

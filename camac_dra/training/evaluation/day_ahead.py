@@ -7,8 +7,7 @@ from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.savings import OPTIMUM, Saving, Savings
 from camac_dra.training.evaluation.savings_text import cost_change, percent
 from camac_dra.utils.schema import Config
-
-PUBLISHED = "13:00"  # on the day before, as in day-ahead markets
+from camac_dra.utils.schema.traces import DAY_AHEAD
 
 
 def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) -> Saving:
@@ -17,7 +16,7 @@ def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) ->
     Publication changes neither the optimum nor the cost of running at once, so both come from ``savings``.
     """
     held_out = config.held_out()
-    options = {**held_out.environment.dynamics.options, "price_published": PUBLISHED}
+    options = {**held_out.environment.dynamics.options, "price_published": DAY_AHEAD}
     informed = held_out.with_value("environment.dynamics.options", options)
     result = evaluate(policy, informed, config.training.evaluation_episodes, config.training.evaluation_seed)
     assert result.ledger is not None  # on a price trace
@@ -28,7 +27,7 @@ def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) ->
 def describe_day_ahead(saving: Saving) -> str:
     """Return a sentence that gives the result of `day_ahead_saving` and labels it as hypothetical."""
     return (
-        f"Hypothetical: if the next day's carbon were known from {PUBLISHED}, the frozen agents would "
+        f"Hypothetical: if the next day's carbon were known from {DAY_AHEAD}, the frozen agents would "
         f"achieve {cost_change(saving)} ({percent(saving.share)} of the optimum's saving), with "
         f"{percent(saving.ledger.on_time, 2)} of the work on time."
     )

@@ -35,6 +35,7 @@ DEADLINE_MARKETS = {
     "forecast": "camac_dra.training.algorithms.forecast_market.ForecastMarket",
     "slack": "camac_dra.training.algorithms.slack_market.SlackMarket",
 }
+FORECAST_LEARNING_RATE = 1e-4  # of the forecasting network, for agents and planner alike
 NETWORKS = {  # trained by PPO
     "attention": "camac_dra.models.networks.attention.AttentionNetwork",
     "gnn": "camac_dra.models.networks.graph.GraphNeuralNetwork",

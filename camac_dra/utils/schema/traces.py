@@ -39,6 +39,7 @@ KINDS: dict[str, str] = {
 }
 _OWN_SECTION = ("synthetic", "replay", "sessions")
 ALWAYS = "always"  # the value of ``price_published`` for a repeating tariff
+DAY_AHEAD = "13:00"  # a typical ``price_published`` for a day-ahead market
 
 Order = Literal["random", "sequential"]
 _Traced = TypeVar("_Traced", "ReplayConfig", "SessionsConfig")
