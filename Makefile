@@ -9,7 +9,8 @@ TESTS ?= tests
 # cpu or gpu; auto installs the GPU build of torch only if there is an NVIDIA driver.
 TORCH_BUILD ?= auto
 # Many tests wait for other processes, so the whole suite runs in three processes.
-BESIDE ?= $(if $(filter tests,$(TESTS)),-n 3 --dist loadfile --durations=25)
+# tests/conftest.py forms the groups. Sorted by size, the files with few but long tests would come last.
+BESIDE ?= $(if $(filter tests,$(TESTS)),-n 3 --dist loadgroup --no-loadscope-reorder --durations=25)
 # Tests named in TESTS run regardless of their tier.
 fast_tier := $(if $(filter tests,$(TESTS)),-m "smoke or not slow")
 
@@ -26,7 +27,7 @@ installed_dev := $(VENV)/.installed-dev
 code := camac_dra tests docs/generate_api.py setup.py install_torch.py $(wildcard experiments)
 
 .DEFAULT_GOAL := help
-.PHONY: help install install-dev install-servers debian-servers conda-servers run doctor test test-slow test-cluster check lint-and-cluster lint format layers bench measurements configs docs clean distclean
+.PHONY: help install install-dev install-servers debian-servers conda-servers run doctor test test-slow test-cluster check lint format layers bench measurements configs docs clean distclean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -76,13 +77,16 @@ test-slow: $(installed_dev)  ## run the tests that start Ray, servers or interpr
 	@$(bin)/python -m pytest $(BESIDE) -m "slow and not smoke" $(TESTS) $(ARGS)
 
 test-cluster: $(installed_dev)  ## run the tests on real nodes; they need root and install-servers
-	@$(bin)/python -m pytest --cluster -m cluster tests/cluster $(ARGS)
+	@$(bin)/python -m pytest --durations=15 --cluster -m cluster tests/cluster $(ARGS)
 
-check: test test-slow lint-and-cluster  ## run all tests, and check format, lint, types and layers
-
-# The first tests on real nodes leave a core free for the linters.
-lint-and-cluster: $(installed_dev)
-	@$(MAKE) --no-print-directory --keep-going --jobs 2 --output-sync lint test-cluster
+# The linters use the cores that the tests leave idle. Their output is printed last.
+check: $(installed_dev) test  ## run all tests, and check format, lint, types and layers
+	@failed=0; log=$$(mktemp); \
+	nice -n 19 $(MAKE) --no-print-directory lint > "$$log" 2>&1 & \
+	$(MAKE) --no-print-directory --keep-going test-slow test-cluster || failed=1; \
+	wait $$! || failed=1; \
+	cat "$$log"; rm "$$log"; \
+	exit $$failed
 
 lint: $(installed_dev)  ## check format, lint, types and layers; all four run even if one fails
 	@failed=0; \

@@ -57,17 +57,25 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark tests on Ray or on released files as slow; skip benchmarks and node tests by default."""
+    """Derive each test's tier and group from its fixtures; skip benchmarks and node tests by default."""
     skip = pytest.mark.skip(reason="a benchmark: add --benchmark")
     for item in items:
-        if "ray_session" in getattr(item, "fixturenames", ()):
+        fixtures = getattr(item, "fixturenames", ())
+        # A group runs in one process, so that its tests share their server or their module's fixtures.
+        group = "kubernetes" if "kubernetes_session" in fixtures else item.nodeid.partition("::")[0]
+        item.add_marker(pytest.mark.xdist_group(group))
+        if "ray_session" in fixtures:
             item.add_marker("ray")
+        if "kubernetes_session" in fixtures:
+            item.add_marker("slow")
         if item.get_closest_marker("ray") or item.path.is_relative_to(ROOT / "tests" / "released"):
             item.add_marker("slow")
         if item.get_closest_marker("performance") and not config.getoption("--benchmark"):
             item.add_marker(skip)
         if item.get_closest_marker("cluster") and not config.getoption("--cluster"):
             item.add_marker(pytest.mark.skip(reason="on real nodes: make test-cluster"))
+    # Later on, an exclusive test would leave cores idle while it waits for long tests to end.
+    items.sort(key=lambda item: item.get_closest_marker("exclusive") is None)
 
 
 def pytest_collection_finish() -> None:
@@ -129,16 +137,13 @@ def ray_session() -> Iterator[Any]:
     """Start one Ray for the whole run with a fixed size; at the end no actor may be left."""
     import ray
 
-    from camac_dra.utils.cluster.ray_settings import start_ray
+    from tests.fork_server import ray_with_forked_workers
 
-    start_ray(num_cpus=RAY_CPUS, num_gpus=0, object_store_memory=OBJECT_STORE_BYTES)
-    # It polls the logs of every worker that ever ran, though none is printed: up to 5 % of a core.
-    ray._private.worker._global_node.kill_log_monitor()
-    yield ray
-    try:
+    with ray_with_forked_workers(num_cpus=RAY_CPUS, num_gpus=0, object_store_memory=OBJECT_STORE_BYTES):
+        # It polls the logs of every worker that ever ran, though none is printed: up to 5 % of a core.
+        ray._private.worker._global_node.kill_log_monitor()
+        yield ray
         fail_on_new_actors(set(), "The run")
-    finally:
-        ray.shutdown()
 
 
 @pytest.fixture
