@@ -183,5 +183,7 @@ def test_custom_code_examples_train_successfully(
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     shortest_run = "--training.num_envs 2 --training.num_episodes 2 --training.evaluation_episodes 1 --quiet"
+    if "max_episode_length" not in arguments:
+        shortest_run += " --environment.max_episode_length 20"
     assert main([*shlex.split(arguments.replace("\\\n", "")), *shortest_run.split()]) == 0
     assert "trained" in capsys.readouterr().out

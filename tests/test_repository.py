@@ -218,7 +218,7 @@ def test_ci_script_runs_every_step_and_fails_if_any_step_fails(
 
 def test_make_check_runs_all_tests_and_linters(root: Path, tmp_path: Path) -> None:
     def dry_run(*options: str) -> str:
-        command = ["make", "--dry-run", *options, "check", f"VENV={tmp_path}"]
+        command = ["make", "--dry-run", *options, "check", f"VENV={tmp_path}", f"PYTHON={sys.executable}"]
         return subprocess.check_output(command, cwd=root, env=ENVIRONMENT, text=True, timeout=60)
 
     fast = '-m "smoke or not slow"'

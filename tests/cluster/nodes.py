@@ -115,7 +115,8 @@ class Nodes:
         extra_options, variables = self._started[node]
         role = "--head --port=6379 --include-dashboard=false" if node == 1 else f"--address={HEAD}"
         size = "--num-cpus=2 --memory=4000000000 --object-store-memory=300000000"
-        command = f"cd; ray start {role} --node-ip-address=10.77.0.{node} {size} {extra_options}"
+        quiet = "--include-log-monitor=false"  # it polls the workers' logs, which no driver prints
+        command = f"cd; ray start {role} --node-ip-address=10.77.0.{node} {size} {quiet} {extra_options}"
         code, output = self.run(node, command, 120.0, **SETTINGS, **variables)
         if code:
             raise RuntimeError(f"Ray did not start on node {node}: {output}")
