@@ -88,6 +88,12 @@ with MessageBus() as bus:
     assert "said" in done.stdout
 
 
+def test_ray_runs_without_the_process_that_queries_cloud_metadata(ray_cluster: Any) -> None:
+    processes = ray_cluster._private.worker._global_node.all_processes
+    assert "raylet" in processes
+    assert ray_cluster._private.ray_constants.PROCESS_TYPE_DASHBOARD not in processes
+
+
 def test_ray_ports_are_not_exposed_to_the_network(ray_cluster: Any) -> None:
     psutil = importlib.import_module("psutil")  # bundled with Ray
     session = Path(ray_cluster._private.worker._global_node.get_session_dir_path()).name

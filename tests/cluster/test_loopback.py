@@ -20,10 +20,12 @@ TOKEN = "5" * 64
 NODES = """
 import sys
 from ray.cluster_utils import Cluster
+from camac_dra.utils.cluster.ray_settings import without_dashboard_process
 
 size = {"object_store_memory": 10**8}
 head = {"node_ip_address": "127.0.0.2", "num_cpus": 0, "include_dashboard": False, **size}
-cluster = Cluster(initialize_head=True, head_node_args=head)
+with without_dashboard_process():
+    cluster = Cluster(initialize_head=True, head_node_args=head)
 try:
     cluster.add_node(node_ip_address="127.0.0.3", num_cpus=2, **size)
     print(cluster.address, flush=True)

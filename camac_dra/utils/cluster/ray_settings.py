@@ -64,7 +64,7 @@ def start_ray(**options: Any) -> None:
     set_environment_defaults()
     if not has_token():
         os.environ[TOKEN] = secrets.token_hex(32)
-    with _on_loopback(), _in_separate_process_groups():
+    with _on_loopback(), _in_separate_process_groups(), without_dashboard_process():
         ray.init(address="local", include_dashboard=False, **{**QUIET_OPTIONS, **options})
 
 
@@ -186,6 +186,23 @@ def _on_loopback() -> Iterator[None]:
         yield
     finally:
         ray_constants.ENABLE_RAY_CLUSTER = original
+
+
+@contextmanager
+def without_dashboard_process() -> Iterator[None]:
+    """Keep a Ray head that starts during the block from launching its dashboard process.
+
+    With ``include_dashboard=False``, Ray still launches that process for its usage statistics. Even if those
+    are disabled, the process queries the metadata services of three clouds.
+    """
+    from ray._private import services
+
+    original = services.start_api_server
+    services.start_api_server = lambda *arguments, **options: ("", None)  # no address, no process
+    try:
+        yield
+    finally:
+        services.start_api_server = original
 
 
 @contextmanager
