@@ -87,8 +87,9 @@ class Solver:
             highs.setBasis(basis)
         highs.run()
         check_time_left()
-        if basis is not None and highs.getModelStatus() != highspy.HighsModelStatus.kOptimal:
+        if highs.getModelStatus() != highspy.HighsModelStatus.kOptimal:
             highs.clearSolver()  # the old basis may be ill-conditioned in the new programme
+            highs.setOptionValue("presolve", "on")  # without it, the simplex method can fail on many ties
             highs.run()
             check_time_left()
         if (status := highs.getModelStatus()) != highspy.HighsModelStatus.kOptimal:

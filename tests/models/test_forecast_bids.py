@@ -10,6 +10,7 @@ from camac_dra.environment.observations.timeline import Timeline
 from camac_dra.models.forecasting.pool import interval_demand, work_to_run_now
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.online_learning import LearningPolicy
+from tests.coordination.priced_plants import Service
 from tests.forecasting import DEMAND, PRICES, SPLIT, STEPS, forecast_problem, held_out_env, new_agents, play
 
 
@@ -141,3 +142,29 @@ def test_the_bias_of_a_published_forecast_is_removed(tmp_path):
     biased = replace(exact, published=exact.published + 7.0, error=exact.error - 7.0)
     change = new_agents(config).actors[0].torso.prices(biased).change[0, 0, 0]
     np.testing.assert_allclose(change[:23], PRICES[SPLIT + 1 : SPLIT + 24] - PRICES[SPLIT], atol=1e-9)
+
+
+def test_grants_do_not_depend_on_the_unit_of_the_resource(run):
+    in_bytes, _ = run(demand=1e12 * DEMAND, resource_limits={"cpu": 3e13})
+    np.testing.assert_allclose(in_bytes.sum(axis=1) / 1e12, run()[0].sum(axis=1), atol=0.01)
+
+
+def test_work_that_the_cheapest_step_cannot_take_runs_in_the_second_cheapest(run):
+    demand = np.array([[0.0], [10.0], [0.0], [0.0], [0.0]])
+    limits = {"resource_limits": {"cpu": 100}, "constraints": {"agent_limits": {"cpu": 5}}}
+    grants, _ = run([9, 2, 9, 1, 9], demand, "always", split=1, patience=4, **limits)
+    np.testing.assert_allclose(grants.ravel(), [5, 0, 5, 0], atol=0.16)  # the reserve is 0.15
+
+
+def test_observations_have_one_size_for_all_deadlines(tmp_path):
+    short, long = (held_out_env(forecast_problem(tmp_path, patience=steps)) for steps in (2, 200))
+    assert short.observations.shape == long.observations.shape
+
+
+@pytest.mark.parametrize("pending", [1.0, 3.0, 10.0])
+def test_planner_starts_on_a_plant_where_all_steps_tie(tmp_path, pending):
+    config = forecast_problem(tmp_path, demand=DEMAND[:, :2], patience=6)
+    planner = make_heuristic("receding_horizon", config)
+    env = Service(config.environment, pending=pending, price=[5.0]).env
+    planner.begin(env)
+    np.testing.assert_allclose(planner.requests(env), env.state.pending)

@@ -25,6 +25,16 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
 TINY = {"environment.max_episode_length": 5, "training.fragment_length": 5, "training.batch_size": 20}
+PRICED = {
+    "environment": {
+        "agent_names": ["vc3sl / large", "vc6YE / large"],
+        "patience": 12,
+        "num_resources": 1,
+        "resource_limits": {"gpus": 100},
+        "max_episode_length": 5,
+        "dynamics": {"kind": "gpu_carbon", "options": {"price_published": "13:00"}},
+    }
+}
 
 
 @pytest.mark.parametrize(
@@ -32,6 +42,7 @@ TINY = {"environment.max_episode_length": 5, "training.fragment_length": 5, "tra
     [
         ("PPO", {"training.policies": "per_agent", "coordination.protocol": "centralized"}),
         ("PPO", {"model.recurrent_size": 4}),
+        ("PPO", PRICED),
         ("APPO", {"model.type": "gnn"}),
         ("IMPALA", {"environment.factory": "tests.training.foreign_environments.Signals"}),
         ("DQN", {}),

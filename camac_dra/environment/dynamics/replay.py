@@ -27,6 +27,9 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import ALWAYS, ReplayConfig
 
 _RESOURCES = "environment.num_resources and resource_limits"
+_SAVING_ASSUMPTIONS = (
+    "Assumed: work can be divided and paused, and idle units cost nothing. Whole jobs save less."
+)
 _ROUNDING = 1e-6  # as a fraction of a step
 _OFF_GRID = 0.01  # steps by which a past row may miss its step, since rounding adds up over many rows
 
@@ -86,6 +89,8 @@ class ReplayDynamics(Queues):
             self.timezone = demand.index.tz
         hours = 1.0 if self.step_seconds is None else self.step_seconds / SECONDS["h"]
         self.cost_unit = CostUnit.for_prices(config.price_unit or "", hours)  # prices are per unit-hour
+        if config.price is not None:
+            self.assumptions = (_SAVING_ASSUMPTIONS,)
         if config.day_length is not None:
             self.steps_per_day = config.day_length
         if config.timezone is not None:

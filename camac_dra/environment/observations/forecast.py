@@ -31,6 +31,7 @@ from camac_dra.environment.state import EnvironmentState
 
 _UNKNOWN = -9.0  # stands for NaN, since observations are finite; known values are at least -2
 _MAX_HOLDING_COST = 2.0  # per step: the whole range of the scaled prices, so that waiting never pays
+_UNLIMITED = 1e9
 _IDLE_LOAD = 1e-9  # lets pools without arrivals split a capacity
 
 
@@ -53,6 +54,9 @@ def _row_counts(periods: int) -> list[int]:
     return [len(Scalar), WINDOW, WINDOW, periods, WINDOW, periods + 1, periods + 1]
 
 
+_NUM_ROWS = sum(_row_counts(MAX_PERIODS))  # with padding, so that a policy fits any deadline and step length
+
+
 @dataclass(frozen=True)
 class ForecastView:
     """The decoded observations of n agents."""
@@ -67,8 +71,8 @@ class ForecastView:
         """Decode the observations (B, n, F) of one step."""
         table = observations.reshape(*observations.shape[:2], -1, num_resources).swapaxes(2, 3)
         horizon = Horizon(int(table[0, 0, 0, Scalar.DAY]), int(table[0, 0, 0, Scalar.HORIZON]))
-        bounds = np.cumsum(_row_counts(len(horizon.middles))[:-1])
-        scalars, price, error, published, arrivals, due, pool_due = np.split(table, bounds, axis=-1)
+        bounds = np.cumsum(_row_counts(len(horizon.middles)))
+        scalars, price, error, published, arrivals, due, pool_due, _ = np.split(table, bounds, axis=-1)
         series = Series(horizon, *map(_decode, (price[:, 0], error[:, 0], published[:, 0], arrivals)))
         return cls(scalars.astype(float), series, due.astype(float), pool_due.astype(float))
 
@@ -87,8 +91,7 @@ class ForecastObserver:
         self._patience = required_patience(dynamics)  # (N,)
         self._pool = np.unique(constraints.membership.T, axis=0, return_inverse=True)[1].ravel()  # (N,)
         self._pools = Groups.from_membership(self._pool == np.unique(self._pool)[:, None])
-        rows = sum(_row_counts(min(dynamics.horizon, MAX_PERIODS)))
-        self.shape: tuple[int, ...] = (rows * dynamics.num_resources,)
+        self.shape: tuple[int, ...] = (_NUM_ROWS * dynamics.num_resources,)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
         """Start new episodes, whose history is the scenario's past."""
@@ -119,6 +122,7 @@ class ForecastObserver:
             due,
             self._pool_total(due),
         ]
+        parts.append(np.zeros((*due.shape[:3], _NUM_ROWS - sum(part.shape[-1] for part in parts))))
         return np.concatenate(parts, axis=-1, dtype=np.float32).swapaxes(2, 3).reshape(*due.shape[:2], -1)
 
     def _write_scalars(self, state: EnvironmentState, series: Series, price_scale: np.ndarray) -> None:
@@ -128,11 +132,13 @@ class ForecastObserver:
         pool_load = self._pool_total(load)
         # Pools that share a group plan with parts of its capacity, in proportion to their loads.
         capacity = pool_load * groups.min_over_groups(state.capacity / unit / groups.load(load))
+        limits = np.minimum(self._constraints.agent_limit / unit, _UNLIMITED)
+        max_use = self._pool_total(np.where(self._patience[:, None] > 1, limits, load))
         holding_cost = state.weights[..., None] * self._dynamics.problem.holding_cost / price_scale
         self._scalars[..., Scalar.PREMIUM] = state.last_paid
         self._scalars[..., Scalar.HOLDING_COST] = np.minimum(holding_cost, _MAX_HOLDING_COST)
         self._scalars[..., Scalar.POOL_LOAD] = pool_load
-        self._scalars[..., Scalar.POOL_CAPACITY] = np.minimum(capacity, 1.0 / _IDLE_LOAD)  # may be unlimited
+        self._scalars[..., Scalar.POOL_CAPACITY] = np.minimum(capacity, max_use)
 
     def _pool_total(self, amounts: np.ndarray) -> np.ndarray:
         """Replace each agent's ``amounts`` (B, N, ...) by the sum over its pool."""

@@ -177,8 +177,11 @@ class TracePlanner(Heuristic):
         max_served = np.broadcast_to(self._classes.constraints.agent_limit * lengths, serving.shape)
         period_capacity = np.broadcast_to(capacity, (serving.shape[1], *capacity.shape[1:])) * lengths
         period_capacity[1:] *= 1.0 - RESERVE
-        limits = np.concatenate([np.add.reduceat(arrivals, self._starts).ravel(), period_capacity.ravel()])
-        gains = np.concatenate([serving.ravel(), waiting.ravel()])
-        upper = np.concatenate([max_served.ravel(), max_waiting.ravel()])
+        unit = self._classes.constraints.unit  # the solver's tolerances are absolute
+        limits = np.concatenate(
+            [np.add.reduceat(arrivals, self._starts) / unit, period_capacity / unit], axis=None
+        )
+        upper = np.concatenate([max_served / unit, max_waiting / unit], axis=None)
+        gains = np.concatenate([serving, waiting], axis=None)
         plan = self._solver.maximise(gains, self._matrix, limits, upper).x
-        return np.maximum(plan[: serving[0].size], 0.0).reshape(serving.shape[1:])
+        return unit * np.maximum(plan[: serving[0].size], 0.0).reshape(serving.shape[1:])

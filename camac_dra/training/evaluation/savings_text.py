@@ -53,7 +53,8 @@ def footnotes(savings: Savings) -> list[str]:
     if not ledger.unit.name:
         notes.append(
             f"The {ledger.unit.subject} is the sum of {price_label(savings)} times usage. "
-            "Usage is measured in unit-hours, or in unit-steps if the data have no dates."
+            "Usage is measured in unit-hours, or in unit-steps if the data have no dates. "
+            "If the price is for energy and usage counts machines, multiply by the power that one draws."
         )
     if not _has_percentages(savings):
         notes.append("Savings are amounts, not percentages, because some totals are zero or negative.")
