@@ -75,6 +75,54 @@ def test_any_export_of_a_clock_change_gives_the_same_prices(seed: int) -> None:
     np.testing.assert_array_equal(table.mean_prices(table.series[0], unix, seconds), prices)
 
 
+@pytest.mark.parametrize("first", ["2024-03-30", "2024-10-26"])
+@pytest.mark.parametrize(
+    ("headings", "row"),
+    [
+        ("time;timezone", "{utc:%F %T};UTC"),
+        ("time;zone", "{utc:%F %T};Etc/UTC"),
+        ("time;tz", "{local:%F %T;%Z}"),
+        ("Date;Hours", "{local:%d-%m-%Y;%H} - {end:02}"),
+        ("Date;Hours", "{local:%F;%H}:00 - {end:02}:00"),
+        ("Dato;Timer", "{local:%F;%H}-{end:02}"),
+        ("Data;Ora", "{local:%Y%m%d};{period}"),
+        ("Year;Month;Day;Hour", "{local:%Y;%m;%d};{period}"),
+    ],
+)
+def test_times_in_several_columns_survive_a_clock_change(headings: str, row: str, first: str) -> None:
+    zone = ZoneInfo("Europe/Berlin")
+    starts = pd.date_range(first, periods=72, freq="h", tz=zone)
+    periods = (starts - starts.normalize()) // pd.Timedelta(hours=1) + 1
+    prices = np.arange(72) * 1.5 % 7
+    lines = [f"{headings};Price"]
+    for start, period, price in zip(starts, periods, prices, strict=True):
+        cells = row.format(local=start, utc=start.tz_convert(None), end=(start.hour + 1) % 24, period=period)
+        lines.append(f"{cells};{price}")
+    Path("p.csv").write_text("\n".join(lines))
+
+    table = read_prices(PriceOptions("p.csv"), ["gpus"], zone)
+
+    unix = np.array([time.timestamp() for time in starts])
+    np.testing.assert_array_equal(table.mean_prices(table.series[0], unix, 3600), prices)
+
+
+@pytest.mark.parametrize(
+    ("heading", "cells", "start", "asks"),
+    [
+        ("Time Zone", ["EST", "EDT"], "15 05:00", False),
+        ("tz", ["+02:00", "+02:00"], "14 22:00", False),
+        ("tz", ["IST", "IST"], "15 00:00", True),
+        ("tz", ["CET", "JST"], "15 00:00", True),
+        ("zone", ["PT", "PT"], "15 00:00", False),
+        ("country", ["EST", "EST"], "15 00:00", False),
+    ],
+)
+def test_a_column_sets_only_a_clear_zone(heading: str, cells: list[str], start: str, asks: bool) -> None:
+    table = read({"time": HOURS, heading: cells * 15, "price": PRICES})
+    assert first_start(table) == start
+    assert any("--price_timezone" in note for note in table.notes) == asks
+
+
 def test_repeated_quarter_hours_are_averaged_if_the_zone_is_unknown() -> None:
     times = pd.date_range("2025-10-26", periods=100, freq="15min", tz="Europe/Berlin").tz_localize(None)
     assert read({"time": times, "price": range(100)}).series[0].values[7:13].tolist() == [

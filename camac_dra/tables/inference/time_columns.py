@@ -75,6 +75,7 @@ class TimeCandidate:
     note: str = ""
     rival: str = ""  # a different time that fits nearly as well, as a value for --time
     utc_offset: float = 0.0  # seconds by which dates are ahead of UTC, unless they are local
+    days: np.ndarray | None = None  # (J,) midnights, if the last column alone gives the time of day
 
     def has_topic(self, topic: str) -> bool:
         """Return whether any source column has a heading with a word from ``vocabulary.WORDS[topic]``."""
@@ -318,13 +319,17 @@ def _combine_with_times_of_day(
             continue
         names = [*day.names, column.name]
         note = ""
+        midnights: np.ndarray | None = day.times
         if np.nanmax(clock) >= DAY and np.nanmin(clock) > 0:  # hours 1 to 24 are labelled by their end
             clock = clock - np.nanmin(clock)
             note = HOUR_ENDING
         if column.whole and minutes and minutes[0] is not column:
             names = [*names, minutes[0].name]
             clock = clock + 60.0 * minutes[0].rows()
-        yield replace(day, names=names, times=day.times + clock, points=day.points - 0.05, note=note)
+            midnights = None
+        yield replace(
+            day, names=names, times=day.times + clock, points=day.points - 0.05, note=note, days=midnights
+        )
 
 
 def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:

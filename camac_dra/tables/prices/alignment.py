@@ -213,7 +213,7 @@ def _summarize(
     else:
         parts.append("each valid until the next")
     extent = f"{np.nanmin(values):.4g} to {np.nanmax(values):.4g}, {np.nanmean(values):.4g} on average"
-    return f"{series.name!r}{owner} by {time_columns}: {', '.join(parts)}; {extent}"
+    return f"{series.name!r}{owner} by {time_columns}: {', '.join(parts)}; {extent} during the demand"
 
 
 def _as_tariff(table: PriceTable, zone: tzinfo | None) -> PriceTable:

@@ -21,7 +21,7 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.time_columns import HOUR_ENDING, TimeCandidate, find_time
 from camac_dra.tables.options import Columns, RoleOverrides
 from camac_dra.tables.prices.options import PriceOptions
-from camac_dra.tables.prices.tariffs import find_cycle
+from camac_dra.tables.prices.tariffs import find_cycle, hour_ranges
 from camac_dra.tables.prices.time_zones import price_zone, unix_times, wall_clock
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
@@ -29,6 +29,8 @@ from camac_dra.utils.errors import TraceError
 _ENDING = re.compile(r"\w*ending|ends?|ended|ende|he|fin|until|bis|to")
 _STARTING = re.compile(r"start\w*|begin\w*|from|von|debut")
 _BOOKKEEPING = re.compile(r"publi|updat|creat|issue|modif|chang")  # times of the record, not of the price
+_ZONE_HEADING = re.compile(r"time ?zone|\btz\b|zeitzone|fuseau|(utc|gmt) offset")
+_ZONE_CELL = re.compile(r"(UTC|GMT).*|\w+/.+|[A-Z]{2,3}T")  # not market areas such as PT or Central
 _AEMO_ZONE = offset_zone(10 * HOUR)
 _MAX_OFFSET = 14 * HOUR
 _PERIODS_PER_HOUR = (1, 2, 4, 12)
@@ -65,7 +67,7 @@ def find_stamps(
     columns = [table.column(name) for name in selection] or columns
     when = find_time(columns, selection)
     if when is not None and when.dates:
-        stamps = _dated_stamps(table, when, options, zone)
+        stamps = _dated_stamps(table, _with_hour_ranges(when, columns), options, zone)
     elif (cycle := find_cycle(table, columns)) is not None:
         table.notes += cycle.notes
         stamps = Stamps(cycle.names, cycle.rows, cycle.starts, cycle.durations, cycle=cycle.length, zone=zone)
@@ -84,6 +86,19 @@ def find_stamps(
         rows = np.flatnonzero(np.isfinite(when.times))
         stamps = Stamps(when.names, rows, when.times[rows])
     return replace(stamps, ending=_marks_ends(table, stamps, options.stamps))
+
+
+def _with_hour_ranges(when: TimeCandidate, columns: Sequence[Column]) -> TimeCandidate:
+    """Complete dates that have no time of day with a column of ranges such as "00 - 01"."""
+    if when.durations is not None or np.nansum(when.times % DAY):
+        return when
+    for column in columns:
+        if column.distinct > 1 and (ranges := hour_ranges(column)):
+            starts, lengths = ranges
+            return replace(
+                when, names=[*when.names, column.name], times=when.times + starts, durations=lengths
+            )
+    return when
 
 
 def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone: tzinfo | None) -> Stamps:
@@ -115,7 +130,7 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
     if beside_local:
         table.notes.append(f"Times are read from {when.names[0]!r}; {local[0]!r} has the local times.")
     stamps = _with_zone(table, stamps, local if beside_local else when.names, options)
-    if (numbered := _numbered_periods(table, stamps)) is not None:
+    if (numbered := _numbered_periods(table, when, stamps)) is not None:
         return numbered
     table.leave_out(np.isnan(when.times), "no time in", table.column(when.names[-1]))
     return replace(stamps, written_edge="end" if when.note == HOUR_ENDING else None)
@@ -130,7 +145,7 @@ def _runs_parallel(column: Column, when: TimeCandidate) -> bool:
 
 
 def _with_zone(table: Table, stamps: Stamps, headings: Sequence[str], options: PriceOptions) -> Stamps:
-    """Set the table's zone from the options, or else from ``headings``, or else from the file's format."""
+    """Set the table's zone from the options, ``headings``, a column or the file's format, in that order."""
     heading = next(filter(zones_in, headings), "")
     named = zones_in(heading)
     if options.timezone is not None:
@@ -141,6 +156,14 @@ def _with_zone(table: Table, stamps: Stamps, headings: Sequence[str], options: P
     if named:
         zone = min(named, key=lambda one: _count_misfits(stamps, one))
         return replace(stamps, zone=zone, zone_source=f"the heading {heading!r}")
+    if not stamps.unix and (column := next(filter(_lists_zones, table.columns), None)):
+        if shared := _shared_zones(column):
+            zone = min(shared, key=lambda one: _count_misfits(stamps, one))
+            return replace(stamps, zone=zone, zone_source=f"the column {column.name!r}")
+        table.notes.append(
+            f"The column {column.name!r} ({abridge(column.names())}) does not name one known zone, and is "
+            "ignored. Name the zone with --price_timezone ZONE, such as Europe/London."
+        )
     if _is_aemo(table, stamps) and not stamps.unix:
         return replace(stamps, zone=_AEMO_ZONE, zone_source="AEMO's file format")
     if not stamps.unix and (unknown := next(filter(mentions_zone, headings), None)):
@@ -149,6 +172,21 @@ def _with_zone(table: Table, stamps: Stamps, headings: Sequence[str], options: P
             "--price_timezone ZONE, such as Asia/Kolkata."
         )
     return stamps
+
+
+def _lists_zones(column: Column) -> bool:
+    """Recognize a column of time zones by its heading or its cells."""
+    if _ZONE_HEADING.search(" ".join(words(column.name))):
+        return column.distinct > 0
+    if column.kind is not Kind.NAME or column.names() == ["EST"]:  # also the code of Estonia
+        return False
+    return all(_ZONE_CELL.fullmatch(cell) and zones_in(cell) for cell in column.names())
+
+
+def _shared_zones(column: Column) -> list[tzinfo]:
+    """Return the zones that fit every cell, such as New York for EST and EDT."""
+    first, *others = (zones_in(f"({cell})") for cell in column.names())
+    return [zone for zone in first if all(zone in other for other in others)]
 
 
 def _count_misfits(stamps: Stamps, zone: tzinfo) -> int:
@@ -165,12 +203,13 @@ def _count_misfits(stamps: Stamps, zone: tzinfo) -> int:
     return int(repeats + gaps.sum())
 
 
-def _numbered_periods(table: Table, stamps: Stamps) -> Stamps | None:
+def _numbered_periods(table: Table, when: TimeCandidate, stamps: Stamps) -> Stamps | None:
     """Read a date beside a period that counts from 1, such as half-hours 1 to 48; None for other layouts."""
-    columns = [table.column(name) for name in stamps.names]
-    if len(columns) != 2 or columns[0].kind is not Kind.TIME or not columns[1].whole or stamps.unix:
+    period_column = table.column(when.names[-1])
+    if when.days is None or when.end or not period_column.whole or stamps.unix:
         return None
-    days, periods = (one.rows() for one in columns)
+    days = when.days
+    periods = period_column.rows()
     per_hour = next((one for one in _PERIODS_PER_HOUR if np.nanmax(periods) / one in (23, 24, 25)), None)
     if per_hour is None or np.nanmin(periods) != 1:
         return None
@@ -190,7 +229,7 @@ def _numbered_periods(table: Table, stamps: Stamps) -> Stamps | None:
     # If a day of 23 or 25 hours lists 24, its periods follow the clock. Otherwise they count elapsed time.
     times = np.where(listed == DAY, days + elapsed, wall_clock(midnights + elapsed, stamps.zone))
     valid = elapsed < np.maximum(actual, DAY)
-    table.leave_out(~np.isin(np.arange(len(periods)), rows[valid]), "no time in", columns[1])
+    table.leave_out(~np.isin(np.arange(len(periods)), rows[valid]), "no time in", period_column)
     if not valid.all():
         table.notes.append(
             "A day has 25 hours. To read them all, pass the table's zone with --price_timezone."

@@ -105,8 +105,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
             ends = clocks[1][1]
             names.append(clocks[1][0].name)
         if np.isfinite(ends).any():
-            ends = ends + 60.0 * (ends % 300.0 == 240.0)  # until 06:59 is until 07:00
-            durations = DAY - (starts - ends) % DAY
+            durations = _range_durations(starts, ends)
         elif np.nanmax(starts) == DAY and np.nanmin(starts) > 0.0:
             notes.append("The price table ends at 24:00, so each time is read as the end of its interval.")
             starts = starts - np.nanmin(starts)
@@ -135,6 +134,20 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         notes,
         hour_ending,
     )
+
+
+def hour_ranges(column: Column) -> tuple[np.ndarray, np.ndarray] | None:
+    """Return the starts and durations (J,) in seconds of ranges such as "00 - 01"; None for other cells."""
+    if (starts := _times_of_day(column)) is None:
+        return None
+    durations = _range_durations(starts, _range_ends(column))
+    return (starts, durations) if np.isfinite(durations).any() else None
+
+
+def _range_durations(starts: np.ndarray, ends: np.ndarray) -> np.ndarray:
+    """Return the seconds (J,) between two times of day, which may span midnight."""
+    ends = ends + 60.0 * (ends % 300.0 == 240.0)  # until 06:59 is until 07:00
+    return np.asarray(DAY - (starts - ends) % DAY)
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
@@ -194,7 +207,7 @@ def _times_of_day(column: Column) -> np.ndarray | None:
     if column.kind is Kind.CLOCK:
         return column.rows() if np.nanmax(column.values) <= DAY else None
     named = any(map(column.has_topic, ("hour", "start", "end")))
-    if column.kind is Kind.NAME and named and column.distinct <= 24:  # 7-22
+    if column.kind is Kind.NAME and (named or column.distinct in (24, 25)):  # 7-22
         seconds = _parse_times_of_day([re.split(_UNTIL, text)[0] for text in column.names()])
         return column.rows(seconds) if np.isfinite(seconds).all() else None
     if not column.whole or np.nanmin(column.values) < 0:
