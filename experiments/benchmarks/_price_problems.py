@@ -81,6 +81,10 @@ class Problem:
             prices["cpus"] = self._prices(_SECOND_PRICE, data)
         hours = len(prices["gpus"])
         demands = {name: self._demand(seed, index, data)[:hours] for index, name in enumerate(prices)}
+        names = list(demands["gpus"].columns)
+        # All deadlines fall within the run. Otherwise the optimum would exploit the booking of leftovers.
+        for demand in demands.values():
+            demand.iloc[-max(self._patience(names).values()) :] = 0.0
         times = pd.date_range("2021-05-04", periods=hours * steps, freq=f"{60 // steps}min").astype(str)
         folder.mkdir(parents=True, exist_ok=True)
         _as_trace(prices, times).to_csv(folder / "price.csv")
@@ -95,7 +99,6 @@ class Problem:
             "end": times[HISTORY * steps - 1],
             "evaluation": {"start": times[HISTORY * steps], "episode_length": (hours - HISTORY) * steps},
         }
-        names = list(demands["gpus"].columns)
         environment = {
             "agent_names": names,
             "patience": {
