@@ -70,7 +70,12 @@ def _server() -> Iterator[str]:
         # Ray writes a worker's process title over its command line, so that must be long enough.
         command = [sys.executable, "-m", __name__, str(listener.fileno()), " " * 200]
         with subprocess.Popen(
-            command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=[listener.fileno()]
+            command,
+            cwd=ROOT,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            pass_fds=[listener.fileno()],
+            process_group=0,
         ) as server:
             listener.close()  # if the server fails, workers are refused instead of waiting
             assert server.stdout.readline() == b"ready\n", "the fork server did not start"
