@@ -13,6 +13,7 @@ from filelock import FileLock
 
 from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_carbon
 from camac_dra.training.experiment import Experiment
+from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 
@@ -51,7 +52,8 @@ def train(make_config: Callable[[], Config], folder: Path) -> Path:
         if not best.exists():
             config = make_config().with_value("training.output_dir", str(folder))
             with Experiment.start(config) as experiment:
-                experiment.train()
+                if experiment.train() is not Status.COMPLETE:
+                    raise SystemExit(f"{folder}: training was stopped; repeat the command to resume")
                 checkpoint = experiment.best_checkpoint()
             checkpoint.rename(best)
     return best

@@ -168,3 +168,14 @@ def test_planner_starts_on_a_plant_where_all_steps_tie(tmp_path, pending):
     env = Service(config.environment, pending=pending, price=[5.0]).env
     planner.begin(env)
     np.testing.assert_allclose(planner.requests(env), env.state.pending)
+
+
+def test_absurd_past_prices_count_as_gaps(tmp_path):
+    config = forecast_problem(tmp_path)
+    network = new_agents(config).actors[0].torso
+    series = network.view(held_out_env(config).observations).series
+    forecasts = []
+    for reading in (np.nan, -1e9, 1e9):
+        series.price[..., -100::19] = reading
+        forecasts.append(network.prices(series).change)
+    np.testing.assert_array_equal(forecasts[1:], [forecasts[0]] * 2)

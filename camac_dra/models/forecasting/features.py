@@ -21,6 +21,7 @@ _WEEK = 7 * HOURS
 _MIN_HISTORY = 3 * HOURS
 _SPIKE_RANKS = [1, _WEEK - 4]  # the 1 % and 98 % quantiles of a week
 _SPIKE_MARGIN = 0.25  # of the range between them; a trend may set a new record without being a spike
+_ABSURD = 50.0  # interdecile ranges beyond the deciles
 _MAX_FEATURE = 12.0  # in spreads
 _LEAD_FEATURES = np.stack([2.0 / LEADS, 2.0 * np.exp(-LEADS / 6.0), LEADS / HOURS], axis=1)
 
@@ -63,6 +64,19 @@ class Features:
         """Return ``outcomes`` (M, L) in spreads from the level, with spikes clipped; NaN without a spread."""
         scaled = (outcomes - self.level) / np.where(self.spread > 0.0, self.spread, np.nan)
         return scaled.clip(-_MAX_FEATURE, _MAX_FEATURE).astype(np.float32)
+
+
+def without_absurd(history: np.ndarray) -> np.ndarray:
+    """Return ``history`` (M, hours) with NaN for values so far out that they must be faulty readings.
+
+    Clipping copes with only a few of them a week. A lasting change of level soon moves the deciles.
+    """
+    count = (~np.isnan(history)).sum(axis=1, keepdims=True)
+    tenth = (count + 7) // 10  # at least one of three values
+    ordered = np.sort(history, axis=1)
+    low, high = (np.take_along_axis(ordered, rank, axis=1) for rank in (tenth, count - 1 - tenth))
+    margin = np.where(high > low, _ABSURD * (high - low), np.inf)
+    return np.where((history < low - margin) | (history > high + margin), np.nan, history)
 
 
 def _fill_gaps(days: np.ndarray) -> np.ndarray:

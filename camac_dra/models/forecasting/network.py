@@ -13,7 +13,12 @@ from camac_dra.environment.observations.forecast import ForecastView
 from camac_dra.environment.observations.timeline import Series
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.bids import announcements_of, make_bids
-from camac_dra.models.forecasting.features import NUM_PREDICTORS, Features, last_day_of_examples
+from camac_dra.models.forecasting.features import (
+    NUM_PREDICTORS,
+    Features,
+    last_day_of_examples,
+    without_absurd,
+)
 from camac_dra.models.forecasting.forecaster import Forecaster
 from camac_dra.models.forecasting.prices import PriceForecast, forecast_prices
 
@@ -53,7 +58,8 @@ class ForecastNetwork(nn.Module):
     def update_regressions(self, series: Series) -> Examples | None:
         """Refit the regressions with the latest day, and return its examples of the price, if it has any."""
         self.arrivals.update(series.arrivals)
-        windows, outcomes = map(np.concatenate, last_day_of_examples(np.concatenate(series.price)))
+        history = without_absurd(np.concatenate(series.price))
+        windows, outcomes = map(np.concatenate, last_day_of_examples(history))
         described = Features.of(windows)
         features = torch.from_numpy(described.values)[None]
         targets = torch.from_numpy(described.targets(outcomes))[None]

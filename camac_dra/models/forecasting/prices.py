@@ -14,7 +14,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.observations.timeline import HOURS, Horizon, Series, known_median
-from camac_dra.models.forecasting.features import LEADS, LOOKBACK, Features, within_two_days
+from camac_dra.models.forecasting.features import LEADS, LOOKBACK, Features, within_two_days, without_absurd
 from camac_dra.models.forecasting.forecaster import Forecaster
 
 _ERROR_QUANTILES = (0.01, 0.99)  # beyond which an error is a spike
@@ -38,13 +38,13 @@ def forecast_prices(series: Series, forecaster: Forecaster) -> PriceForecast:
     )
     hours = horizon.middles[None] * HOURS / horizon.day  # (1, T)
     windows, hours_published = _extend_history(history, published, horizon)
-    features = Features.of(windows)
+    features = Features.of(without_absurd(windows))
     mean, error = _forecast_at(forecaster, features, np.maximum(hours - hours_published, 0.0))
     is_published = ~np.isnan(published)
     mean = np.where(is_published, published, mean)
     error = np.where(is_published, 0.0, error)
     if np.nan_to_num(errors).any():
-        correction, correction_error = _forecast_error(errors, hours)
+        correction, correction_error = _forecast_error(without_absurd(errors), hours)
         mean = mean + correction * (is_published | (hours_published > 0))
         error = np.where(is_published, correction_error, error)
     is_priced = ~np.isnan(history[:, -1:])
