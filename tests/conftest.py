@@ -28,7 +28,6 @@ from unittest.mock import Mock  # noqa: E402
 import pytest  # noqa: E402
 from hypothesis import settings  # noqa: E402
 
-from tests.exclusive import pytest_runtest_protocol  # noqa: E402, F401 (a hook)
 from tests.real_kubernetes import kubernetes, kubernetes_session  # noqa: E402, F401 (fixtures)
 
 # Tests assert behaviour, never timings: a busy machine must not fail a property.
@@ -74,8 +73,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(skip)
         if item.get_closest_marker("cluster") and not config.getoption("--cluster"):
             item.add_marker(pytest.mark.skip(reason="on real nodes: make test-cluster"))
-    # Later on, an exclusive test would leave cores idle while it waits for long tests to end.
-    items.sort(key=lambda item: item.get_closest_marker("exclusive") is None)
+    # At the end of the run, this test would leave the other processes idle.
+    items.sort(key=lambda item: item.get_closest_marker("longest") is None)
 
 
 def pytest_collection_finish() -> None:

@@ -21,6 +21,7 @@ from camac_dra.utils.reporting.progress import Display
 from tests.training.small_runs import SignalAfter, assert_same_training, event_steps, metrics_of
 
 TIMEOUT = 240.0  # per command, long enough for the slowest machine
+MAIN_JOB_TIMEOUT = 1200.0  # it shares the cores with other tests
 TINY = {
     "environment.max_episode_length": "5",
     "training.num_envs": "2",
@@ -171,7 +172,8 @@ def test_run_saves_a_checkpoint_and_exits_cleanly_on_a_signal(
 
 
 @pytest.mark.slow
-@pytest.mark.exclusive
+@pytest.mark.longest
+@pytest.mark.timeout(MAIN_JOB_TIMEOUT + TIMEOUT)
 def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path: Path) -> None:
     def out(*arguments: str) -> str:
         done = subprocess.run(
@@ -180,7 +182,7 @@ def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path
             env=process_env(root),
             capture_output=True,
             text=True,
-            timeout=TIMEOUT,
+            timeout=TIMEOUT if arguments else MAIN_JOB_TIMEOUT,
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
