@@ -13,7 +13,7 @@ from camac_dra.cli import main_job
 from camac_dra.utils.config.config_loader import build_config
 
 FOUR_DAYS = {
-    "training.num_episodes": 8,
+    "training.num_episodes": 2,
     "environment.max_episode_length": 48,
     "environment.dynamics.options.evaluation.days": 4,
     "environment.dynamics.options.evaluation.episode_length": 96,

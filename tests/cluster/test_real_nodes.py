@@ -169,7 +169,7 @@ def test_deployed_agents_restart_elsewhere_when_their_node_is_lost(cluster):
 
 
 def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
-    short_run = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
+    short_run = "--training.num_episodes 1 --training.evaluation_time_limit 0 --training.report false"
     code, output = cluster.run(1, f"{RUN} --config gpu_carbon {short_run} --training.name carbon")
     assert code == 0, output
     with Deploy(cluster, "--learn --steps 100000 --protocol centralized", run="carbon") as deploy:

@@ -124,7 +124,7 @@ def test_the_past_of_numbered_steps_is_limited_in_length(tmp_path: Path) -> None
     queues = started(traced(tmp_path, pd.Index(np.arange(1200) / 10), start=110.0))
     past = queues.past()
     assert past is not None
-    assert_array_equal(past.arrivals.ravel(), np.arange(1100 - 42 * 24, 1100))
+    assert_array_equal(past.arrivals.ravel(), np.arange(1100 - 17 * 24, 1100))
     assert np.isnan(past.published).all()
     assert queues.start_time() is None
 
@@ -166,7 +166,7 @@ def test_gpu_carbon_has_may_and_training_demand_as_the_past_of_june(tmp_path: Pa
     queues = started({**traced(tmp_path), "agent_names": names, "dynamics": dynamics})
     past = queues.past()
     assert past is not None
-    assert_array_equal(past.price.ravel(), hourly_carbon(2021)[: 31 * 24])
-    assert all(day.tolist() in days[::2].tolist() for day in past.arrivals.reshape(31, 24, -1))
+    assert_array_equal(past.price.ravel(), hourly_carbon(2021)[14 * 24 : 31 * 24])
+    assert all(day.tolist() in days[::2].tolist() for day in past.arrivals.reshape(17, 24, -1))
     assert known(queues, 13) == hourly_carbon(2021)[31 * 24 + 14 : 32 * 24].tolist()
     assert str(queues.start_time()) == "2021-06-01 00:00:00-07:00"

@@ -15,7 +15,11 @@ from camac_dra.utils.schema.catalog import Node, inlined_schema
 # String settings that are never imported. Add a new setting here only if it is never imported either.
 TRACE = ("demand", "price", "capacity", "start", "end")
 DAYS = ("sessions", "price", "start", "end")
+PRICE_TABLE = ("column", "time", "forecast", "timezone", "node")
 DATA_SETTINGS = {
+    *(f"environment.dynamics.replay.price_table.{name}" for name in PRICE_TABLE),
+    "environment.dynamics.replay.price_published",
+    "environment.dynamics.replay.price_unit",
     "environment.agent_names",
     "environment.agent_prefix",
     "environment.constraints.access",

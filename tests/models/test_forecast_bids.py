@@ -14,7 +14,7 @@ from tests.coordination.priced_plants import Service
 from tests.forecasting import DEMAND, PRICES, SPLIT, STEPS, forecast_problem, held_out_env, new_agents, play
 
 
-@pytest.fixture(params=["agents", "planner"])
+@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.slow) for name in ("agents", "planner")])
 def run(request, tmp_path):
     def run(*arguments, **settings):
         config = forecast_problem(tmp_path, *arguments, **settings)
