@@ -10,8 +10,8 @@ from __future__ import annotations
 import numpy as np
 import torch
 
-from camac_dra.environment.observations.timeline import HOURS, Horizon, known_mean
-from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples, within_two_days
+from camac_dra.environment.observations.timeline import HOURS, known_mean
+from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples
 from camac_dra.models.forecasting.forecaster import RidgeRegression
 
 _PERSISTENCE = 0.97  # of a deviation, per hour, until the data say otherwise
@@ -61,9 +61,3 @@ def _profile_and_predictors(history: np.ndarray) -> tuple[np.ndarray, np.ndarray
     predictors[..., 0] = days[..., -1, -1:] - profile[..., -1:]  # now
     predictors[..., 1] = days[..., -7, :] - profile  # a week before each coming hour
     return profile, np.where(np.isnan(predictors), 0.0, predictors)
-
-
-def arrivals_by_step(hourly: np.ndarray, horizon: Horizon) -> np.ndarray:
-    """Spread a forecast (..., 48) over the steps of the horizon (..., steps)."""
-    hours = np.ceil(np.arange(1, horizon.steps + 1) * HOURS / horizon.day).astype(int)
-    return hourly[..., within_two_days(hours) - 1]

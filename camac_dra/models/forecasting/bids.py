@@ -14,8 +14,7 @@ from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.forecast import ForecastView, Scalar
 from camac_dra.environment.observations.timeline import known_mean
-from camac_dra.models.forecasting.arrivals import arrivals_by_step
-from camac_dra.models.forecasting.pool import RESERVE, interval_demand, work_to_run_now
+from camac_dra.models.forecasting.pool import RESERVE, arrivals_by_step, interval_demand, work_to_run_now
 from camac_dra.models.forecasting.prices import PriceForecast
 
 _POOL, _PATIENCE, _LOAD, _FORECAST = range(4)  # the columns of an announcement; the forecast fills the rest

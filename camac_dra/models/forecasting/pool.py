@@ -11,7 +11,16 @@ from __future__ import annotations
 
 import numpy as np
 
+from camac_dra.environment.observations.timeline import HOURS, Horizon
+from camac_dra.models.forecasting.features import within_two_days
+
 RESERVE = 0.03  # share of the future capacity that a plan leaves for unexpected work
+
+
+def arrivals_by_step(hourly: np.ndarray, horizon: Horizon) -> np.ndarray:
+    """Spread a forecast (..., 48) over the steps of the horizon (..., steps)."""
+    hours = np.ceil(np.arange(1, horizon.steps + 1) * HOURS / horizon.day).astype(int)
+    return hourly[..., within_two_days(hours) - 1]
 
 
 def interval_demand(arrivals: np.ndarray, patience: int, edges: np.ndarray) -> np.ndarray:

@@ -9,6 +9,7 @@ K capacity groups.
 from __future__ import annotations
 
 import copy
+from typing import TYPE_CHECKING
 
 import numpy as np
 from scipy import sparse
@@ -18,15 +19,16 @@ from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.timeline import Series, Timeline
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.forecasting.arrivals import arrivals_by_step
-from camac_dra.models.forecasting.network import ForecastNetwork
-from camac_dra.models.forecasting.pool import RESERVE
+from camac_dra.models.forecasting.pool import RESERVE, arrivals_by_step
 from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.model import FORECAST_LEARNING_RATE
 from camac_dra.utils.time_limit import check_time_left
+
+if TYPE_CHECKING:
+    from camac_dra.models.forecasting.network import ForecastNetwork
 
 _TRAINING_DAYS = 100  # the regressions would have forgotten earlier ones
 # Costs are in spreads of the price, so that the plan does not depend on its unit or offset.
@@ -58,7 +60,7 @@ class TracePlanner(Heuristic):
         """Train the forecasters on the training period, day by day."""
         history = History.of(training)
         self._day = history.day
-        self._trained = ForecastNetwork(training.num_resources)
+        self._trained = _untrained_network(training.num_resources)
         timeline = Timeline(history.dynamics, 1, self._day)
         rng = np.random.default_rng(0)
         length = history.dynamics.episode_length
@@ -80,7 +82,7 @@ class TracePlanner(Heuristic):
         self._classes = AgentClasses.of(uncoupled, env.constraints, patience, env.state.weights)
         self._service = UrgentFirst(problem, env.constraints, patience)
         self._holding_cost = problem.holding_cost
-        trained = self._trained or ForecastNetwork(env.num_resources)
+        trained = self._trained or _untrained_network(env.num_resources)
         self._networks = [copy.deepcopy(trained) for _ in range(env.num_envs)]
         self._timeline = Timeline(env.dynamics, env.num_envs, self._day)
         self._ends = self._timeline.horizon.edges  # (T,) the first period is the current step
@@ -185,3 +187,9 @@ class TracePlanner(Heuristic):
         gains = np.concatenate([serving, waiting], axis=None)
         plan = self._solver.maximise(gains, self._matrix, limits, upper).x
         return unit * np.maximum(plan[: serving[0].size], 0.0).reshape(serving.shape[1:])
+
+
+def _untrained_network(num_resources: int) -> ForecastNetwork:
+    from camac_dra.models.forecasting.network import ForecastNetwork  # the other baselines need no torch
+
+    return ForecastNetwork(num_resources)
