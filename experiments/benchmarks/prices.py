@@ -32,7 +32,7 @@ from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.online_learning import LearningPolicy, untrained_policy
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.machine import keep_freed_memory
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import Config, ModelConfig
 
 SLACK_AGENTS = {
     "model": {"type": "market", "bidding": "slack", "hidden_sizes": [32], "learning_rate": 0.003},
@@ -62,9 +62,8 @@ def all_cases(has_data: bool) -> Iterator[Case]:
     for name in names:
         yield Case("unpublished", name, Problem(name))
         yield Case("rise", name, Problem(name, weeks=4, rise=4.0))
-        if "dayahead" in name:
-            yield Case("day_ahead", name, Problem(name, published="price"), (PLANNER,))
-            yield Case("day_ahead_720", name, Problem(name, published="price", gpus=720.0), (PLANNER,))
+        yield Case("day_ahead", name, Problem(name, published="price"), (PLANNER,))
+        yield Case("day_ahead_720", name, Problem(name, published="price", gpus=720.0), (PLANNER,))
         if "pjm" in name:
             yield Case("forecast", name, Problem(name, published="forecast"))
     for demand in VARIANTS if has_data else VARIANTS[1:]:
@@ -95,9 +94,7 @@ class Trial:
 
     def _run(self, folder: Path) -> Iterator[dict[str, Any]]:
         config, checkpoint = self._prepare(folder, "forecast", self.settings)
-        baselines = run_baselines(
-            config.with_value("training.evaluation_time_limit", 3600.0), self.case.rivals
-        )
+        baselines = run_baselines(_for_rivals(config), self.case.rivals)
         assert baselines.at_once is not None
         results = {result.name: result for result in baselines.results}
         for name in (AGENTS, *self.case.others):
@@ -130,6 +127,13 @@ class Trial:
         run = self.output / "runs" / f"{design}-{plain.series}-{plain.demand}-{plain.published}-{seed}"
         checkpoint = train(lambda: plain.config(seed, self.data, run, settings), run)
         return problem.config(self.seed, self.data, folder, settings), checkpoint
+
+
+def _for_rivals(config: Config) -> Config:
+    """Lift the time limit, and choose a cheap observation, since the rivals read the state instead."""
+    config = config.with_value("training.evaluation_time_limit", 3600.0)
+    environment = config.environment.with_value("observation_type", "partial")
+    return config.model_copy(update={"environment": environment, "model": ModelConfig()})
 
 
 def _policy(name: str, config: Config, checkpoint: Path) -> RequestPolicy:
