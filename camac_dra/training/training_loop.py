@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from dataclasses import asdict
 from enum import Enum
+from functools import cached_property
 from typing import Any
 
 from camac_dra.models.checkpoints import Checkpoint
@@ -95,6 +96,10 @@ class TrainingLoop:
         assert self._folder is not None, "this operation requires a run directory"
         return self._folder
 
+    @cached_property
+    def _config_text(self) -> str:
+        return as_yaml(self.config)
+
     # State
 
     def restore(self, checkpoint: Checkpoint) -> None:
@@ -119,7 +124,7 @@ class TrainingLoop:
             weights=state["learner"].pop("weights"),
             optimizers=state["learner"].pop("optimizers"),
             state={"algorithm": state, "global_generators": global_generators()},
-            config=as_yaml(self.config),
+            config=self._config_text,
             metrics=self.history.to_metrics(),
             team=self.algorithm.team,
             iteration=self.algorithm.counters.iterations,
@@ -172,7 +177,7 @@ class TrainingLoop:
         )
         chosen = self.config.model_dump(exclude_defaults=True, exclude={"training": {"name", "output_dir"}})
         settings = {f"{part}.{name}": value for part in chosen for name, value in chosen[part].items()}
-        self._events.add_settings(settings, as_yaml(self.config), ["evaluation/score"])
+        self._events.add_settings(settings, self._config_text, ["evaluation/score"])
         self._run.checkpoints.save(self.snapshot())  # so that a checkpoint exists even if training fails
         self._display.begin(self._title(), counters.env_steps, self._total)
         try:
