@@ -179,3 +179,13 @@ def test_absurd_past_prices_count_as_gaps(tmp_path):
         series.price[..., -100::19] = reading
         forecasts.append(network.prices(series).change)
     np.testing.assert_array_equal(forecasts[1:], [forecasts[0]] * 2)
+
+
+def test_the_usual_load_of_a_silent_agent_counts_as_urgent_work(tmp_path):
+    demand = np.array([[90.0, 0.0], [90.0, 10.0], *[[90.0, 0.0]] * 3])
+    settings = {"patience": {"agent_0": 1, "agent_1": 4}, "resource_limits": {"cpu": 100}}
+    config = forecast_problem(tmp_path, [9, 2, 9, 1, 9], demand, "always", split=1, **settings)
+    network = new_agents(config).actors[0].torso
+    alone = network.view(held_out_env(config).observations[:, 1:])
+    bids = network.bid(alone, network.announce(alone))
+    assert bids.max() == pytest.approx(0.3, abs=1e-4)  # the cheapest step has room for 97 - 90 of 10 units
