@@ -29,7 +29,6 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
     "default": (None, {}, 20),
     "per_agent": (None, {"training.policies": "per_agent"}, 20),
     "dqn": (None, {"model.type": "dqn", "training.num_episodes": 800}, 40),
-    "gpu_carbon": ("gpu_carbon", {}, 10),
     "simple_spread": ("simple_spread", {}, 50),
 }
 # This program must use only APIs that also exist in released versions.
