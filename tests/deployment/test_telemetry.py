@@ -106,3 +106,12 @@ def test_share_of_work_done_on_time_is_omitted_when_work_has_no_deadlines() -> N
     )
     assert summary_of(telemetry).on_time is None
     assert "On time" not in format_summary(summary_of(telemetry))
+
+
+@pytest.mark.parametrize(("leftover", "jain"), [(1e-15, 1.0), (1e-3, 0.9)])
+def test_rounding_residue_in_a_queue_is_no_demand(leftover, jain):
+    telemetry = Telemetry(["cpu"], ["a", "b"])
+    unserved = replace(outcome([4.0, 0.0]), demand=np.array([[4.0], [leftover]]))
+    for effect in (outcome([4.0, 4.0]), unserved):
+        telemetry.add(Decision(effect.grants), effect.grants, effect, 0.1, 0.1, over_capacity=False)
+    assert telemetry.jain() == pytest.approx(jain)

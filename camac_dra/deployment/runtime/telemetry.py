@@ -16,6 +16,7 @@ from camac_dra.deployment.runtime.ledger import SHADOW_ONLY, Shortfall
 from camac_dra.environment.rewards.metrics import jain_index
 
 _MAX_HISTORY = 100_000  # latencies and episodes kept for the summary, since a deployment may run indefinitely
+_RESIDUE = 1e-9  # of an agent's mean grant; rounding leaves smaller amounts in an emptied queue
 _COSTS = ("rounds", "messages", "message_bytes", "learned_messages", "learned_bytes", "missed_messages")
 
 
@@ -106,7 +107,7 @@ class Telemetry:
         self._late += LATE in decision.fallbacks
         self._longest = max(self._longest, duration)
         self._episodes += outcome.episodes
-        has_demand = outcome.demand > 0.0  # (N, R)
+        has_demand = outcome.demand > _RESIDUE * self._applied / self.decisions  # (N, R)
         self._granted += grants
         self._applied += outcome.grants
         self._waiting += np.maximum(outcome.demand - outcome.served, 0.0)
