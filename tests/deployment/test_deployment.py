@@ -121,13 +121,15 @@ def test_hung_or_killed_process_recovers_without_affecting_other_agents(tmp_path
     config = make_config("distributed_consensus", sync_interval=4)
     with deploy(config, ConstantPolicy(hang=hang), agents_per_actor=2) as deployment:
 
-        def recover() -> None:
-            """Step until there are no fallbacks and the agreement is complete."""
+        def recover() -> list[set[str]]:
+            """Step until the agreement is complete, and return the kinds of fallback in each step."""
             deadline = time.monotonic() + 60.0
-            deployment.step()
-            while deployment.last_decided.fallbacks or deployment.last_decided.cost.residual:
+            fallbacks = []
+            while not fallbacks or fallbacks[-1] or deployment.last_decided.cost.residual:
                 assert time.monotonic() < deadline
                 deployment.step()
+                fallbacks.append(set(deployment.last_decided.fallbacks))
+            return fallbacks
 
         deployment.run(5)
         hang.touch()
@@ -147,10 +149,11 @@ def test_hung_or_killed_process_recovers_without_affecting_other_agents(tmp_path
         assert deployment.last_decided.fallbacks["dead"] == 2
         assert (deployment.last_decided.requests[:2] > 0.0).any()
         deployment.bus.kill_shard(0)
-        recover()
+        # The process may be back before the bus, and then decides without it for any number of steps.
+        since_restart = [kinds for kinds in recover() if "dead" not in kinds]
         restarted = deployment.get_status("agent_0")
         assert restarted is not None
-        assert restarted["decisions"] < before["decisions"]
+        assert since_restart.count(set()) <= restarted["decisions"] <= len(since_restart)
         assert set(restarted["neighbor_states"]) == {"agent_1", "agent_3"}
         summary = deployment.summary()
     assert (summary.deaths, summary.restarts, summary.over_capacity) == (1, 1, 0)
