@@ -177,3 +177,14 @@ def test_each_table_is_interpolated_at_its_own_queue_lengths() -> None:
     found = interpolate_at_length(values, lengths)
     for table in np.ndindex(2, 3):
         np.testing.assert_allclose(found[table], np.interp(lengths[table], np.arange(5), values[table]))
+
+
+def test_overlapping_groups_never_cut_the_highest_bid_in_favour_of_lower_ones():
+    groups = Groups.from_membership([[1, 1, 1, 1], [0, 1, 1, 0], [0, 0, 1, 1]])
+    capacity = np.array([[[30.0], [16.0], [14.0]]])
+    steps = np.random.default_rng(0).exponential(1.0, (200, 4, len(PRICES), 1))
+    demand = steps.cumsum(axis=2)[:, :, ::-1] * (np.arange(len(PRICES)) < 15)[:, None]
+    demand[:, 0] = 9.0
+    taken, _ = clear_market(demand, capacity, groups)
+    np.testing.assert_allclose(taken[:, 0], 9.0, rtol=1e-12)
+    assert (groups.load(taken) <= capacity + 1e-9).all()

@@ -108,9 +108,7 @@ class Clearing:
 
         Each such set of agents is one of C "classes", so the result has the shape (B, C, P, R).
         """
-        num_envs, _, prices, resources = demand.shape
-        flat = self.classes.load(demand.reshape(num_envs, self.classes.num_agents, -1))
-        return flat.reshape(num_envs, self.classes.num_groups, prices, resources)
+        return _curve_by_group(self.classes, demand)
 
     def taken(
         self, demand: FloatArray, total: FloatArray, capacity: FloatArray, prices: FloatArray = PRICES
@@ -131,16 +129,33 @@ class Clearing:
             level = self.classes.min_or_default(clearing_level(total, available), 0.0)
             return demand_at(demand, level), level
         if len(prices) == 1:
-            alone = clearing_level(self.groups.load(total[:, :, 0])[:, :, None], available)  # (B, K, R)
-            level = self.groups.highest(alone)
-        else:
-            level = _class_price_levels(total, available, prices, self.groups)
-        load = self.groups.load(demand_at(total, level))  # (B, K, R)
-        fits = np.minimum(available / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
-        level, fits = (
-            self.classes.min_or_default(part, 1.0) for part in (level, self.groups.min_or_default(fits, 1.0))
-        )
-        return demand_at(demand, level) * fits, level
+            level = self._common_rise(total, available)
+            return demand_at(demand, level), level
+        class_level = _class_price_levels(total, available, prices, self.groups)
+        level = self.classes.min_or_default(class_level, 1.0)
+        # Those prices are approximate. Any excess comes off the lowest bids that they accept.
+        rise = self._common_rise(_demand_from(total, class_level), available)
+        return demand_at(_demand_from(demand, level), rise), level
+
+    def _common_rise(self, total: FloatArray, available: FloatArray) -> FloatArray:
+        """Return the highest level (B, N, R) at which one of an agent's groups would clear on its own."""
+        assert self.groups is not None
+        load = _curve_by_group(self.groups, total)
+        return self.classes.min_or_default(self.groups.highest(clearing_level(load, available)), 1.0)
+
+
+def _curve_by_group(groups: Groups, demand: FloatArray) -> FloatArray:
+    """Sum the members' demand curves (B, N, P, R) into one for each group (B, K, P, R)."""
+    num_envs, _, prices, resources = demand.shape
+    flat = groups.load(demand.reshape(num_envs, groups.num_agents, -1))
+    return flat.reshape(num_envs, groups.num_groups, prices, resources)
+
+
+def _demand_from(demand: FloatArray, level: FloatArray) -> FloatArray:
+    """Shift demand curves (B, N, P, R) so that they begin at the price index ``level`` (B, N, R)."""
+    prices = demand.shape[2]
+    levels = np.minimum(level[:, :, None] + np.arange(prices)[:, None], prices)
+    return demand_at(demand[:, :, None], levels)
 
 
 def _class_price_levels(
