@@ -7,6 +7,7 @@ import pytest
 from scipy.optimize import linprog
 
 from camac_dra.environment.observations.timeline import Timeline
+from camac_dra.models.forecasting.hedging import SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import interval_demand, work_to_run_now
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.online_learning import LearningPolicy
@@ -153,7 +154,7 @@ def test_work_that_the_cheapest_step_cannot_take_runs_in_the_second_cheapest(run
     demand = np.array([[0.0], [10.0], [0.0], [0.0], [0.0]])
     limits = {"resource_limits": {"cpu": 100}, "constraints": {"agent_limits": {"cpu": 5}}}
     grants, _ = run([9, 2, 9, 1, 9], demand, "always", split=1, patience=4, **limits)
-    np.testing.assert_allclose(grants.ravel(), [5, 0, 5, 0], atol=0.16)  # the reserve is 0.15
+    np.testing.assert_allclose(grants.ravel(), [5, 0, 5, 0], atol=0.16)  # the planner's reserve is 0.15
 
 
 def test_observations_have_one_size_for_all_deadlines(tmp_path):
@@ -182,10 +183,41 @@ def test_absurd_past_prices_count_as_gaps(tmp_path):
 
 
 def test_the_usual_load_of_a_silent_agent_counts_as_urgent_work(tmp_path):
-    demand = np.array([[90.0, 0.0], [90.0, 10.0], *[[90.0, 0.0]] * 3])
+    demand = np.array([[93.0, 0.0], [93.0, 10.0], *[[93.0, 0.0]] * 3])
     settings = {"patience": {"agent_0": 1, "agent_1": 4}, "resource_limits": {"cpu": 100}}
     config = forecast_problem(tmp_path, [9, 2, 9, 1, 9], demand, "always", split=1, **settings)
     network = new_agents(config).actors[0].torso
     alone = network.view(held_out_env(config).observations[:, 1:])
     bids = network.bid(alone, network.announce(alone))
-    assert bids.max() == pytest.approx(0.3, abs=1e-4)  # the cheapest step has room for 97 - 90 of 10 units
+    assert bids.max() == pytest.approx(0.3, abs=1e-4)  # the cheapest step has room for 100 - 93 of 10 units
+
+
+@pytest.mark.parametrize(("gain", "loss", "amount"), [(2.0, 0.05, 0.0), (2.0, 2.0, 4.0), (0.05, 2.0, 8.0)])
+def test_hedge_is_the_newsvendor_quantile_of_the_cheap_capacity(gain, loss, amount):
+    room = [[cheap, 99.0] for cheap in (10.0, 8.0, 6.0, 4.0, 2.0)]
+    cost = np.tile([-gain, loss], (len(SCENARIOS), 1))
+    no_arrivals = np.zeros((len(SCENARIOS), 2, 2))
+    assert hedged_amount(np.array([0.0, 0.0, 10.0]), no_arrivals, np.array(room), cost) == amount
+
+
+def first_bid(folder, prices, urgent, patience):
+    """Return how much of 10 new units an agent requests, in a pool of 100 with this ``urgent`` demand."""
+    demand = np.column_stack([urgent, 10.0 * (np.arange(STEPS) == SPLIT)])
+    settings = {"patience": {"agent_0": 1, "agent_1": patience}, "resource_limits": {"cpu": 100}}
+    config = forecast_problem(folder, prices, demand, "always", **settings)
+    network = new_agents(config).actors[0].torso
+    view = network.view(held_out_env(config).observations)
+    return 10.0 * network.bid(view, network.announce(view))[0, 1].max()
+
+
+def test_a_small_gain_is_given_up_only_if_another_agents_demand_varies(tmp_path):
+    prices = PRICES.copy()
+    prices[SPLIT : SPLIT + 4] = [5.0, 9.0, 9.0, 4.95]
+    swings = np.pad(np.repeat([9.0, -9.0] * 2, 24), (25, STEPS - 121))
+    assert first_bid(tmp_path, prices, np.full(STEPS, 89.0), 4) == 0.0
+    assert first_bid(tmp_path, prices, 89.0 + swings, 4) > 2.0
+
+
+def test_a_deadline_does_not_rely_on_the_reserve(tmp_path):
+    falling = -np.arange(float(STEPS))
+    assert first_bid(tmp_path, falling, np.full(STEPS, 90.0), 2) == pytest.approx(3.0, abs=1e-3)

@@ -38,7 +38,7 @@ class ArrivalForecaster(torch.nn.Module):
     def update(self, history: np.ndarray) -> None:
         """Learn from the latest day of ``history`` (B, n, R, W)."""
         history = history.swapaxes(0, 1)
-        variance = known_mean(np.square(history - known_mean(history, -1)[..., None]), -1)  # (n, B, R)
+        variance = _known_variance(history)  # (n, B, R)
         # Every regression gains one day's weight, of which busier agents get more.
         total = variance.reshape(len(self.regression.prior), -1).sum(axis=1)
         scale = np.sqrt(np.where(total > 1e-12, total, np.inf))[:, None, None, None]
@@ -52,9 +52,28 @@ class ArrivalForecaster(torch.nn.Module):
         return torch.from_numpy(rows.astype(np.float32))
 
 
+def daily_variance(history: np.ndarray) -> np.ndarray:
+    """Return the variance (...) of the means of the fully known days of ``history`` (..., W), or 0."""
+    return _known_variance(_by_day(history).mean(axis=-1))
+
+
+def expected_deviation(variance: np.ndarray) -> np.ndarray:
+    """Return the standard deviation (..., 48) of a forecast's lasting error, given the `daily_variance`."""
+    hours = np.arange(1, 2 * HOURS + 1)
+    return np.sqrt(variance[..., None] * (1.0 - _PERSISTENCE ** (2 * hours)))
+
+
+def _known_variance(values: np.ndarray) -> np.ndarray:
+    return known_mean(np.square(values - known_mean(values, -1)[..., None]), -1)
+
+
+def _by_day(history: np.ndarray) -> np.ndarray:
+    return history[..., -LOOKBACK:].reshape(*history.shape[:-1], -1, HOURS)
+
+
 def _profile_and_predictors(history: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the mean day (..., L), and the deviations from it (..., L, X) that predict the next ones."""
-    days = history[..., -LOOKBACK:].reshape(*history.shape[:-1], -1, HOURS)
+    days = _by_day(history)
     profile = known_mean(days, -2, np.nan)
     profile = np.where(np.isnan(profile), known_mean(profile, -1)[..., None], profile)
     predictors = np.empty((*profile.shape, _NUM_PREDICTORS))

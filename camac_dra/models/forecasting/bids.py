@@ -3,7 +3,8 @@
 The premium expresses priority. Work with less slack bids more, and due work always bids most, in order of
 value, whatever the price.
 
-Axes: B environments, n bidding agents, m announcing agents, R resources, T coming periods, P premiums.
+Axes: S scenarios, B environments, n bidding agents, m announcing agents, R resources, T coming periods,
+P premiums.
 """
 
 from __future__ import annotations
@@ -13,71 +14,78 @@ import numpy as np
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.forecast import ForecastView, Scalar
-from camac_dra.environment.observations.timeline import known_mean
+from camac_dra.environment.observations.timeline import Horizon, known_mean
+from camac_dra.models.forecasting.arrivals import daily_variance, expected_deviation
+from camac_dra.models.forecasting.hedging import SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import RESERVE, arrivals_by_step, interval_demand, work_to_run_now
 from camac_dra.models.forecasting.prices import PriceForecast
 
-_POOL, _PATIENCE, _LOAD, _FORECAST = range(4)  # the columns of an announcement; the forecast fills the rest
+_POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # columns of an announcement; the last has 48
 _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
 _ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
-_DOUBT = 0.7  # width of the range of prices in which a period is partly cheaper, in expected errors
-_MIN_WIDTH = 0.005  # the same for an exact price, in spreads
+_STD_PER_ERROR = 1.25  # the ratio of a normal distribution's standard deviation to its mean absolute one
 
 
 def announcements_of(view: ForecastView, forecast: np.ndarray) -> np.ndarray:
-    """Return messages (B, n, R, 51) in which agents share their ``forecast`` (B, n, R, 48) of arrivals."""
-    load = known_mean(view.series.arrivals, axis=-1)[..., None]
-    return np.concatenate([view.scalars[..., [Scalar.POOL, Scalar.PATIENCE]], load, forecast], axis=-1)
+    """Return messages (B, n, R, 52) in which agents share their ``forecast`` (B, n, R, 48) of arrivals."""
+    history = view.series.arrivals
+    moments = np.stack([known_mean(history, axis=-1), daily_variance(history)], axis=-1)
+    return np.concatenate([view.scalars[..., [Scalar.POOL, Scalar.PATIENCE]], moments, forecast], axis=-1)
 
 
 def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarray) -> np.ndarray:
     """Return the share of its queue (B, n, P, R) that each agent requests at each premium.
 
-    ``announcements`` (B, m, R, 51) include the agents' own. The usual load of silent agents counts as urgent.
+    ``announcements`` (B, m, R, 52) include the agents' own. The usual load of silent agents counts as urgent.
     """
-    cheaper = _cheaper_share(view, prices)
+    costs = _cost_scenarios(view, prices)
     amount = np.empty(view.due.shape[:3])
     pools = view.scalars[0, :, 0, Scalar.POOL]
     for pool in np.unique(pools):
         members = np.flatnonzero(pools == pool)
         heard = announcements[:, announcements[0, :, 0, _POOL] == pool]
-        free, demand = _pool_outlook(view, members[:1], heard)
-        usable = free * (cheaper if cheaper.shape[1] == 1 else cheaper[:, members])
-        amount[:, members] = work_to_run_now(view.pool_due[:, members[:1]], demand, usable)
+        cost = costs[:, :, members]
+        if (cost == cost[:, :, :1]).all():  # one plan serves all members
+            cost = cost[:, :, :1]
+        amount[:, members] = _pool_amount(view, members[:1], heard, cost)
     return _bid_by_urgency(view, amount)
 
 
-def _cheaper_share(view: ForecastView, prices: PriceForecast) -> np.ndarray:
-    """Return the degree (B, n or 1, R, T) to which each period is cheaper than now; 0 in an exact tie."""
-    saving = -prices.change
-    holding_cost = view.scalars[..., Scalar.HOLDING_COST, None]
-    if holding_cost.any():  # otherwise agents with one forecaster share one plan
-        saving = saving - holding_cost * view.series.horizon.middles
-    doubt = _DOUBT * prices.error
-    width = doubt + _MIN_WIDTH * prices.spread + 1e-100
-    return np.clip((saving + doubt / 2.0) / width, 0.0, 1.0)
+def _cost_scenarios(view: ForecastView, prices: PriceForecast) -> np.ndarray:
+    """Return the extra cost (S, B, n, R, T) of running a unit in each period rather than now, in spreads."""
+    holding_cost = view.scalars[..., Scalar.HOLDING_COST, None] * view.series.horizon.middles
+    surprise = np.multiply.outer(_STD_PER_ERROR * SCENARIOS, prices.error)
+    return (prices.change + holding_cost + surprise) / (prices.spread + 1e-100)
 
 
-def _pool_outlook(view: ForecastView, member: np.ndarray, heard: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the capacity (B, 1, R, T) that urgent work leaves, and the other work's `interval_demand`."""
+def _pool_amount(view: ForecastView, member: np.ndarray, heard: np.ndarray, cost: np.ndarray) -> np.ndarray:
+    """Return the work (B, n or 1, R) that a pool should run now, for its cost or for its deadlines."""
     horizon = view.series.horizon
     scalars = view.scalars[:, member]
+    due = view.pool_due[:, member]
     patience = heard[0, :, 0, _PATIENCE].astype(int)
 
-    def arrivals_with(steps: int) -> np.ndarray:
-        return arrivals_by_step(
-            heard[:, patience == steps, :, _FORECAST:].sum(axis=1, keepdims=True), horizon
-        )
+    def by_period(free: np.ndarray) -> np.ndarray:
+        return np.add.reduceat(np.maximum(free, 0.0), horizon.edges[:-1], axis=-1)
 
+    capacity = scalars[..., Scalar.POOL_CAPACITY, None]
     silent = np.maximum(scalars[..., Scalar.POOL_LOAD] - heard[..., _LOAD].sum(axis=1, keepdims=True), 0.0)
-    capacity = (1.0 - RESERVE) * scalars[..., Scalar.POOL_CAPACITY] - silent
-    free = np.add.reduceat(
-        np.maximum(capacity[..., None] - arrivals_with(1), 0.0), horizon.edges[:-1], axis=-1
-    )
-    demand = np.zeros((*free.shape, free.shape[-1]))
+    free = capacity - silent[..., None] - _arrival_scenarios(heard[:, patience == 1], horizon)
+    periods = len(horizon.middles)
+    demand = np.zeros((*free.shape[:-1], periods, periods))
     for steps in np.unique(patience[patience > 1]):
-        demand += interval_demand(arrivals_with(steps), steps, horizon.edges)
-    return free, demand
+        arrivals = _arrival_scenarios(heard[:, patience == steps], horizon)
+        demand += interval_demand(arrivals, steps, horizon.edges)
+    dependable = by_period(free[-1] - RESERVE * capacity)  # in the busiest scenario
+    for_deadlines = work_to_run_now(due, demand[-1], dependable)
+    return np.maximum(hedged_amount(due, demand, by_period(free), cost), for_deadlines)
+
+
+def _arrival_scenarios(announcements: np.ndarray, horizon: Horizon) -> np.ndarray:
+    """Return the total arrivals (S, B, 1, R, steps) of the announcing agents, taken as independent."""
+    total = announcements.sum(axis=1, keepdims=True)
+    surprise = np.multiply.outer(SCENARIOS, expected_deviation(total[..., _VARIANCE]))
+    return arrivals_by_step(np.maximum(total[..., _FORECAST:] + surprise, 0.0), horizon)
 
 
 def _bid_by_urgency(view: ForecastView, amount: np.ndarray) -> np.ndarray:
