@@ -7,7 +7,8 @@ import pytest
 from scipy.optimize import linprog
 
 from camac_dra.environment.observations.timeline import Timeline
-from camac_dra.models.forecasting.hedging import SCENARIOS, hedged_amount
+from camac_dra.models.forecasting.arrivals import ArrivalForecaster
+from camac_dra.models.forecasting.hedging import PRICE_SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import interval_demand, work_to_run_now
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.online_learning import LearningPolicy
@@ -195,8 +196,8 @@ def test_the_usual_load_of_a_silent_agent_counts_as_urgent_work(tmp_path):
 @pytest.mark.parametrize(("gain", "loss", "amount"), [(2.0, 0.05, 0.0), (2.0, 2.0, 4.0), (0.05, 2.0, 8.0)])
 def test_hedge_is_the_newsvendor_quantile_of_the_cheap_capacity(gain, loss, amount):
     room = [[cheap, 99.0] for cheap in (10.0, 8.0, 6.0, 4.0, 2.0)]
-    cost = np.tile([-gain, loss], (len(SCENARIOS), 1))
-    no_arrivals = np.zeros((len(SCENARIOS), 2, 2))
+    cost = np.tile([-gain, loss], (len(PRICE_SCENARIOS), 1))
+    no_arrivals = np.zeros((len(PRICE_SCENARIOS), 2, 2))
     assert hedged_amount(np.array([0.0, 0.0, 10.0]), no_arrivals, np.array(room), cost) == amount
 
 
@@ -221,3 +222,17 @@ def test_a_small_gain_is_given_up_only_if_another_agents_demand_varies(tmp_path)
 def test_a_deadline_does_not_rely_on_the_reserve(tmp_path):
     falling = -np.arange(float(STEPS))
     assert first_bid(tmp_path, falling, np.full(STEPS, 90.0), 2) == pytest.approx(3.0, abs=1e-3)
+
+
+def test_the_forecast_of_arrivals_keeps_a_daily_cycle_and_flattens_noise():
+    cycle = 10.0 + 5.0 * (np.arange(24) < 8)
+    noise = np.random.default_rng(0).normal(0.0, 1.0, (1, 50, 1, 15 * 24))
+    noise[..., -1] = 0.0
+    forecast = ArrivalForecaster()
+    np.testing.assert_allclose(forecast(np.tile(cycle, 15) + noise).mean(axis=1)[0, 0, :24], cycle, atol=0.2)
+    assert forecast(10.0 + noise).std(axis=-1).mean() < 0.3 / np.sqrt(15)
+
+
+@pytest.mark.parametrize(("published", "hours"), [(None, 48), ("13:00", 72)])
+def test_published_prices_extend_the_horizon_by_a_day(tmp_path, published, hours):
+    assert held_out_env(forecast_problem(tmp_path, published=published)).dynamics.horizon == hours

@@ -109,9 +109,13 @@ class Queues(Dynamics):
 
     @property
     def horizon(self) -> int:
-        """The number of coming steps that forecasts cover: two days, or twice the longest deadline."""
+        """The coming steps that forecasts cover: twice the longest deadline, and at least two days.
+
+        Published prices add a third day, since the forecast then starts a day later.
+        """
+        days = _HORIZON_DAYS + self.problem.dynamics.publishes_prices
         longest = 0 if self.patience is None else int(self.patience.max())
-        return max(_HORIZON_DAYS * day_length(self), 2 * longest)
+        return max(days * day_length(self), 2 * longest)
 
     @property
     def history_length(self) -> int:

@@ -1,6 +1,6 @@
 """A forecast of an agent's arrivals: its daily profile, plus a regression on recent deviations from it.
 
-The forecast is linear, so the forecasts of bursty agents add up to an unbiased one for their pool.
+It estimates means, not medians, so that the forecasts of bursty agents add up to that of their pool.
 
 Axes: n agents, B environments, R resources, W hours of history, L lead times, X predictors.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 import numpy as np
 import torch
 
+from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.observations.timeline import HOURS, known_mean
 from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples
 from camac_dra.models.forecasting.forecaster import RidgeRegression
@@ -71,11 +72,21 @@ def _by_day(history: np.ndarray) -> np.ndarray:
     return history[..., -LOOKBACK:].reshape(*history.shape[:-1], -1, HOURS)
 
 
+def _daily_profile(days: np.ndarray) -> np.ndarray:
+    """Return the mean (..., L) of ``days`` (..., days, L), flattened as far as noise explains its shape."""
+    mean_day = known_mean(days, -2, np.nan)
+    level = known_mean(mean_day, -1)[..., None]
+    shape = np.nan_to_num(mean_day - level)
+    scatter = (days - mean_day[..., None, :]).var(axis=-1)  # NaN for an incomplete day
+    noise = known_mean(scatter, -1) / np.maximum(np.isfinite(scatter).sum(axis=-1) - 1, 1)
+    signal_share = 1.0 - noise / np.maximum(shape.var(axis=-1), noise + SMALLEST)  # James-Stein
+    return level + signal_share[..., None] * shape
+
+
 def _profile_and_predictors(history: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the mean day (..., L), and the deviations from it (..., L, X) that predict the next ones."""
+    """Return the profile (..., L), and the deviations from it (..., L, X) that predict the next ones."""
     days = _by_day(history)
-    profile = known_mean(days, -2, np.nan)
-    profile = np.where(np.isnan(profile), known_mean(profile, -1)[..., None], profile)
+    profile = _daily_profile(days)
     predictors = np.empty((*profile.shape, _NUM_PREDICTORS))
     predictors[..., 0] = days[..., -1, -1:] - profile[..., -1:]  # now
     predictors[..., 1] = days[..., -7, :] - profile  # a week before each coming hour

@@ -16,7 +16,7 @@ from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.forecast import ForecastView, Scalar
 from camac_dra.environment.observations.timeline import Horizon, known_mean
 from camac_dra.models.forecasting.arrivals import daily_variance, expected_deviation
-from camac_dra.models.forecasting.hedging import SCENARIOS, hedged_amount
+from camac_dra.models.forecasting.hedging import DEMAND_SCENARIOS, PRICE_SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import RESERVE, arrivals_by_step, interval_demand, work_to_run_now
 from camac_dra.models.forecasting.prices import PriceForecast
 
@@ -54,7 +54,7 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
 def _cost_scenarios(view: ForecastView, prices: PriceForecast) -> np.ndarray:
     """Return the extra cost (S, B, n, R, T) of running a unit in each period rather than now, in spreads."""
     holding_cost = view.scalars[..., Scalar.HOLDING_COST, None] * view.series.horizon.middles
-    surprise = np.multiply.outer(_STD_PER_ERROR * SCENARIOS, prices.error)
+    surprise = np.multiply.outer(_STD_PER_ERROR * PRICE_SCENARIOS, prices.error)
     return (prices.change + holding_cost + surprise) / (prices.spread + 1e-100)
 
 
@@ -76,15 +76,17 @@ def _pool_amount(view: ForecastView, member: np.ndarray, heard: np.ndarray, cost
     for steps in np.unique(patience[patience > 1]):
         arrivals = _arrival_scenarios(heard[:, patience == steps], horizon)
         demand += interval_demand(arrivals, steps, horizon.edges)
-    dependable = by_period(free[-1] - RESERVE * capacity)  # in the busiest scenario
-    for_deadlines = work_to_run_now(due, demand[-1], dependable)
-    return np.maximum(hedged_amount(due, demand, by_period(free), cost), for_deadlines)
+    # Whatever the prices, the backlog must meet its deadlines in the busiest scenario, without the reserve.
+    end = max(1, horizon.edges.searchsorted(patience.max() - 1))
+    dependable = by_period(free[-1] - RESERVE * capacity)
+    at_risk = work_to_run_now(due[..., : end + 1], demand[-1, ..., :end, :end], dependable[..., :end])
+    return np.maximum(hedged_amount(due, demand, by_period(free), cost), at_risk)
 
 
 def _arrival_scenarios(announcements: np.ndarray, horizon: Horizon) -> np.ndarray:
     """Return the total arrivals (S, B, 1, R, steps) of the announcing agents, taken as independent."""
     total = announcements.sum(axis=1, keepdims=True)
-    surprise = np.multiply.outer(SCENARIOS, expected_deviation(total[..., _VARIANCE]))
+    surprise = np.multiply.outer(DEMAND_SCENARIOS, expected_deviation(total[..., _VARIANCE]))
     return arrivals_by_step(np.maximum(total[..., _FORECAST:] + surprise, 0.0), horizon)
 
 

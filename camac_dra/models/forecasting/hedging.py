@@ -14,13 +14,15 @@ import numpy as np
 
 from camac_dra.models.forecasting.pool import work_to_run_now
 
-SCENARIOS = np.array([-1.28, -0.52, 0.0, 0.52, 1.28])  # equally likely quantiles of a standard normal
+# Equally likely quantiles of a standard normal, paired so that price and demand are nearly uncorrelated.
+DEMAND_SCENARIOS = np.array([-1.28, -0.52, 0.0, 0.52, 1.28])
+PRICE_SCENARIOS = DEMAND_SCENARIOS[[1, 4, 2, 0, 3]]
 
 # In spreads from the current price. Larger differences are clipped, so that no spike dominates the mean.
-_DISTANCES = np.geomspace(0.005, 2.0, 6)
+_DISTANCES = np.geomspace(0.02, 2.0, 6)
 _BAND_EDGES = np.concatenate([-_DISTANCES[::-1], [0.0], _DISTANCES])
 _BAND_WIDTHS = np.diff(_BAND_EDGES)
-_WEIGHTS = np.repeat(_BAND_WIDTHS, len(SCENARIOS))  # (K * S,)
+_WEIGHTS = np.repeat(_BAND_WIDTHS, len(DEMAND_SCENARIOS))  # (K * S,)
 _MAJORITY = (0.5 + 1e-9) * _WEIGHTS.sum()  # in a tie, work runs now
 
 

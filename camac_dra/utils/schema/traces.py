@@ -441,6 +441,13 @@ class DynamicsConfig(Section):
         return None if evaluation is None else evaluation.episode_length
 
     @property
+    def publishes_prices(self) -> bool:
+        """Whether prices, or forecasts of them, are declared to be known ahead of time."""
+        if self.kind == "replay":
+            return self.replay is not None and self.replay.price_published is not None
+        return self.options.get("price_published") is not None
+
+    @property
     def has_price_trace(self) -> bool:
         """Whether the dynamics replay a price trace."""
         replayed = self.kind == "replay" and self.replay is not None and self.replay.price is not None
