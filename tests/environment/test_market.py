@@ -179,7 +179,7 @@ def test_each_table_is_interpolated_at_its_own_queue_lengths() -> None:
         np.testing.assert_allclose(found[table], np.interp(lengths[table], np.arange(5), values[table]))
 
 
-def test_overlapping_groups_never_cut_the_highest_bid_in_favour_of_lower_ones():
+def test_the_excess_at_approximate_prices_of_overlapping_groups_comes_off_the_lowest_bids():
     groups = Groups.from_membership([[1, 1, 1, 1], [0, 1, 1, 0], [0, 0, 1, 1]])
     capacity = np.array([[[30.0], [16.0], [14.0]]])
     steps = np.random.default_rng(0).exponential(1.0, (200, 4, len(PRICES), 1))

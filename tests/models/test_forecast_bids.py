@@ -236,3 +236,14 @@ def test_the_forecast_of_arrivals_keeps_a_daily_cycle_and_flattens_noise():
 @pytest.mark.parametrize(("published", "hours"), [(None, 48), ("13:00", 72)])
 def test_published_prices_extend_the_horizon_by_a_day(tmp_path, published, hours):
     assert held_out_env(forecast_problem(tmp_path, published=published)).dynamics.horizon == hours
+
+
+def test_work_does_not_wait_for_hours_that_urgent_work_of_another_pool_fills(run):
+    hours = np.arange(STEPS) % 24
+    demand = np.column_stack([29.0 * ((hours >= 12) & (hours < 20)), 12.0 * (hours < 8)])
+    groups = [{"name": "g", "agents": ["agent_1"], "limits": {"cpu": 1000}}]
+    settings = {"resource_limits": {"cpu": 30}, "constraints": {"groups": groups}}
+    _, late = run(
+        -np.arange(float(STEPS)), demand, "always", patience={"agent_0": 1, "agent_1": 12}, **settings
+    )
+    assert late.sum() < 1e-3

@@ -129,19 +129,24 @@ class Clearing:
             level = self.classes.min_or_default(clearing_level(total, available), 0.0)
             return demand_at(demand, level), level
         if len(prices) == 1:
-            level = self._common_rise(total, available)
-            return demand_at(demand, level), level
+            return self._fit(demand, total, available, self.groups)
         class_level = _class_price_levels(total, available, prices, self.groups)
         level = self.classes.min_or_default(class_level, 1.0)
         # Those prices are approximate. Any excess comes off the lowest bids that they accept.
-        rise = self._common_rise(_demand_from(total, class_level), available)
-        return demand_at(_demand_from(demand, level), rise), level
+        accepted = _demand_from(demand, level)
+        return self._fit(accepted, _demand_from(total, class_level), available, self.groups)[0], level
 
-    def _common_rise(self, total: FloatArray, available: FloatArray) -> FloatArray:
-        """Return the highest level (B, N, R) at which one of an agent's groups would clear on its own."""
-        assert self.groups is not None
-        load = _curve_by_group(self.groups, total)
-        return self.classes.min_or_default(self.groups.highest(clearing_level(load, available)), 1.0)
+    def _fit(
+        self, demand: FloatArray, total: FloatArray, available: FloatArray, groups: Groups
+    ) -> tuple[FloatArray, FloatArray]:
+        """Return quantities and levels as in `taken`, if each group clears alone and the highest counts."""
+        level = groups.highest(clearing_level(_curve_by_group(groups, total), available))
+        load = groups.load(demand_at(total, level))  # (B, K, R)
+        fits = np.minimum(available / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
+        level, fits = (
+            self.classes.min_or_default(part, 1.0) for part in (level, groups.min_or_default(fits, 1.0))
+        )
+        return demand_at(demand, level) * fits, level
 
 
 def _curve_by_group(groups: Groups, demand: FloatArray) -> FloatArray:

@@ -47,6 +47,7 @@ class Scalar(IntEnum):
     POOL = 6  # index
     POOL_CAPACITY = 7
     POOL_LOAD = 8  # mean arrivals per step
+    COMMON_CAPACITY = 9  # which all pools share
 
 
 def _row_counts(periods: int) -> list[int]:
@@ -91,6 +92,7 @@ class ForecastObserver:
         self._patience = required_patience(dynamics)  # (N,)
         self._pool = np.unique(constraints.membership.T, axis=0, return_inverse=True)[1].ravel()  # (N,)
         self._pools = Groups.from_membership(self._pool == np.unique(self._pool)[:, None])
+        self._common_groups = constraints.membership.all(axis=1)  # (K,)
         self.shape: tuple[int, ...] = (_NUM_ROWS * dynamics.num_resources,)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
@@ -139,6 +141,8 @@ class ForecastObserver:
         self._scalars[..., Scalar.HOLDING_COST] = np.minimum(holding_cost, _MAX_HOLDING_COST)
         self._scalars[..., Scalar.POOL_LOAD] = pool_load
         self._scalars[..., Scalar.POOL_CAPACITY] = np.minimum(capacity, max_use)
+        common = state.capacity[:, self._common_groups] / unit
+        self._scalars[..., Scalar.COMMON_CAPACITY] = common.min(axis=1, keepdims=True, initial=_UNLIMITED)
 
     def _pool_total(self, amounts: np.ndarray) -> np.ndarray:
         """Replace each agent's ``amounts`` (B, N, ...) by the sum over its pool."""

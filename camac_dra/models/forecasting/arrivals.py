@@ -58,7 +58,7 @@ def daily_variance(history: np.ndarray) -> np.ndarray:
     return _known_variance(_by_day(history).mean(axis=-1))
 
 
-def expected_deviation(variance: np.ndarray) -> np.ndarray:
+def forecast_std(variance: np.ndarray) -> np.ndarray:
     """Return the standard deviation (..., 48) of a forecast's lasting error, given the `daily_variance`."""
     hours = np.arange(1, 2 * HOURS + 1)
     return np.sqrt(variance[..., None] * (1.0 - _PERSISTENCE ** (2 * hours)))

@@ -15,12 +15,12 @@ from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.forecast import ForecastView, Scalar
 from camac_dra.environment.observations.timeline import Horizon, known_mean
-from camac_dra.models.forecasting.arrivals import daily_variance, expected_deviation
-from camac_dra.models.forecasting.hedging import DEMAND_SCENARIOS, PRICE_SCENARIOS, hedged_amount
+from camac_dra.models.forecasting.arrivals import daily_variance, forecast_std
+from camac_dra.models.forecasting.hedging import BUSIEST, DEMAND_SCENARIOS, PRICE_SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import RESERVE, arrivals_by_step, interval_demand, work_to_run_now
 from camac_dra.models.forecasting.prices import PriceForecast
 
-_POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # columns of an announcement; the last has 48
+_POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # in an announcement; the forecast fills the rest
 _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
 _ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
 _STD_PER_ERROR = 1.25  # the ratio of a normal distribution's standard deviation to its mean absolute one
@@ -41,13 +41,15 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
     costs = _cost_scenarios(view, prices)
     amount = np.empty(view.due.shape[:3])
     pools = view.scalars[0, :, 0, Scalar.POOL]
+    headroom = _common_headroom(view, announcements)
     for pool in np.unique(pools):
         members = np.flatnonzero(pools == pool)
         heard = announcements[:, announcements[0, :, 0, _POOL] == pool]
         cost = costs[:, :, members]
         if (cost == cost[:, :, :1]).all():  # one plan serves all members
             cost = cost[:, :, :1]
-        amount[:, members] = _pool_amount(view, members[:1], heard, cost)
+        limit = headroom * _deferrable_load(heard)
+        amount[:, members] = _pool_amount(view, members[:1], heard, cost, limit)
     return _bid_by_urgency(view, amount)
 
 
@@ -58,8 +60,26 @@ def _cost_scenarios(view: ForecastView, prices: PriceForecast) -> np.ndarray:
     return (prices.change + holding_cost + surprise) / (prices.spread + 1e-100)
 
 
-def _pool_amount(view: ForecastView, member: np.ndarray, heard: np.ndarray, cost: np.ndarray) -> np.ndarray:
-    """Return the work (B, n or 1, R) that a pool should run now, for its cost or for its deadlines."""
+def _common_headroom(view: ForecastView, announcements: np.ndarray) -> np.ndarray:
+    """Return the capacity (S, B, 1, R, steps) that all urgent work leaves, per unit of `_deferrable_load`."""
+    is_urgent = announcements[0, :, 0, _PATIENCE] == 1
+    urgent = _arrival_scenarios(announcements[:, is_urgent], view.series.horizon)
+    return (view.scalars[:, :1, :, Scalar.COMMON_CAPACITY, None] - urgent) / _deferrable_load(announcements)
+
+
+def _deferrable_load(announcements: np.ndarray) -> np.ndarray:
+    """Return the mean arrivals (B, 1, R, 1) of the announcing agents whose work can wait; never zero."""
+    load = announcements[..., _LOAD] * (announcements[..., _PATIENCE] > 1)
+    return load.sum(axis=1, keepdims=True)[..., None] + SMALLEST
+
+
+def _pool_amount(
+    view: ForecastView, member: np.ndarray, heard: np.ndarray, cost: np.ndarray, limit: np.ndarray
+) -> np.ndarray:
+    """Return the work (B, n or 1, R) that a pool should run now, for its cost or for its deadlines.
+
+    ``limit`` (S, B, 1, R, steps) is the pool's part of the `_common_headroom`.
+    """
     horizon = view.series.horizon
     scalars = view.scalars[:, member]
     due = view.pool_due[:, member]
@@ -70,23 +90,24 @@ def _pool_amount(view: ForecastView, member: np.ndarray, heard: np.ndarray, cost
 
     capacity = scalars[..., Scalar.POOL_CAPACITY, None]
     silent = np.maximum(scalars[..., Scalar.POOL_LOAD] - heard[..., _LOAD].sum(axis=1, keepdims=True), 0.0)
-    free = capacity - silent[..., None] - _arrival_scenarios(heard[:, patience == 1], horizon)
+    urgent = silent[..., None] + _arrival_scenarios(heard[:, patience == 1], horizon)
+    free = np.minimum(capacity - urgent, limit)
     periods = len(horizon.middles)
     demand = np.zeros((*free.shape[:-1], periods, periods))
     for steps in np.unique(patience[patience > 1]):
         arrivals = _arrival_scenarios(heard[:, patience == steps], horizon)
         demand += interval_demand(arrivals, steps, horizon.edges)
-    # Whatever the prices, the backlog must meet its deadlines in the busiest scenario, without the reserve.
+    # Whatever the prices, the backlog must meet its deadlines and leave the reserve unused.
     end = max(1, horizon.edges.searchsorted(patience.max() - 1))
-    dependable = by_period(free[-1] - RESERVE * capacity)
-    at_risk = work_to_run_now(due[..., : end + 1], demand[-1, ..., :end, :end], dependable[..., :end])
+    dependable = by_period(free[BUSIEST] - RESERVE * capacity)
+    at_risk = work_to_run_now(due[..., : end + 1], demand[BUSIEST, ..., :end, :end], dependable[..., :end])
     return np.maximum(hedged_amount(due, demand, by_period(free), cost), at_risk)
 
 
 def _arrival_scenarios(announcements: np.ndarray, horizon: Horizon) -> np.ndarray:
     """Return the total arrivals (S, B, 1, R, steps) of the announcing agents, taken as independent."""
     total = announcements.sum(axis=1, keepdims=True)
-    surprise = np.multiply.outer(DEMAND_SCENARIOS, expected_deviation(total[..., _VARIANCE]))
+    surprise = np.multiply.outer(DEMAND_SCENARIOS, forecast_std(total[..., _VARIANCE]))
     return arrivals_by_step(np.maximum(total[..., _FORECAST:] + surprise, 0.0), horizon)
 
 

@@ -2,7 +2,7 @@
 
 A unit of the backlog should run now if its expected cost later exceeds the current price. In one scenario,
 its cost later exceeds a threshold if the periods below that threshold have no room for it. Summing over bands
-of thresholds and over scenarios therefore makes the best amount a weighted median of the closed form's.
+of thresholds and over scenarios therefore makes the best amount a weighted median of their plans.
 The bands make it approximate: a period whose cost lies within a band offers a part of its capacity there.
 
 Axes: K price bands, S scenarios, T coming periods; ``...`` stands for axes that broadcast.
@@ -17,6 +17,7 @@ from camac_dra.models.forecasting.pool import work_to_run_now
 # Equally likely quantiles of a standard normal, paired so that price and demand are nearly uncorrelated.
 DEMAND_SCENARIOS = np.array([-1.28, -0.52, 0.0, 0.52, 1.28])
 PRICE_SCENARIOS = DEMAND_SCENARIOS[[1, 4, 2, 0, 3]]
+BUSIEST = int(DEMAND_SCENARIOS.argmax())
 
 # In spreads from the current price. Larger differences are clipped, so that no spike dominates the mean.
 _DISTANCES = np.geomspace(0.02, 2.0, 6)
