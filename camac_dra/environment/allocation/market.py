@@ -139,7 +139,7 @@ class Clearing:
     def _fit(
         self, demand: FloatArray, total: FloatArray, available: FloatArray, groups: Groups
     ) -> tuple[FloatArray, FloatArray]:
-        """Return quantities and levels as in `taken`, if each group clears alone and the highest counts."""
+        """Return quantities and levels as in `taken`; an agent pays the highest of its groups' prices."""
         level = groups.highest(clearing_level(_curve_by_group(groups, total), available))
         load = groups.load(demand_at(total, level))  # (B, K, R)
         fits = np.minimum(available / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding

@@ -1,6 +1,6 @@
 """A central planner that applies model predictive control to problems with a price trace.
 
-It has the agents' forecasters, information and reserve, so that it is their strongest rival.
+It has the agents' forecasters and information. It plans for one forecast with a reserve, not for scenarios.
 
 Axes: H steps ahead, T periods, B parallel environments, N agents, C classes of agents, R resources,
 K capacity groups.
