@@ -23,7 +23,6 @@ from camac_dra.models.forecasting.prices import PriceForecast
 _POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # in an announcement; the forecast fills the rest
 _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
 _ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
-_STD_PER_ERROR = 1.25  # the ratio of a normal distribution's standard deviation to its mean absolute one
 
 
 def announcements_of(view: ForecastView, forecast: np.ndarray) -> np.ndarray:
@@ -56,7 +55,7 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
 def _cost_scenarios(view: ForecastView, prices: PriceForecast) -> np.ndarray:
     """Return the extra cost (S, B, n, R, T) of running a unit in each period rather than now, in spreads."""
     holding_cost = view.scalars[..., Scalar.HOLDING_COST, None] * view.series.horizon.middles
-    surprise = np.multiply.outer(_STD_PER_ERROR * PRICE_SCENARIOS, prices.error)
+    surprise = np.multiply.outer(PRICE_SCENARIOS, prices.error)
     return (prices.change + holding_cost + surprise) / (prices.spread + 1e-100)
 
 

@@ -14,8 +14,8 @@ from camac_dra.environment.observations.timeline import HOURS, known_median
 
 LEADS = np.arange(1.0, HOURS + 1.0)
 LOOKBACK = 15 * HOURS  # two weeks, and the day before them
-NUM_PREDICTORS = 19  # the leading features, of which a forecast is a weighted sum
-NUM_FEATURES = 33
+NUM_PREDICTORS = 24  # the leading features, of which a forecast is a weighted sum
+NUM_FEATURES = 41
 
 _WEEK = 7 * HOURS
 _MIN_HISTORY = 3 * HOURS
@@ -23,13 +23,14 @@ _SPIKE_RANKS = [1, _WEEK - 4]  # the 1 % and 98 % quantiles of a week
 _SPIKE_MARGIN = 0.25  # of the range between them; a trend may set a new record without being a spike
 _ABSURD = 50.0  # interdecile ranges beyond the deciles
 _MAX_FEATURE = 12.0  # in spreads
+_DAY_AGES = np.arange(LOOKBACK // HOURS - 1)[::-1]
+_HOUR_AGES = np.arange(HOURS)[::-1]
 _LEAD_FEATURES = np.stack([2.0 / LEADS, 2.0 * np.exp(-LEADS / 6.0), LEADS / HOURS], axis=1)
 
 
 def _profile_weights() -> np.ndarray:
     """Return the weights (4, D - 1) of past days in four daily profiles: last, recent, usual and weekly."""
-    age = np.arange(LOOKBACK // HOURS - 1)[::-1]
-    weights = np.stack([age == 0, 0.67**age, 0.93**age, age % 7 == 6])
+    weights = np.stack([_DAY_AGES == 0, 0.67**_DAY_AGES, 0.93**_DAY_AGES, _DAY_AGES % 7 == 6])
     return weights / weights.sum(axis=1, keepdims=True)
 
 
@@ -127,10 +128,13 @@ def _features(days: np.ndarray, spreads: np.ndarray) -> np.ndarray:
         surprise_since[:, _RECENT, 0],
         changes[:, -1, -1],
         *surprise_since[:, _RECENT:].mean(axis=2).T,
+        *_profile_corrections(days, changes[:, -1], rescaled),
+        known_median(days[:, -7:], axis=1),
     ]
     shapes = days - levels[..., None]
     variability = np.abs(shapes - shapes.mean(axis=1, keepdims=True)).mean(axis=1)  # (M, L)
     noise = rescaled - rescaled.mean(axis=1, keepdims=True)
+    path_errors = (rescaled[:, 1:] - profiles[:, [_USUAL]]).cumsum(axis=2)
     variance = np.square(noise).mean(axis=(1, 2)) + 1e-6
     context = [
         *surprise_since[:, [_LAST, _USUAL, _WEEKLY]].std(axis=2).T,
@@ -141,9 +145,37 @@ def _features(days: np.ndarray, spreads: np.ndarray) -> np.ndarray:
         spreads[:, -1],
         variability,
         variability[:, -1],
+        np.abs(path_errors).mean(axis=1),
+        days[:, -7:].min(axis=(1, 2)),
+        days[:, -7:].max(axis=(1, 2)),
     ]
     values = np.empty((len(days), HOURS, NUM_FEATURES), np.float32)
     for index, column in enumerate(predictors + context):
         values[..., index] = column.reshape(len(days), -1)
     values[..., -_LEAD_FEATURES.shape[1] :] = _LEAD_FEATURES
     return values
+
+
+def _profile_corrections(days: np.ndarray, latest: np.ndarray, rescaled: np.ndarray) -> list[np.ndarray]:
+    """Return the differences (M, L) between four other forecasts and the usual daily profile.
+
+    They follow the days with a similar level, those with a similar shape, the median day, and today's
+    amplitude. ``latest`` (M, 24) are the last hourly changes, and ``rescaled`` (M, D, 24) those of all days.
+    """
+    paths = rescaled[:, 1:].cumsum(axis=2)
+    usual = _PROFILE_WEIGHTS[_USUAL] @ paths
+    gaps = days[:, :-1] - days[:, -1:]
+    by_level = _analogue_mean(days[:, 1:] - days[:, :-1, -1:], np.square(gaps) @ 0.6**_HOUR_AGES)
+    by_shape = _analogue_mean(paths, np.square(gaps - gaps[..., -1:]) @ 0.7**_HOUR_AGES)
+    median = known_median(rescaled[:, 1:], axis=1)[:, 0].cumsum(axis=1)
+    expected = _PROFILE_WEIGHTS[_USUAL] @ rescaled[:, :-1]
+    recency = 0.85**_HOUR_AGES
+    amplitude = (latest * expected @ recency + 0.2) / (np.square(expected) @ recency + 0.2)  # shrunk to 1
+    return [forecast - usual for forecast in (by_level, by_shape, median, amplitude[:, None] * usual)]
+
+
+def _analogue_mean(paths: np.ndarray, distances: np.ndarray) -> np.ndarray:
+    """Return a mean (M, L) of ``paths`` (M, days, L) that favours recent days and small ``distances``."""
+    bandwidth = (known_median(distances, axis=1) + 1e-6) / 2.0
+    weights = np.exp(-distances / bandwidth) * 0.95**_DAY_AGES
+    return np.einsum("md,mdl->ml", weights / weights.sum(axis=1, keepdims=True), paths)
