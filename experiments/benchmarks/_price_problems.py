@@ -29,6 +29,14 @@ ZONES = {
     "dayahead_fr_2022": "Europe/Paris",
     "realtime_pjm_2025_13weeks": "America/New_York",
 }
+UNSEEN_ZONES = {  # a test set: choose no design or setting on these regions
+    "carbon_ontario_2023": "America/Toronto",
+    "carbon_texas_2023": "America/Chicago",
+    "carbon_victoria_2023": "Australia/Melbourne",
+    "price_new_south_wales_2023": "Australia/Sydney",
+    "price_new_york_2023": "America/New_York",
+    "price_tokyo_2023": "Asia/Tokyo",
+}
 SNOWFLAKE = "demand_snowflake_2023"
 
 _SNOWFLAKE_DEFERRABLE = 0.6  # assumed
@@ -125,7 +133,7 @@ class Problem:
             rows = (
                 pd.read_csv(data / f"{series}.csv.gz", index_col="time", parse_dates=True).asfreq("h").ffill()
             )
-            local = pd.DatetimeIndex(rows.index, tz="UTC").tz_convert(ZONES[series])
+            local = pd.DatetimeIndex(rows.index, tz="UTC").tz_convert((ZONES | UNSEEN_ZONES)[series])
             rows = rows[np.argmax(local.strftime("%m-%d") == "05-04") :].reset_index(drop=True)
         rows = rows[: min(HISTORY + self.weeks * WEEK, len(rows) // DAY * DAY)].copy()
         rows.iloc[(HISTORY + len(rows)) // 2 :] *= self.rise

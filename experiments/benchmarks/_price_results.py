@@ -61,7 +61,7 @@ def _targets(part: str, means: pd.DataFrame) -> Iterator[tuple[str, bool]]:
     match part:
         case "main_job":
             yield "above untrained agents", agents.mean() > means["untrained"].mean()
-        case "unpublished":
+        case "unpublished" | "unseen":
             yield "on no series over 1.5 points below the best rival", deficit.max() <= 1.5
         case "rise":
             yield "a mean within 2 points of the best rival", deficit.mean() <= 2.0

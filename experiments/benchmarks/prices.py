@@ -20,7 +20,7 @@ from typing import Any
 import pandas as pd
 import torch
 from _price_faults import FAULTS, MisinformedAgents, run_with_two_kills
-from _price_problems import SHIPPED, ZONES, Demand, Problem, main_job, train
+from _price_problems import SHIPPED, UNSEEN_ZONES, ZONES, Demand, Problem, main_job, train
 from _price_results import AGENTS, PLANNER, RULES, print_results
 from _training_runs import positive
 
@@ -69,6 +69,8 @@ def all_cases(has_data: bool) -> Iterator[Case]:
     for demand in VARIANTS if has_data else VARIANTS[1:]:
         yield Case("variants", demand, Problem("california_2021", demand, weeks=4), (PLANNER,), ("slack",))
     yield Case("faults", "california_2021", Problem("california_2021", weeks=4), (), (*FAULTS, "two_kills"))
+    for name in UNSEEN_ZONES if has_data else ():
+        yield Case("unseen", name, Problem(name))
 
 
 @dataclass(frozen=True)
@@ -160,13 +162,21 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--jobs", type=positive(int), default=1, help="Run this many trials at a time.")
     parser.add_argument("--json", metavar="FILE", type=Path, help="Also write all results to FILE as JSON.")
     selection = parser.add_mutually_exclusive_group()
-    selection.add_argument("--only", nargs="+", choices=parts, default=parts, help="Run only these parts.")
+    selection.add_argument(
+        "--only",
+        nargs="+",
+        choices=parts,
+        default=[part for part in parts if part != "unseen"],
+        help="Run only these parts (default: all but unseen, which needs six more series).",
+    )
     selection.add_argument(
         "--quick", action="store_true", help="Run one week of one series, and keep nothing."
     )
     arguments = parser.parse_args()
     if arguments.quick and (arguments.output or arguments.data):
         parser.error("--quick uses neither --output nor --data")
+    if arguments.data is None and not any(case.part in arguments.only for case in all_cases(has_data=False)):
+        parser.error(f"--only {' '.join(arguments.only)} needs --data")
     return arguments
 
 
