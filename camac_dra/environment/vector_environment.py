@@ -98,13 +98,7 @@ class VectorEnvironment:
         """
         self.config = environment_section(config)
         seed = self.config.seed if seed is None else check_integer("seed", seed, 0, ConfigurationError)
-        if num_envs < 1:
-            raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
-        if num_envs % alike:
-            raise ConfigurationError(
-                f"num_envs must be a multiple of the argument 'alike' ({alike}), got {num_envs}. "
-                f"The environments are split into {alike} equal batches that run identical episodes"
-            )
+        _check_num_envs(num_envs, alike)
         self.num_envs = num_envs
         self._tile = partial(repeated, copies=alike, num_envs=num_envs // alike)
         self.num_agents = self.config.num_agents
@@ -503,3 +497,13 @@ class VectorEnvironment:
         """Raise `ActionError` if no episode is running."""
         if self._over:
             raise ActionError("step: no episode is running; call reset() first")
+
+
+def _check_num_envs(num_envs: int, alike: int) -> None:
+    if num_envs < 1:
+        raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
+    if num_envs % alike:
+        raise ConfigurationError(
+            f"num_envs must be a multiple of the argument 'alike' ({alike}), got {num_envs}. "
+            f"The environments are split into {alike} equal batches that run identical episodes"
+        )

@@ -219,9 +219,6 @@ def configuration(
     equal_weights_hint = "" if weights else _EQUAL_WEIGHTS
     constraints = _format_settings("  ", constraints=known.get("constraints"))
     replay = _format_settings("      ", price=price, **derived.price_settings, timezone=derived.timezone)
-    design = _format_settings("  ", bidding=schedule.bidding, hidden_sizes=schedule.hidden_sizes)
-    learned = "to forecast" if schedule.bidding == "forecast" else "the value of waiting"
-    evaluation = _format_settings("  ", evaluation_interval=schedule.evaluation_interval)
     return f"""\
 # Made from {source}. Other settings have their defaults: docs/settings.md.
 
@@ -246,6 +243,15 @@ environment:
       evaluation: {{start: {held_out}, episode_length: {len(demand.times) - first}}}
 {equal_weights_hint}  contention: 0.0  # above 0 if overload makes part of the capacity unusable
 
+{_format_schedule(schedule)}"""
+
+
+def _format_schedule(schedule: Schedule) -> str:
+    """Return the sections ``model`` and ``training``."""
+    design = _format_settings("  ", bidding=schedule.bidding, hidden_sizes=schedule.hidden_sizes)
+    learned = "to forecast" if schedule.bidding == "forecast" else "the value of waiting"
+    evaluation = _format_settings("  ", evaluation_interval=schedule.evaluation_interval)
+    return f"""\
 model:
   type: market  # agents learn {learned} and trade with each other; see docs/market.md
 {design}\

@@ -231,13 +231,7 @@ def evaluate_against_baselines(
     episodes = training.evaluation_episodes
     seed = training.evaluation_seed
     if problem.factory is not None:
-        if not isinstance(policy, JointPolicy):
-            raise ConfigurationError(
-                f"--policy: {policy.name} cannot be used with environment.factory. Evaluate a --checkpoint "
-                "instead; its table includes random actions"
-            )
-        comparison = compare_foreign(policy, problem, episodes, seed)
-        return compare_sides(policy, comparison, problem) if find_sides(problem) else comparison
+        return _compare_in_third_party(policy, problem, episodes, seed)
     results = [evaluate(policy, held_out, episodes, seed)]
     left_out = {}
     if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
@@ -267,6 +261,18 @@ def evaluate_against_baselines(
     return Comparison(
         rows, baselines.reference, episodes, seed, left_out | baselines.left_out, str(run), savings, mode
     )
+
+
+def _compare_in_third_party(
+    policy: RequestPolicy, problem: EnvironmentConfig, episodes: int, seed: int
+) -> ComparisonResult:
+    if not isinstance(policy, JointPolicy):
+        raise ConfigurationError(
+            f"--policy: {policy.name} cannot be used with environment.factory. Evaluate a --checkpoint "
+            "instead; its table includes random actions"
+        )
+    comparison = compare_foreign(policy, problem, episodes, seed)
+    return compare_sides(policy, comparison, problem) if find_sides(problem) else comparison
 
 
 def evaluate_and_score(

@@ -115,14 +115,10 @@ def read_sessions(
     if "estimated_departure" in trace.columns:
         announced = trace.times("estimated_departure", config.timezone, optional=True)
         rows["announced"] = ((announced - midnight) / slot).fillna(np.inf)
-    days = np.maximum((departure - arrival).dt.total_seconds() / 86_400.0, 1.0)
     for name, capacity in zip(amounts, capacities.values(), strict=True):
-        requested = trace.numbers(name)
-        rule = (
-            f"must be in unit-hours (such as kWh) and within the site's daily capacity of {24.0 * capacity:g}"
+        rows[name] = _requested_amounts(trace, name, capacity, departure - arrival) * (
+            60.0 / config.slot_minutes
         )
-        trace.refuse(requested > 24.0 * capacity * days, name, rule)
-        rows[name] = requested * (60.0 / config.slot_minutes)
     first = pd.Timestamp(config.start or day.min())
     last = pd.Timestamp(config.end or day.max())
     rows = rows[(rows["agent"] >= 0) & (day >= first) & (day <= last)]
@@ -174,6 +170,15 @@ def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: lis
         trace.warn(
             f"environment.agent_names leaves out {count}, those at {format_some_names(others)}.", left_out
         )
+
+
+def _requested_amounts(trace: Trace, column: str, capacity: float, stays: pd.Series) -> np.ndarray:
+    """Return a column in unit-hours, refusing amounts that the whole site could not serve."""
+    requested = trace.numbers(column)
+    days = np.maximum(stays.dt.total_seconds() / 86_400.0, 1.0)
+    rule = f"must be in unit-hours (such as kWh) and within the site's daily capacity of {24.0 * capacity:g}"
+    trace.refuse(requested > 24.0 * capacity * days, column, rule)
+    return requested
 
 
 def _check_timezone(timezone: str | None) -> None:
