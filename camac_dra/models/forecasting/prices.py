@@ -19,6 +19,7 @@ from camac_dra.models.forecasting.forecaster import Forecaster
 
 _ERROR_QUANTILES = (0.01, 0.99)  # beyond which an error is a spike
 _TREND_DECAY = 0.9  # per hour of the second day
+_RISK_PREMIUM = 0.1  # in expected errors; a robust fit underestimates the mean of prices that spike upwards
 
 
 @dataclass(frozen=True)
@@ -91,4 +92,4 @@ def _forecast_at(forecaster: Forecaster, features: Features, hours: np.ndarray) 
     paths = np.stack([means, errors])
     before, after = (paths[:, :, rows, within_two_days(hours.astype(int) + shift)] for shift in (0, 1))
     mean, error = features.spread * (before + hours % 1.0 * (after - before))
-    return features.level + mean, error
+    return features.level + mean + _RISK_PREMIUM * error, error
