@@ -180,6 +180,12 @@ def _parse_arguments() -> argparse.Namespace:
     return arguments
 
 
+def _check_files(cases: list[Case], data: Path) -> None:
+    names = {case.problem.series for case in cases if case.problem is not None} - SHIPPED.keys()
+    if missing := [f"{name}.csv.gz" for name in sorted(names) if not (data / f"{name}.csv.gz").exists()]:
+        raise SystemExit(f"{data} lacks {', '.join(missing)}; docs/learning.md describes the files")
+
+
 def main() -> None:
     """Run the missing trials, and print the tables and the targets."""
     arguments = _parse_arguments()
@@ -191,6 +197,7 @@ def main() -> None:
             cases = [Case("unpublished", "california_2021", Problem("california_2021", weeks=1))]
             settings = {"training.num_episodes": 1}
             output = Path(scratch)
+        _check_files(cases, arguments.data)
         output.mkdir(parents=True, exist_ok=True)
         seeds = range(arguments.seeds or (1 if arguments.quick else 3))
         trials = [Trial(case, seed, arguments.data, output, settings) for seed in seeds for case in cases]

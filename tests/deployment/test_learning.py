@@ -303,6 +303,7 @@ def test_learning_on_ray_matches_local_learning_and_saves_a_checkpoint(
     accepted = [events.Scalars(f"agent_accepted_updates/agent_{agent}")[-1].value for agent in ALL_AGENTS]
     assert min(accepted) > 0
     assert len(events.Scalars("agent_loss/agent_2")) >= 10
+    assert len(events.Scalars("0_learning/loss")) >= 10
 
     evaluated = ["--heuristics", "none", "--training.report", "false", "--json", str(tmp_path / "again.json")]
     assert run.main(["evaluate", "--checkpoint", str(tmp_path / "learned"), *evaluated]) == 0

@@ -224,19 +224,6 @@ def test_a_deadline_does_not_rely_on_the_reserve(tmp_path):
     assert first_bid(tmp_path, falling, np.full(STEPS, 90.0), 2) == pytest.approx(3.0, abs=1e-3)
 
 
-@pytest.mark.parametrize("sign", [1, -1])
-def test_the_price_forecast_follows_past_days_with_a_similar_morning(tmp_path, sign):
-    hours = np.arange(24)
-    morning, noon = (np.exp(-np.square((hours - peak) / 2)) for peak in (8, 13))
-    kinds = np.append(np.random.default_rng(0).choice([-1, 1], 16), 1)
-    prices = (np.cos(hours * np.pi / 12) + np.outer(kinds, morning + sign * noon)).ravel()
-    now = 16 * 24 + 8
-    config = forecast_problem(tmp_path, prices, np.ones((len(prices), 3)), split=now)
-    network = new_agents(config).actors[0].torso
-    change = network.prices(network.view(held_out_env(config).observations).series).change
-    assert prices[now] + change[0, 0, 0, 4] == pytest.approx(prices[now + 5], abs=0.4)
-
-
 def test_the_forecast_of_arrivals_keeps_a_daily_cycle_and_flattens_noise():
     cycle = 10.0 + 5.0 * (np.arange(24) < 8)
     noise = np.random.default_rng(0).normal(0.0, 1.0, (1, 50, 1, 15 * 24))

@@ -25,6 +25,11 @@ _ABSURD = 50.0  # interdecile ranges beyond the deciles
 _MAX_FEATURE = 12.0  # in spreads
 _DAY_AGES = np.arange(LOOKBACK // HOURS - 1)[::-1]
 _HOUR_AGES = np.arange(HOURS)[::-1]
+_LEVEL_RECENCY = 0.6**_HOUR_AGES  # the weights of the last 24 hours in comparing today with other days
+_SHAPE_RECENCY = 0.7**_HOUR_AGES
+_AMPLITUDE_RECENCY = 0.85**_HOUR_AGES
+_AMPLITUDE_PRIOR = 0.2  # in squared spreads; shrinks today's amplitude towards the usual one
+_ANALOGUE_RECENCY = 0.95**_DAY_AGES
 _LEAD_FEATURES = np.stack([2.0 / LEADS, 2.0 * np.exp(-LEADS / 6.0), LEADS / HOURS], axis=1)
 
 
@@ -164,18 +169,19 @@ def _profile_corrections(days: np.ndarray, latest: np.ndarray, rescaled: np.ndar
     """
     paths = rescaled[:, 1:].cumsum(axis=2)
     usual = _PROFILE_WEIGHTS[_USUAL] @ paths
-    gaps = days[:, :-1] - days[:, -1:]
-    by_level = _analogue_mean(days[:, 1:] - days[:, :-1, -1:], np.square(gaps) @ 0.6**_HOUR_AGES)
-    by_shape = _analogue_mean(paths, np.square(gaps - gaps[..., -1:]) @ 0.7**_HOUR_AGES)
+    offsets = days[:, :-1] - days[:, -1:]  # (M, D - 1, 24) from today
+    by_level = _analogue_mean(days[:, 1:] - days[:, :-1, -1:], np.square(offsets) @ _LEVEL_RECENCY)
+    by_shape = _analogue_mean(paths, np.square(offsets - offsets[..., -1:]) @ _SHAPE_RECENCY)
     median = known_median(rescaled[:, 1:], axis=1)[:, 0].cumsum(axis=1)
-    expected = _PROFILE_WEIGHTS[_USUAL] @ rescaled[:, :-1]
-    recency = 0.85**_HOUR_AGES
-    amplitude = (latest * expected @ recency + 0.2) / (np.square(expected) @ recency + 0.2)  # shrunk to 1
+    expected = _PROFILE_WEIGHTS[_USUAL] @ rescaled[:, :-1]  # (M, 24)
+    covariance = (latest * expected) @ _AMPLITUDE_RECENCY
+    variance = np.square(expected) @ _AMPLITUDE_RECENCY
+    amplitude = (covariance + _AMPLITUDE_PRIOR) / (variance + _AMPLITUDE_PRIOR)
     return [forecast - usual for forecast in (by_level, by_shape, median, amplitude[:, None] * usual)]
 
 
 def _analogue_mean(paths: np.ndarray, distances: np.ndarray) -> np.ndarray:
     """Return a mean (M, L) of ``paths`` (M, days, L) that favours recent days and small ``distances``."""
     bandwidth = (known_median(distances, axis=1) + 1e-6) / 2.0
-    weights = np.exp(-distances / bandwidth) * 0.95**_DAY_AGES
+    weights = np.exp(-distances / bandwidth) * _ANALOGUE_RECENCY
     return np.einsum("md,mdl->ml", weights / weights.sum(axis=1, keepdims=True), paths)

@@ -16,7 +16,7 @@ from camac_dra.models.forecasting.pool import work_to_run_now
 
 # Equally likely quantiles of a standard normal, paired so that price and demand are nearly uncorrelated.
 DEMAND_SCENARIOS = np.array([-1.28, -0.52, 0.0, 0.52, 1.28])
-PRICE_SCENARIOS = DEMAND_SCENARIOS[[1, 4, 2, 0, 3]]
+PRICE_SCENARIOS = DEMAND_SCENARIOS[[1, 4, 2, 0, 3]]  # in expected absolute errors; wider ones gain nothing
 BUSIEST = int(DEMAND_SCENARIOS.argmax())
 
 # In spreads from the current price. Larger differences are clipped, so that no spike dominates the mean.

@@ -82,7 +82,10 @@ def _extend_history(
 
 @torch.no_grad()
 def _forecast_at(forecaster: Forecaster, features: Features, hours: np.ndarray) -> tuple[np.ndarray, ...]:
-    """Return the forecast and its expected error, (n, M, T) each, at the lead times ``hours`` (M or 1, T)."""
+    """Return the forecast and its expected error, (n, M, T) each, at the lead times ``hours`` (M or 1, T).
+
+    The forecast includes the risk premium.
+    """
     mean, error = (part.numpy() for part in forecaster(torch.from_numpy(features.values)[None]))
     now = np.zeros_like(mean[..., :1])
     # The second day repeats the first, but starts where that ended.

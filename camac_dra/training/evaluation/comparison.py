@@ -231,7 +231,7 @@ def evaluate_against_baselines(
     episodes = training.evaluation_episodes
     seed = training.evaluation_seed
     if problem.factory is not None:
-        return _compare_in_third_party(policy, problem, episodes, seed)
+        return _foreign_comparison(policy, problem, episodes, seed)
     results = [evaluate(policy, held_out, episodes, seed)]
     left_out = {}
     if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
@@ -263,7 +263,7 @@ def evaluate_against_baselines(
     )
 
 
-def _compare_in_third_party(
+def _foreign_comparison(
     policy: RequestPolicy, problem: EnvironmentConfig, episodes: int, seed: int
 ) -> ComparisonResult:
     if not isinstance(policy, JointPolicy):

@@ -1,0 +1,35 @@
+"""The forecast of a price from its history."""
+
+import numpy as np
+import pytest
+
+from camac_dra.environment.observations.timeline import Horizon, Series
+from camac_dra.models.forecasting.forecaster import Forecaster
+from camac_dra.models.forecasting.prices import forecast_prices
+
+
+def forecast(forecaster, history, published=()):
+    """Return the forecast prices of the next 24 hours, and their expected errors."""
+    past = history[None, None]
+    coming = np.full((1, 1, 24), np.nan)
+    coming[..., : len(published)] = published
+    series = Series(Horizon(24, 24), past, np.zeros_like(past), coming, np.zeros_like(past[None]))
+    prices = forecast_prices(series, forecaster)
+    return history[-1] + prices.change.ravel(), prices.error.ravel()
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_the_forecast_follows_past_days_with_a_similar_morning(sign):
+    hours = np.arange(24)
+    morning, noon = (np.exp(-np.square((hours - peak) / 2)) for peak in (8, 13))
+    kinds = np.append(np.random.default_rng(0).choice([-1, 1], 16), 1)
+    days = np.cos(hours * np.pi / 12) + np.outer(kinds, morning + sign * noon)
+    prices, _ = forecast(Forecaster.pretrained(), np.append(days[:-1], days[-1, :9]))
+    assert prices[13 - 9] == pytest.approx(days[-1, 13], abs=0.4)
+
+
+def test_only_unpublished_prices_carry_a_risk_premium():
+    persistence = Forecaster()  # zero weights repeat the latest price
+    prices, errors = forecast(persistence, np.sin(np.arange(400)), published=[0.5, 0.5])
+    assert prices[:2] == pytest.approx(0.5)
+    assert (prices[2:] - 0.5) / errors[2:] == pytest.approx(0.1)
