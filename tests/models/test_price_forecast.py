@@ -33,3 +33,11 @@ def test_only_unpublished_prices_carry_a_risk_premium():
     prices, errors = forecast(persistence, np.sin(np.arange(400)), published=[0.5, 0.5])
     assert prices[:2] == pytest.approx(0.5)
     assert (prices[2:] - 0.5) / errors[2:] == pytest.approx(0.1)
+
+
+@pytest.mark.parametrize("extreme", [5.0, 300.0])
+def test_a_daily_extreme_of_a_flat_price_is_not_taken_for_a_faulty_reading(extreme):
+    days = np.random.default_rng(0).uniform(30.0, 30.1, (17, 24))
+    days[:, 2] = extreme
+    prices, _ = forecast(Forecaster.pretrained(), days.ravel())
+    assert (prices[2] - 30.0) / (extreme - 30.0) > 0.5

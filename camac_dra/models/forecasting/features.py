@@ -76,12 +76,15 @@ def without_absurd(history: np.ndarray) -> np.ndarray:
     """Return ``history`` (M, hours) with NaN for values so far out that they must be faulty readings.
 
     Clipping copes with only a few of them a week. A lasting change of level soon moves the deciles.
+    A peak or dip that recurs at the same hour on most days is kept. ``history`` consists of whole days.
     """
     count = (~np.isnan(history)).sum(axis=1, keepdims=True)
     tenth = (count + 7) // 10  # at least one of three values
     ordered = np.sort(history, axis=1)
     low, high = (np.take_along_axis(ordered, rank, axis=1) for rank in (tenth, count - 1 - tenth))
-    margin = np.where(high > low, _ABSURD * (high - low), np.inf)
+    days = np.where(np.isnan(history), low, history).reshape(len(history), -1, HOURS)
+    daily_range = np.ptp(known_median(days, axis=1), axis=2)
+    margin = np.where(high > low, np.maximum(_ABSURD * (high - low), 2.0 * daily_range), np.inf)
     return np.where((history < low - margin) | (history > high + margin), np.nan, history)
 
 
