@@ -405,9 +405,10 @@ class TrainingLoop:
         if environment.factory is not None:
             task = environment.factory_options.get("id") or environment.factory_options.get("scenario")
             problem = f"of {environment.factory}" + (f" ({task})" if task else "")
+        envs = self.algorithm.num_envs
         return (
             f"Training {len(self.algorithm.team.agent_ids)} agents {problem}, "
-            f"{self.algorithm.num_envs} environments {where}, {training.num_episodes} "
+            f"{envs} environment{'s' * (envs > 1)} {where}, {training.num_episodes} "
             f"episodes of {environment.max_episode_length} steps"
         )
 

@@ -293,8 +293,8 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSect
         heading = "Further training did not improve the agents"
         text = "No evaluation scored higher than the first."
     elif enough == len(scores) - 1:
-        heading = "The agents were still improving"
-        text = "Longer training (training.num_episodes) may improve them further."
+        heading = "The last evaluation scored highest"
+        text = "Longer training (training.num_episodes) may improve the agents."
     else:
         heading = f"{episodes[enough]:,.0f} training episodes were enough"
         text = f"Training ran for {episodes[-1]:,.0f} episodes, but the extra episodes barely helped."

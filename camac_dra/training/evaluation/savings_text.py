@@ -54,7 +54,8 @@ def footnotes(savings: Savings) -> list[str]:
         notes.append(
             f"The {ledger.unit.subject} is the sum of {price_label(savings)} times usage. "
             "Usage is measured in unit-hours, or in unit-steps if the data have no dates. "
-            "If the price is for energy and usage counts machines, multiply by the power that one draws."
+            "If the price is for energy and usage counts machines, multiply by the power that one draws "
+            "(in MW for a price per MWh). Fixed fees are not included."
         )
     if not _has_percentages(savings):
         notes.append("Savings are amounts, not percentages, because some totals are zero or negative.")
