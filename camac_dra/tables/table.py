@@ -90,10 +90,14 @@ class Table:
         """Return the column with the given name."""
         return next(column for column in self.columns if column.name == name)
 
-    def check_unambiguous(self, column: Column) -> None:
-        """Raise `TraceError` if a cell of ``column`` can be read in two ways, as 01/02/2024 or 1,234 can."""
+    def check_unambiguous(self, column: Column, time_columns: Sequence[str] = ()) -> None:
+        """Raise `TraceError` if a cell of ``column`` can be read in two ways, as 01/02/2024 or 1,234 can.
+
+        If the time spans several columns, the message's advice needs their names, ``time_columns``.
+        """
         if column.unclear:
-            dmy, mdy = (shell.quote(f"{order}:{column.name}") for order in ("dmy", "mdy"))
+            selection = ",".join(time_columns) or column.name
+            dmy, mdy = (shell.quote(f"{order}:{selection}") for order in ("dmy", "mdy"))
             doubt = {
                 Kind.TIME: f"the day or the month could come first. Pass --time {dmy} or --time {mdy}",
                 Kind.NUMBER: "the separator may mark thousands or decimals. Pass --decimal , or --decimal .",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
@@ -257,3 +258,23 @@ def test_columns_that_tell_nodes_apart_are_named_and_select_rows() -> None:
 def test_files_that_disagree_are_not_joined(other: dict[str, object], message: str) -> None:
     with pytest.raises(TraceError, match=message):
         join_tables(read({"time": HOURS, "EUR/MWh": PRICES}), read(other))
+
+
+def test_joining_files_of_different_nodes_is_reported() -> None:
+    east = read({"time": HOURS, "node": "EAST", "price": PRICES})
+    west = read({"time": HOURS.shift(30), "node": "WEST", "price": PRICES})
+    assert "'node' ('EAST' and 'WEST')" in join_tables(east, west).notes[-1]
+    assert not any("differ" in note for note in join_tables(east, east).notes)
+
+
+@pytest.mark.parametrize(
+    ("heading", "form"), [("HourEnding", "{1:02}:00"), ("Hour", "{0}"), ("Hours", "{0:02} - {1:02}")]
+)
+def test_advice_for_an_ambiguous_date_keeps_the_column_of_hours(heading: str, form: str) -> None:
+    hours = [form.format(hour, hour + 1) for hour in range(24)]
+    rows = {"Date": np.repeat(["06/02/2024", "06/03/2024"], 24), heading: hours * 2, "price": range(48)}
+    with pytest.raises(TraceError, match="ambiguous") as error:
+        read(rows)
+    table = read(rows, time=shlex.split(str(error.value))[-1])
+    assert first_start(table) == "02 00:00"
+    assert table.series[0].values.tolist() == list(range(48))

@@ -68,8 +68,7 @@ def selected_column(table: Table, name: str | None, option: str) -> Column | Non
 
 def find_unit(table: Table, heading: str) -> str | None:
     """Return the unit, such as EUR/MWh, from the price's heading or from a column that repeats it."""
-    constants = [one.names()[0] for one in table.columns if one.kind is Kind.NAME and one.distinct == 1]
-    for text in (heading, *constants):
+    for text in (heading, *constant_labels(table).values()):
         if found := _UNIT.search(text):
             amount = found[1].replace("_", " ")
             if re.fullmatch(_MASS, amount) and re.search(r"(?i)carbon|co2", heading):
@@ -83,6 +82,11 @@ def label_columns(table: Table) -> list[Column]:
     names = [one for one in table.columns if one.kind is Kind.NAME]
     ids = [one for one in table.columns if one.whole and (is_code(one.name) or "node" in one.name.casefold())]
     return names + ids
+
+
+def constant_labels(table: Table) -> dict[str, str]:
+    """Return the value of each of the `label_columns` that has only one, by heading."""
+    return {one.name: one.names()[0] for one in label_columns(table) if one.distinct == 1}
 
 
 def select_node(table: Table, node: str) -> Table:

@@ -15,6 +15,7 @@ from camac_dra.tables.io.files import Cells, read_cells, sheets_of
 from camac_dra.tables.options import Columns, day_first
 from camac_dra.tables.prices.columns import (
     assign_price_columns,
+    constant_labels,
     find_unit,
     is_forecast,
     is_share,
@@ -98,6 +99,7 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
         zone=stamps.zone,
         zone_source=stamps.zone_source,
         unit=units.pop() if len(units) == 1 else None,
+        labels=constant_labels(table),
         notes=table.notes + _describe_unused([one for one in numbers if one not in used], options),
     )
 

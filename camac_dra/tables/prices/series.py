@@ -51,6 +51,7 @@ class PriceTable:
     zone: tzinfo | None  # the table's local time; None is this machine's
     zone_source: str | None  # such as "the heading"; None if the zone is only assumed
     unit: str | None  # such as EUR/MWh
+    labels: dict[str, str]  # the cells that all rows share, such as a node, by heading
     notes: list[str]
 
     def mean_prices(self, series: PriceSeries, starts: np.ndarray, lengths: float | np.ndarray) -> np.ndarray:
@@ -127,7 +128,13 @@ def join_tables(first: PriceTable, second: PriceTable) -> PriceTable:
         raise TraceError(f"{name}: must have prices for the same resources")
     if (first.zone_source is None) != (second.zone_source is None):
         raise TraceError(f"{name}: only one states its time zone. Name the zone in the other's time heading")
-    table = replace(first, name=name, unit=first.unit or second.unit, notes=first.notes + second.notes)
+    notes = first.notes + second.notes
+    notes += [
+        f"{name} differ in {heading!r} ({label!r} and {other!r}), but are joined as one series."
+        for heading, label in first.labels.items()
+        if (other := second.labels.get(heading, label)) != label
+    ]
+    table = replace(first, name=name, unit=first.unit or second.unit, notes=notes)
     return replace(
         table,
         series=[_join(table, pair) for pair in zip(first.series, second.series, strict=True)],

@@ -111,7 +111,7 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
             local = when.names
         when = find_time([one for one in absolute if one.utc_offset == absolute[0].utc_offset]) or when
     for name in when.names:
-        table.check_unambiguous(table.column(name))
+        table.check_unambiguous(table.column(name), when.names)
     if when.rival:
         table.notes.append(f"The time column could also be {when.rival!r}. Select one with --price_time.")
 

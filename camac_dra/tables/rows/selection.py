@@ -83,7 +83,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     when = roles.when
     usable = np.isfinite(roles.when.times)
     times = table.column(when.names[0])
-    table.check_unambiguous(times)
+    table.check_unambiguous(times, when.names)
     for name in (times.name, *when.end):
         table.check_date_order(table.column(name))
     table.leave_out(~usable, "no time in", times, option="--time COLUMN")
