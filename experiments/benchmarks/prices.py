@@ -166,7 +166,6 @@ def _parse_arguments() -> argparse.Namespace:
         "--only",
         nargs="+",
         choices=parts,
-        default=[part for part in parts if part != "unseen"],
         help="Run only these parts (default: all but unseen, which needs six more series).",
     )
     selection.add_argument(
@@ -175,8 +174,11 @@ def _parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.quick and (arguments.output or arguments.data):
         parser.error("--quick uses neither --output nor --data")
-    if arguments.data is None and not any(case.part in arguments.only for case in all_cases(has_data=False)):
-        parser.error(f"--only {' '.join(arguments.only)} needs --data")
+    available = {case.part for case in all_cases(bool(arguments.data))}
+    if arguments.only is None:
+        arguments.only = [part for part in parts if part != "unseen"]
+    elif unavailable := [part for part in arguments.only if part not in available]:
+        parser.error(f"--only {' '.join(unavailable)} needs --data")
     return arguments
 
 
