@@ -158,3 +158,14 @@ WORKLOAD = {
         "default, all work has the same value.",
     ),
 }
+
+
+WAIT_COST_OPTION = {
+    "--wait_cost": option(
+        "PERCENT",
+        "Set the cost of holding one job for an hour, as a percentage of the mean job's cost at the given "
+        "prices. A higher value gives shorter waits and a smaller saving. The default keeps most of the "
+        "saving.",
+        type=float,
+    )
+}
