@@ -49,18 +49,23 @@ _JOB = np.dtype(
         ("start", np.float64),
         ("size", np.int64),
         ("leaf", np.int64),  # the node of its shape in the queue
-        ("successor", np.int64),  # the next job of its shape
+        ("successor", np.int64),  # the next waiting job of its shape
     ]
 )
 _STATE = np.dtype(
     [
+        ("now", np.float64),
+        ("arrived", np.int64),  # jobs
+        ("pool", np.int64),
         ("free", np.int64),
         ("reservation", np.float64),
         ("released", np.int64),  # grains released by the time of the reservation
         ("changes_left", np.int64),  # 0: the profile is out of date
     ]
 )
-_QUEUE_NODE = np.dtype([("oldest", np.int64), ("size", np.int64), ("limit", np.float64)])
+_QUEUE_NODE = np.dtype(
+    [("oldest", np.int64), ("newest", np.int64), ("size", np.int64), ("limit", np.float64)]
+)
 _HEAP_ENTRY = np.dtype([("key", np.float64), ("value", np.int64)])
 
 # The profile is rebuilt after this many changes, which drops finished jobs and avoids all updates while
@@ -100,37 +105,65 @@ class EasyScheduler:
             return np.zeros(len(self._size))
         if not capacity > 0.0:
             return np.full(len(self._size), np.inf)
-        grain = 2.0 ** (math.frexp(capacity)[1] - _GRAIN_BITS)
-        pool = int(capacity * (1.0 + _TOLERANCE) / grain)
-        state = np.zeros(1, _STATE)[0]
-        state["free"] = pool
-        jobs = self._records.copy()
-        jobs["size"] = np.clip(self._size / grain, 1.0, pool + 1.0)
-        queue = np.full(2 ** int(jobs["leaf"][0]).bit_length(), np.array((_NONE, _NONE, np.inf), _QUEUE_NODE))
-        heaps = np.empty((3, (1 + _CHANGES_PER_JOB) * len(jobs) + _MIN_CHANGES + 2), _HEAP_ENTRY)
-        heaps[:, 0] = (0.0, 0)
-        _schedule(jobs, state, queue, *heaps)
-        return (jobs["start"] - self._submit) / _MICROSECONDS
+        pool = self.pool(capacity)
+        jobs = np.arange(len(self._size))
+        pool.run(jobs, self._submit / _MICROSECONDS)
+        return pool.waits(jobs)
+
+    def pool(self, capacity: float) -> EasyPool:
+        """Return an empty pool with a positive, finite capacity, to which the jobs can be submitted."""
+        return EasyPool(self._records, self._size, capacity)
 
     @cached_property
     def _records(self) -> np.ndarray:
-        """One record per job (J,), as a template that is copied for each simulation.
-
-        The ``size`` field is filled in later, by `waits`. Sizes are stored as integer multiples of a small
-        unit, and that unit depends on the capacity being simulated.
-        """
+        """One record per job (J,), without the size, whose unit depends on the pool."""
         order = np.lexsort((self._limit, self._size))
         size = self._size[order]
         limit = self._limit[order]
         is_first = np.append(True, (size[1:] != size[:-1]) | (limit[1:] != limit[:-1]))
         jobs = np.zeros(len(order), _JOB)
-        jobs["submit"] = self._submit
         jobs["runtime"] = self._runtime
         jobs["limit"] = self._limit
         jobs["start"] = np.inf
         jobs["leaf"][order] = _leaf_indices(size[is_first], limit[is_first])[np.cumsum(is_first) - 1]
-        jobs["successor"][order] = np.append(np.where(is_first[1:], _NONE, order[1:]), _NONE)
+        jobs["successor"] = _NONE
         return jobs
+
+
+class EasyPool:
+    """A running simulation, in which the caller decides when each job joins the queue."""
+
+    def __init__(self, records: np.ndarray, size: np.ndarray, capacity: float) -> None:
+        grain = 2.0 ** (math.frexp(capacity)[1] - _GRAIN_BITS)
+        grains = int(capacity * (1.0 + _TOLERANCE) / grain)
+        self._records = records
+        self._sizes = np.clip(size / grain, 1.0, grains + 1.0)
+        self._jobs = np.empty_like(records)  # in order of submission
+        self._positions = np.empty(len(records), np.int64)  # of each job in `_jobs`
+        self._count = 0
+        self._state = np.zeros(1, _STATE)[0]
+        self._state["now"] = -np.inf
+        self._state["pool"] = self._state["free"] = grains
+        empty = np.array((_NONE, _NONE, _NONE, np.inf), _QUEUE_NODE)
+        self._queue = np.full(2 ** int(records["leaf"][0]).bit_length(), empty)
+        heaps = np.empty((3, (1 + _CHANGES_PER_JOB) * len(records) + _MIN_CHANGES + 2), _HEAP_ENTRY)
+        heaps[:, 0] = (0.0, 0)
+        self._heaps = tuple(heaps)
+
+    def run(self, jobs: np.ndarray, times: np.ndarray, until: float = math.inf) -> None:
+        """Submit jobs, by index, at rising ``times``, and simulate all events before ``until``."""
+        first = self._count
+        self._count += len(jobs)
+        self._positions[jobs] = np.arange(first, self._count)
+        submitted = self._records.take(jobs, out=self._jobs[first : self._count], mode="clip")
+        submitted["submit"] = np.rint(_MICROSECONDS * times)
+        submitted["size"] = self._sizes[jobs]
+        _schedule(_MICROSECONDS * until, self._jobs[: self._count], self._state, self._queue, *self._heaps)
+
+    def waits(self, jobs: np.ndarray) -> np.ndarray:
+        """Return the seconds that submitted jobs spent in the queue; infinite if they have not started."""
+        positions = self._positions[jobs]
+        return (self._jobs["start"][positions] - self._jobs["submit"][positions]) / _MICROSECONDS
 
 
 def _leaf_indices(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
@@ -149,6 +182,7 @@ def _leaf_indices(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
 
 @compiled
 def _schedule(
+    until: float,
     jobs: np.ndarray,
     state: np.void,
     queue: np.ndarray,
@@ -156,7 +190,7 @@ def _schedule(
     before: np.ndarray,
     after: np.ndarray,
 ) -> None:
-    """Simulate the scheduler to compute the start time of every job.
+    """Advance the scheduler to the time ``until``, and record the start times of the jobs.
 
     Each iteration of the loop handles one event: a job ends, arrives or starts. If no event is due, the
     clock advances. If the oldest waiting job does not fit, a future start time is reserved for it.
@@ -165,10 +199,9 @@ def _schedule(
     hold the times at which these jobs reach their time limits. Times up to the reserved start are in
     ``before``, and later times are in ``after``.
     """
-    pool = state["free"]
-    now = 0.0
-    arrived = 0
-    while arrived < len(jobs) or queue[1]["oldest"] != _NONE:
+    now = state["now"]
+    arrived = state["arrived"]
+    while now < until:
         head = queue[1]["oldest"]
         next_end = running[1]["key"] if running[0]["value"] else np.inf
         next_submit = jobs[arrived]["submit"] if arrived < len(jobs) else np.inf
@@ -183,20 +216,27 @@ def _schedule(
             job = jobs[arrived]
             if head == _NONE and job["size"] <= state["free"]:
                 index = arrived
-            elif job["size"] <= pool:
-                _set_oldest(queue, job, min(arrived, queue[job["leaf"]]["oldest"]))
+            elif job["size"] <= state["pool"]:
+                leaf = queue[job["leaf"]]
+                if leaf["oldest"] == _NONE:
+                    _set_oldest(queue, job, arrived)
+                else:
+                    jobs[leaf["newest"]]["successor"] = arrived
+                leaf["newest"] = arrived
             arrived += 1
         else:
             if queue[1]["size"] <= state["free"]:
                 spare = _reserve(jobs, state, running, before, after, jobs[head]["size"])
                 index = _backfill(jobs, queue, state["free"], spare, state["reservation"] - now)
-            now = min(next_end, next_submit) if index == _NONE else now
+            now = min(next_end, next_submit, until) if index == _NONE else now
         if index != _NONE:
             job = jobs[index]
             job["start"] = now
-            _set_oldest(queue, job, job["successor"] if job["successor"] < arrived else _NONE)
+            _set_oldest(queue, job, job["successor"])
             _push(running, now + job["runtime"], index)
             _allocate(state, before, after, now + job["limit"], job["size"])
+    state["now"] = now
+    state["arrived"] = arrived
 
 
 @compiled

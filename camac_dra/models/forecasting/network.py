@@ -6,23 +6,14 @@ Axes: B environments, n agents, R resources, F observed values, P premiums.
 from __future__ import annotations
 
 import numpy as np
-import torch
 from torch import nn
 
 from camac_dra.environment.observations.forecast import ForecastView
 from camac_dra.environment.observations.timeline import Series
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.bids import announcements_of, make_bids
-from camac_dra.models.forecasting.features import (
-    NUM_PREDICTORS,
-    Features,
-    last_day_of_examples,
-    without_absurd,
-)
 from camac_dra.models.forecasting.forecaster import Forecaster
-from camac_dra.models.forecasting.prices import PriceForecast, forecast_prices
-
-Examples = tuple[torch.Tensor, torch.Tensor]  # the features and targets that `Forecaster.loss` takes
+from camac_dra.models.forecasting.prices import Examples, PriceForecast, forecast_prices, refit_regression
 
 
 class ForecastNetwork(nn.Module):
@@ -58,15 +49,7 @@ class ForecastNetwork(nn.Module):
     def update_regressions(self, series: Series) -> Examples | None:
         """Refit the regressions with the latest day, and return its examples of the price, if it has any."""
         self.arrivals.update(series.arrivals)
-        history = without_absurd(np.concatenate(series.price))
-        windows, outcomes = map(np.concatenate, last_day_of_examples(history))
-        described = Features.of(windows)
-        features = torch.from_numpy(described.values)[None]
-        targets = torch.from_numpy(described.targets(outcomes))[None]
-        if not targets.isfinite().any():
-            return None
-        self.price.regression.update(features[..., :NUM_PREDICTORS], targets)
-        return features, targets
+        return refit_regression(self.price, np.concatenate(series.price))
 
     def learn(self, series: Series, learning_rate: float) -> tuple[np.ndarray, np.ndarray]:
         """Learn in place from the latest day.

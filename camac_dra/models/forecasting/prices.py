@@ -14,12 +14,22 @@ import numpy as np
 import torch
 
 from camac_dra.environment.observations.timeline import HOURS, Horizon, Series, known_median
-from camac_dra.models.forecasting.features import LEADS, LOOKBACK, Features, within_two_days, without_absurd
+from camac_dra.models.forecasting.features import (
+    LEADS,
+    LOOKBACK,
+    NUM_PREDICTORS,
+    Features,
+    last_day_of_examples,
+    within_two_days,
+    without_absurd,
+)
 from camac_dra.models.forecasting.forecaster import Forecaster
 
 _ERROR_QUANTILES = (0.01, 0.99)  # beyond which an error is a spike
 _TREND_DECAY = 0.9  # per hour of the second day
 _RISK_PREMIUM = 0.1  # in expected errors; a robust fit underestimates the mean of prices that spike upwards
+
+Examples = tuple[torch.Tensor, torch.Tensor]  # the features and targets that `Forecaster.loss` takes
 
 
 @dataclass(frozen=True)
@@ -52,6 +62,18 @@ def forecast_prices(series: Series, forecaster: Forecaster) -> PriceForecast:
     parts = (np.where(is_priced, mean - history[:, -1:], 0.0), error * is_priced, features.spread[None])
     shape = series.price.shape[:2]
     return PriceForecast(*(part.reshape(len(part), *shape, -1).swapaxes(0, 1) for part in parts))
+
+
+def refit_regression(forecaster: Forecaster, history: np.ndarray) -> Examples | None:
+    """Refit with the latest day of hourly prices (M, W), and return that day's examples, if it has any."""
+    windows, outcomes = map(np.concatenate, last_day_of_examples(without_absurd(history)))
+    described = Features.of(windows)
+    features = torch.from_numpy(described.values)[None]
+    targets = torch.from_numpy(described.targets(outcomes))[None]
+    if not targets.isfinite().any():
+        return None
+    forecaster.regression.update(features[..., :NUM_PREDICTORS], targets)
+    return features, targets
 
 
 def _forecast_error(errors: np.ndarray, hours: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
