@@ -23,6 +23,7 @@ class JobLog:
     submit: np.ndarray  # (J,)
     runtime: np.ndarray  # (J,)
     limit: np.ndarray  # (J,) the requested time, at least the runtime
+    requested: np.ndarray  # (J,) the time limit as it was known at submission; inf if the job has none
     agent: np.ndarray  # (J,) index in the demand's agents
     resource: np.ndarray  # (J,) index in its resources; a job that holds several has an entry for each
     size: np.ndarray  # (J,) units, above 0
@@ -42,8 +43,10 @@ def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: fl
     """
     durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
     limits = durations
-    if rows.limits is not None:  # a job without a limit gets the longest one
-        limits = np.where(rows.limits > 0.0, rows.limits, np.nanmax(rows.limits, initial=0.0))
+    requested = np.full(len(durations), np.inf)
+    if rows.limits is not None:
+        requested = np.where(rows.limits > 0.0, rows.limits, np.inf)
+        limits = np.minimum(requested, np.nanmax(rows.limits, initial=0.0))  # no limit: the longest one
     agent = np.stack([np.broadcast_to(index, durations.shape) for index, _ in cells], axis=1)  # (J, A)
     resource = np.stack([np.broadcast_to(index, durations.shape) for _, index in cells], axis=1)  # (J, A)
     held = (rows.amounts > 0.0) & (durations[:, None] > 0.0) & (agent >= 0) & (resource >= 0)
@@ -52,6 +55,7 @@ def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: fl
         submit=unit * rows.times[row],
         runtime=unit * durations[row],
         limit=unit * np.maximum(limits, durations)[row],
+        requested=unit * requested[row],
         agent=agent[held],
         resource=resource[held],
         size=rows.amounts[held],
