@@ -11,7 +11,8 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
-from camac_dra.cli.init_prices import add_prices, check_price_options, price_arguments
+from camac_dra.cli.init_prices import add_prices
+from camac_dra.cli.prices import check_price_options, price_arguments
 from camac_dra.planning.derived_settings import derive_schedule
 from camac_dra.planning.inputs import (
     EXAMPLE_ZONES,
@@ -32,7 +33,7 @@ from camac_dra.tables.configuration import (
     read_interactively,
 )
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.prices.time_zones import check_zone, demand_zone, iana_name, in_zone
+from camac_dra.tables.prices.time_zones import demand_zone, iana_name, in_zone
 from camac_dra.utils.command_line import module_command
 
 
@@ -53,8 +54,6 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     columns = Columns(**{field.name: options.get(field.name) for field in fields(Columns)})
     requested = Source(options["file"], columns, options["quotas"], options["patience"], options["worth"])
     source = resolve_example(requested)
-    if options["timezone"] is not None:
-        check_zone(options["timezone"])
     check_price_options(options, source)
     new_files = NewFiles.of(Path(requested.file), options["output"], priced=options["price"] is not None)
     path = Path(source.file)

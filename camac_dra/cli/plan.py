@@ -7,10 +7,10 @@ import os
 import sys
 from typing import Any
 
-from camac_dra.cli.options import DEMAND_TABLE, JSON_OUTPUT, WORKLOAD
+from camac_dra.cli.options import DEMAND_TABLE, JSON_OUTPUT, PRICES, WAIT_COST_OPTION, WORKLOAD
 from camac_dra.cli.output import current_command
 from camac_dra.utils.command_line import Command, check_no_settings, option, path_option
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils.errors import ConfigurationError, TraceError
 
 OPTIONS = {
     **DEMAND_TABLE,
@@ -34,12 +34,18 @@ OPTIONS = {
         type=float,
     ),
     "--growth": option("PERCENT", "Assume that demand grows by this percentage per year.", type=float),
+    **PRICES,
+    **WAIT_COST_OPTION,
     "--output": path_option("DIR", "Write the report to this folder. The default is runs/plan_DEMAND."),
 }
 
 
 def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     check_no_settings(args, overrides)
+    options = vars(args)
+    for name in (*PRICES, *WAIT_COST_OPTION):
+        if args.price is None and options[name.removeprefix("--")] is not None:
+            raise ConfigurationError(f"{name}: applies to holding jobs, so it requires --price FILE")
     # Arrow's default allocator reserves a gigabyte of address space, which `ulimit -v` counts.
     os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
     from camac_dra.planning.progress import Screen
@@ -47,7 +53,12 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     screen = Screen(sys.stdout, sys.stderr)
     try:
-        plan = CapacityPlan.of_options(vars(args), screen)
+        if args.price is None:
+            plan = CapacityPlan.of_options(options, screen)
+        else:
+            from camac_dra.cli.plan_prices import plan_holding
+
+            plan = plan_holding(options, screen)
         screen.show([plan.text(reading=False)])
         with screen.working() as progress:
             progress.begin("drawing the report")
@@ -63,6 +74,7 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 COMMAND = Command(
     _plan,
-    "Read a demand table, and compute how much capacity the teams need and how long each team would wait.",
+    "Read a demand table, and compute how much capacity the teams need and how long each team would wait. "
+    "With --price, also compute what holding jobs until prices are low would save.",
     {**OPTIONS, **JSON_OUTPUT},
 )

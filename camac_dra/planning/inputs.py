@@ -349,6 +349,8 @@ def _build_jobs(
         quotas=np.zeros(len(workload.teams)) if quotas is None else quotas,
         step=log.step,
         week=SECONDS["w"] if timed else np.inf,
+        origin=float(log.submit[rows[0]]),
+        requested=log.requested[rows],
     )
     return replace(jobs, quotas=jobs.team_peaks) if quotas is None else jobs
 

@@ -1,8 +1,9 @@
-"""Human-readable formatting of numbers, amounts and waiting times."""
+"""Human-readable formatting of numbers, amounts, waiting times and tables."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator, Sequence
 
 from camac_dra.planning.inputs import Case
 from camac_dra.tables.cells.timestamps import DAY, HOUR
@@ -81,6 +82,18 @@ def format_wait(steps: float, case: Case) -> str:
     """Format a waiting time given in steps."""
     if case.step_seconds is None:
         return f"{steps:.2f} {'months' if case.monthly else 'steps'}"
-    hours = steps * case.step_seconds / HOUR
+    return format_hours(steps * case.step_seconds / HOUR)
+
+
+def format_hours(hours: float) -> str:
+    """Format a waiting time, or a change in one, in minutes or hours."""
     minutes = round(60.0 * hours)
-    return "none" if minutes == 0 else f"{minutes} min" if minutes < 60 else f"{hours:.1f} h"
+    return "none" if minutes == 0 else f"{minutes} min" if abs(minutes) < 60 else f"{hours:.1f} h"
+
+
+def align_columns(table: Sequence[Sequence[str]]) -> Iterator[str]:
+    """Yield the console lines of a table whose first column has names, and whose others have numbers."""
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    for first, *others in table:
+        cells = [cell.rjust(width) for cell, width in zip(others, widths[1:], strict=True)]
+        yield "   ".join([f"  {first.ljust(widths[0])}", *cells]).rstrip()

@@ -15,20 +15,20 @@ from camac_dra.planning.assumptions import assumptions
 from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import EXAMPLES, Case, Source, build_case, load_demand, resolve_example
 from camac_dra.planning.page import build_finding
-from camac_dra.planning.phrases import unit_name
+from camac_dra.planning.phrases import align_columns, unit_name
 from camac_dra.planning.progress import Screen
 from camac_dra.planning.rules import POOL, SHARING_RULES
 from camac_dra.planning.simulators import WholeJobs
 from camac_dra.planning.words import cautions, caveats, headline, table_headings, table_rows
-from camac_dra.tables import Columns
+from camac_dra.tables import Columns, Demand
 from camac_dra.tables.configuration import CORRECTIONS, as_options
 from camac_dra.tables.step_length import AUTO
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
-from camac_dra.utils.reporting.page import Page
+from camac_dra.utils.reporting.page import Finding, Page
 
-_WIDTH = 100  # console line width, in characters
+WIDTH = 100  # console line width, in characters
 _NEXT_STEP = (
     "Next, simulate one pool and equal shares on the last part of the table (no real system is changed):"
 )
@@ -52,11 +52,13 @@ class CapacityPlan:
         the simulations.
         """
         screen = screen or Screen()
+        return cls.of_demand(read_table(source, screen), source, question, screen)
+
+    @classmethod
+    def of_demand(cls, demand: Demand, source: Source, question: Question, screen: Screen) -> CapacityPlan:
+        """Compute the plan for the result of `read_table`."""
         resolved = resolve_example(source)
         has_deadlines = resolved.patience is not None
-        with screen.working() as progress:
-            progress.begin(f"reading {Path(source.file).name}")
-            demand = load_demand(resolved)
         screen.show(demand.notes)
         case = build_case(demand, resolved)
         screen.show([*case.notes[len(demand.notes) :], *_override_hint(resolved), ""])
@@ -69,18 +71,14 @@ class CapacityPlan:
     @classmethod
     def of_options(cls, options: Mapping[str, Any], screen: Screen | None = None) -> CapacityPlan:
         """Compute the plan from parsed command-line options, keyed by name."""
-        columns, source, question = (
-            {option.name: options[option.name] for option in fields(kind) if option.name in options}
-            for kind in (Columns, Source, Question)
-        )
-        return cls.of(Source(columns=Columns(**columns), **source), Question(**question), screen)
+        return cls.of(*parse_options(options), screen)
 
     def headline(self) -> str:
         """Return only the headline and its caveats, wrapped for the console."""
         lines = [
             line for result in self.answers for line in (self._headline(result), *caveats(self.case, result))
         ]
-        return "\n".join(fill(line, _WIDTH) for line in lines)
+        return "\n".join(fill(line, WIDTH) for line in lines)
 
     def _headline(self, result: ResourcePlan) -> str:
         title, clause = headline(self.case, result, self.question)
@@ -96,15 +94,14 @@ class CapacityPlan:
         lines = []
         for result in self.answers:
             sentences = [self._headline(result), *cautions(self.case, result, self.question)]
-            lines += [*(fill(sentence, _WIDTH) for sentence in sentences), ""]
+            lines += [*(fill(sentence, WIDTH) for sentence in sentences), ""]
             if not is_money(self.case, result.resource):
                 lines += [*self._table(result), ""]
         if reading:
             lines += [*self.case.notes, *_override_hint(self.source), ""]
-        assumed = assumptions(self.case, self.source, self.question)
         lines += [
             "Assumptions:",
-            *(fill(f"- {line}", _WIDTH, subsequent_indent="  ") for line in assumed),
+            *(fill(f"- {line}", WIDTH, subsequent_indent="  ") for line in self._assumed()),
             "",
         ]
         for purpose, commands in self._next_steps().items():
@@ -123,15 +120,18 @@ class CapacityPlan:
     def _table(self, result: ResourcePlan) -> Iterator[str]:
         """Yield the lines of the table that compares the sharing rules."""
         name = f"{unit_name(self.case, result.resource)} needed for"
-        table = [[name, *table_headings(self.case, result, self.question)], *table_rows(result)]
-        widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-        for first, *others in table:
-            cells = [cell.rjust(width) for cell, width in zip(others, widths[1:], strict=True)]
-            yield "   ".join([f"  {first.ljust(widths[0])}", *cells]).rstrip()
+        headings = [name, *table_headings(self.case, result, self.question)]
+        yield from align_columns([headings, *table_rows(result)])
 
     def assumptions(self) -> list[str]:
         """Return the notes on how the input was interpreted, followed by the assumptions."""
-        return [*self.case.notes, *assumptions(self.case, self.source, self.question)]
+        return [*self.case.notes, *self._assumed()]
+
+    def _assumed(self) -> list[str]:
+        return assumptions(self.case, self.source, self.question)
+
+    def _findings(self) -> list[Finding]:
+        return [build_finding(self.case, result, self.question, n) for n, result in enumerate(self.answers)]
 
     def _next_steps(self) -> dict[str, list[str]]:
         """Return the commands to suggest to the user, keyed by their purpose.
@@ -180,15 +180,28 @@ class CapacityPlan:
         """
         if figures is not None:
             atomic_write_bytes(figures, json_bytes(self.to_dict()))
-        findings = [
-            build_finding(self.case, result, self.question, n) for n, result in enumerate(self.answers)
-        ]
         commands = {**self._next_steps(), "Regenerate this report:": [command]}
-        page = Page(findings, [_as_running_text(line) for line in self.assumptions()], commands)
+        page = Page(self._findings(), [_as_running_text(line) for line in self.assumptions()], commands)
         return page.write(Path(folder or f"runs/plan_{self.name}") / "report.html")
 
 
 Plan = CapacityPlan  # alias, kept for compatibility
+
+
+def parse_options(options: Mapping[str, Any]) -> tuple[Source, Question]:
+    """Return the table and the question that parsed command-line options describe."""
+    columns, source, question = (
+        {option.name: options[option.name] for option in fields(kind) if option.name in options}
+        for kind in (Columns, Source, Question)
+    )
+    return Source(columns=Columns(**columns), **source), Question(**question)
+
+
+def read_table(source: Source, screen: Screen) -> Demand:
+    """Read a demand table or a built-in example, and show the progress."""
+    with screen.working() as progress:
+        progress.begin(f"reading {Path(source.file).name}")
+        return load_demand(resolve_example(source))
 
 
 def make_plan(

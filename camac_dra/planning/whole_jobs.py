@@ -41,6 +41,8 @@ class Jobs:
     quotas: np.ndarray  # (K,) units
     step: float  # seconds in a step, the unit of time of an `QueueOutcome`
     week: float  # seconds in a week; infinite if times have no known unit
+    origin: float = 0.0  # the first submission, on the table's clock
+    requested: np.ndarray | float = np.inf  # (J,) the limit as the table gives it; infinite if it gives none
 
     @property
     def peak(self) -> float:

@@ -18,8 +18,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
-import subprocess
 import sys
 import tempfile
 import time
@@ -31,6 +29,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+from _commands import measure_command
 from _optimum import optimal_value
 
 from camac_dra.planning.capacity import required_capacity
@@ -141,18 +140,8 @@ def measure_plan(steps: int, form: str, patience: str | None) -> dict[str, float
     with tempfile.TemporaryDirectory() as folder:
         with ProcessPoolExecutor(1) as writer:  # a command's peak memory starts at that of its parent
             table = writer.submit(write_table, Path(folder), steps, form).result()
-        command = [sys.executable, "-m", "camac_dra.run", "plan", str(table), "--output", folder]
-        command += [] if patience is None else ["--patience", patience]
-        started = time.perf_counter()
-        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
-            _, status, usage = os.wait4(process.pid, 0)
-        if status:
-            raise subprocess.CalledProcessError(os.waitstatus_to_exitcode(status), command)
-        return {
-            "seconds": time.perf_counter() - started,
-            "CPU seconds": usage.ru_utime + usage.ru_stime,
-            "peak MB": usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024) / 1e6,
-        }
+        options = [] if patience is None else ["--patience", patience]
+        return measure_command("plan", table, "--output", folder, *options)
 
 
 def measure_plan_scaling(form: str, patience: str | None) -> dict[str, dict[str, float]]:

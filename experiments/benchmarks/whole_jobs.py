@@ -6,6 +6,9 @@ gzipped. If no log is passed, one is generated. Each log is read three times: un
 and truncated to its first tenth. The "needed" capacity completes 99 % of all work on time, and the "enough"
 capacity 99 % of each week's work. Times are CPU seconds after compilation, for reading the file and for each
 model's search.
+
+With ``--holding``, it instead measures the time and peak memory of the whole command ``plan --price``, with
+generated hourly prices. If no log is passed, it generates 30,000 jobs (seven months) and 300,000 (six years).
 """
 
 from __future__ import annotations
@@ -21,16 +24,20 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
+from _commands import measure_command
 
 from camac_dra.planning.capacity import Need
 from camac_dra.planning.inputs import Source, read_case
 from camac_dra.planning.simulators import PausableWork, Simulator, WholeJobs
+from camac_dra.tables import read_demand
 from camac_dra.utils.command_line import run_command
 
 PATIENCES = ("4h", "24h")
 IN_TIME = 99.0  # per cent
 SHIFT = 12 * 3_600  # seconds
 SUBMIT = "submit_time"
+TARGET_SECONDS = {30_000: 30.0, 300_000: 300.0}  # for `plan --price`, by the largest number of jobs
+TARGET_MB = 1_000.0
 ROW = "{:10}{:>9}{:>9}{:>12}{:>8}{:>9}{:>12}{:>8}{:>9}{:>11}"
 
 
@@ -136,14 +143,46 @@ def report(log: Path, folder: Path) -> Iterator[dict[str, object]]:
             yield {"log": log.name, "variant": title, "patience": patience, **asdict(comparison)}
 
 
+def generate_prices(path: Path, log: Path) -> Path:
+    """Write hourly prices around a log's dates: a daily cycle, and a deviation that fades."""
+    demand = read_demand(log)
+    if not demand.dated:
+        raise SystemExit(f"{log.name}: has no dates")
+    first, last = pd.DatetimeIndex(demand.period).normalize()
+    margin = pd.Timedelta(weeks=8)
+    times = pd.date_range(first - margin, last + margin, freq="h")
+    deviation = pd.Series(np.random.default_rng(0).normal(0.0, 200.0, len(times))).ewm(halflife=12).mean()
+    prices = 300.0 + 100.0 * np.cos(times.hour.to_numpy() * np.pi / 12.0) + deviation
+    pd.DataFrame({"time": times, "price": prices.round(1)}).to_csv(path, index=False)
+    return path
+
+
+def report_holding(log: Path, folder: Path) -> Iterator[dict[str, object]]:
+    """Print and yield the time and peak memory of ``plan --price`` on one log."""
+    prices = generate_prices(folder / "prices.csv", log)
+    results = folder / "plan.json"
+    outputs = ["--output", folder, "--json", results]
+    usage = measure_command("plan", log, "--price", prices, "--patience", "12h", *outputs)
+    jobs = max(one["jobs"]["count"] for one in json.loads(results.read_text())["resources"].values())
+    line = f"{log.name}: {jobs:,} jobs, " + ", ".join(f"{value:.0f} {name}" for name, value in usage.items())
+    if seconds := next((seconds for count, seconds in TARGET_SECONDS.items() if jobs <= count), None):
+        met = usage["seconds"] <= seconds and usage["peak MB"] <= TARGET_MB
+        line += f" (target of {seconds:g} s and {TARGET_MB:g} MB {'met' if met else 'missed'})"
+    print(line, flush=True)
+    yield {"log": log.name, "jobs": jobs, **usage}
+
+
 def main() -> int:
-    """Compare the two job models on each log."""
+    """Run the selected measurement on each log."""
     options = _parse_options()
+    measure, counts = (report_holding, list(TARGET_SECONDS)) if options.holding else (report, [30_000])
+    if options.quick:
+        counts = [3_000]
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         compare(generate_log(folder / "warm_up.csv", 300), PATIENCES[0])  # compiles the simulators
-        logs = options.logs or [generate_log(folder / "generated.csv", 3_000 if options.quick else 30_000)]
-        rows = [row for log in logs for row in report(log, folder)]
+        logs = options.logs or (generate_log(folder / "generated.csv", count) for count in counts)
+        rows = [row for log in logs for row in measure(log, folder)]
     if options.json is not None:
         options.json.write_text(json.dumps(rows, indent=2) + "\n")
     return 0
@@ -154,6 +193,7 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument(
         "logs", nargs="*", type=Path, metavar="LOG", help="Read these job logs (default: generate one)."
     )
+    parser.add_argument("--holding", action="store_true", help="Measure the whole command plan --price.")
     parser.add_argument("--quick", action="store_true", help="Generate 3,000 jobs instead of 30,000.")
     parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()

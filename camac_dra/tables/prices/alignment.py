@@ -40,6 +40,23 @@ class Prices:
     repeats: bool  # whether the table is a tariff, or a dated day or week that is used more than once
     summaries: list[str]  # one line for the user per series
     notes: list[str]  # lines for the user about how the table was read
+    _table: PriceTable  # as it was matched to the demand: perhaps repeating
+    _steps: _Steps  # all of the demand's: perhaps moved to another year
+
+    def with_margin(self, resource: str, margin: int) -> tuple[np.ndarray, np.ndarray | None]:
+        """Return a resource's prices and forecasts from ``margin`` steps before the demand to as many after.
+
+        Steps for which the table has no value are NaN, except the gaps that `values` fills.
+        """
+        table = self._table
+        steps = self._steps.with_margin(margin)
+        index = [resource in series.resources for series in table.series].index(True)
+        values = steps.means(table, _without_absurd(table.series[index], []))
+        first = margin + self.first_step
+        values[first : first + len(self.values)] = self.values[:, self.resources.index(resource)]
+        if not table.forecasts:
+            return values, None
+        return values, steps.means(table, _without_absurd(table.forecasts[index], []))
 
     def trace(self, times: list[str]) -> pd.DataFrame:
         """Return the rows of the price trace, given the timestamps (T,) of the steps."""
@@ -67,6 +84,12 @@ class _Steps:
         begins = self._occurrences(starts)  # (2 * T,)
         ends = self._occurrences(starts + length - instant) + instant
         self._intervals = begins, np.where(ends > begins, ends - begins, length)
+
+    def with_margin(self, margin: int) -> _Steps:
+        """Return these steps with ``margin`` more at each end."""
+        offsets = self.length * np.arange(1, margin + 1)
+        starts = np.concatenate([self.starts[0] - offsets[::-1], self.starts, self.starts[-1] + offsets])
+        return _Steps(starts, self.length, self.zone)
 
     def coverage(self, table: PriceTable, series: PriceSeries) -> np.ndarray:
         """Return the share (T,) of each step that has a price."""
@@ -138,6 +161,8 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
         repeats=source.cycle is not None and (not table.dated or len(values) * steps.length > source.cycle),
         summaries=summaries,
         notes=list(dict.fromkeys(notes)),
+        _table=source,
+        _steps=steps,
     )
 
 

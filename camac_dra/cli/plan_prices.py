@@ -1,0 +1,111 @@
+"""The part of the ``plan`` command that matches prices to a job log, and estimates the saving."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import tzinfo
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.cli.output import format_command
+from camac_dra.cli.prices import check_price_options, price_arguments, publication_schedule, read_price_table
+from camac_dra.environment.dynamics.publication import Publication
+from camac_dra.holding.estimate import estimate_savings
+from camac_dra.holding.plan import HoldingPlan
+from camac_dra.holding.policy import WAIT_COST, check_wait_cost
+from camac_dra.holding.prices import HISTORY, HourlyPrices
+from camac_dra.planning.inputs import resolve_example
+from camac_dra.planning.progress import Screen
+from camac_dra.planning.report import CapacityPlan, parse_options, read_table
+from camac_dra.tables import Demand
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.prices.alignment import align_prices
+from camac_dra.tables.prices.series import PriceTable
+from camac_dra.tables.prices.summary import describe_prices
+from camac_dra.tables.prices.time_zones import dates_of, demand_zone, unix_times, wall_clock
+from camac_dra.utils.errors import TraceError
+
+_NO_JOBS = (
+    "--price needs a job log, with a row for each job that gives its submission time, its size, and its end "
+    "or runtime. For work that can pause, pass the same table and prices to the 'init' command"
+)
+_NO_DATES = (
+    "--price needs the date of each submission, but the log's times are plain numbers. Export dates or Unix "
+    "times, or select their column with --time COLUMN"
+)
+
+
+def plan_holding(options: Mapping[str, Any], screen: Screen) -> HoldingPlan:
+    """Compute the capacity plan and the saving from holding. All input is checked before any simulation.
+
+    Raises:
+        TraceError: a table cannot be read, the demand is not a dated job log, or the prices do not cover it.
+        ConfigurationError: an option is invalid.
+    """
+    source, question = parse_options(options)
+    check_price_options(options, resolve_example(source))
+    wait_cost = WAIT_COST if options["wait_cost"] is None else options["wait_cost"]
+    check_wait_cost(wait_cost)
+    demand = read_table(source, screen)
+    if (log := demand.jobs) is None:
+        raise TraceError(f"{source.file}: {_NO_JOBS}")
+    if not demand.dated:
+        raise TraceError(f"{source.file}: {_NO_DATES}")
+
+    table, demand, zone = read_price_table(demand, options, options["timezone"])
+    clock = demand_zone(demand, None) or _local_zone(table, zone)
+    submit, _ = unix_times(log.submit, clock)
+    prices = _hourly_prices(table, demand, submit, zone, options["price_published"])
+    plan = CapacityPlan.of_demand(demand, source, question, screen)
+    estimates = estimate_savings(plan, prices, clock, wait_cost, screen)
+    command = _deploy_command(options, zone if table.zone_source is None else None)
+    return HoldingPlan(**vars(plan), estimates=estimates, deploy_command=command)
+
+
+def _local_zone(table: PriceTable, zone: str | None) -> tzinfo | None:
+    return table.zone if zone is None else ZoneInfo(zone)
+
+
+def _hourly_prices(
+    table: PriceTable, demand: Demand, submit: np.ndarray, zone: str | None, published: str | None
+) -> dict[str, HourlyPrices]:
+    """Return the prices by resource, and add notes about them to the demand.
+
+    The table must cover the Unix times ``submit``, and at least a day. Up to `HISTORY` hours before and
+    after are used too.
+    """
+    local = _local_zone(table, zone)
+    end = max(submit.max(), submit.min() + DAY)
+    hours = HOUR * np.arange(submit.min() // HOUR, end // HOUR + 1)
+    offset = float(wall_clock(hours[:1], local)[0] - hours[0])
+    labels = list(dates_of(hours + offset).strftime("%Y-%m-%dT%H:%M:%S"))
+    hourly = replace(demand, times=labels, step_seconds=HOUR, utc_offset=offset)
+    aligned = align_prices(table, hourly, zone)
+    schedule = publication_schedule(published, aligned, hourly)
+    priced = replace(hourly, times=labels[aligned.first_step :])
+    demand.notes += describe_prices(table, aligned, priced, zone, schedule)
+
+    start = float(hours[0] - HISTORY * HOUR)
+    prices = dict[str, HourlyPrices]()
+    for series in table.series:
+        values, forecasts = aligned.with_margin(series.resources[0], HISTORY)
+        publication = None
+        if schedule is not None:
+            times = pd.date_range(pd.Timestamp(start, unit="s", tz=local), periods=len(values), freq="h")
+            publication = Publication((values if forecasts is None else forecasts)[:, None], times, schedule)
+        prices |= dict.fromkeys(series.resources, HourlyPrices(start, values, publication))
+    return prices
+
+
+def _deploy_command(options: Mapping[str, Any], assumed_zone: str | None) -> str:
+    """Return the command that holds jobs, and reads the last price file as this plan did."""
+    arguments = price_arguments({**options, "price": options["price"][-1:], "price_published": None})
+    if assumed_zone is not None:
+        arguments += ["--price_timezone", assumed_zone]
+    if options["wait_cost"] is not None:
+        arguments += ["--wait_cost", f"{options['wait_cost']:g}"]
+    return format_command("deploy", "--plant", "slurm:", *arguments)
