@@ -16,7 +16,7 @@ import ssl
 import threading
 import time
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -111,6 +111,7 @@ class HttpClient:
         token: str = "",
         content_type: str = "application/json",
         on_line: Callable[[bytes], None] | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> HttpResponse:
         """Send an idempotent request and return the response, even if it has an error status.
 
@@ -123,16 +124,19 @@ class HttpClient:
 
         Args:
             on_line: called with each line of a 200 response as it arrives; the returned body is then empty.
+            headers: further headers, which may hold credentials.
 
         Raises:
             PlantError: no complete response arrived within `TIMEOUT` seconds, or the response is larger
                 than `MAX_RESPONSE_BYTES`.
         """
-        headers = {"Content-Type": content_type, "Accept": "application/json", "User-Agent": "camac-dra"}
-        if not (token.isascii() and token.isprintable()):  # http.client would quote it in its error
-            raise PlantError(f"{self.url}: the authentication token must be one line of ASCII characters")
+        defaults = {"Content-Type": content_type, "Accept": "application/json", "User-Agent": "camac-dra"}
+        headers = {**defaults, **(headers or {})}
         if token:
             headers["Authorization"] = f"Bearer {token}"
+        values = "".join(headers.values())
+        if not (values.isascii() and values.isprintable()):  # http.client would quote them in its error
+            raise PlantError(f"{self.url}: the authentication token must be one line of ASCII characters")
         data = None if body is None else json.dumps(body).encode()
         request = _Request(method, path, data, headers, time.monotonic() + TIMEOUT, on_line)
         # `RETRY` is applied here because urlopen would sleep past the deadline, drain bodies of any size,
@@ -350,13 +354,22 @@ def find_proxy(url: str) -> str:
     target = urlsplit(url)
     proxies = getproxies()
     host = (target.hostname or "").rstrip(".")
-    if host.rpartition(".")[2] == "localhost" or proxy_bypass(target.netloc):
+    if is_loopback(host) or host.endswith(".localhost") or proxy_bypass(target.netloc):
         return ""
-    for network in ("127.0.0.0/8", "::1", "::ffff:127.0.0.0/104", *proxies.get("no", "").split(",")):
+    return "" if _is_within(host, *proxies.get("no", "").split(",")) else proxies.get(target.scheme, "")
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether traffic to a host name or IP address stays on this machine."""
+    return host == "localhost" or _is_within(host, "127.0.0.0/8", "::1", "::ffff:127.0.0.0/104")
+
+
+def _is_within(host: str, *networks: str) -> bool:
+    for network in networks:
         with contextlib.suppress(ValueError):  # the host or the entry is a name, not an IP address
             if ipaddress.ip_address(host) in ipaddress.ip_network(network.strip(), strict=False):
-                return ""
-    return proxies.get(target.scheme, "")
+                return True
+    return False
 
 
 def _parse_url(url: str, label: str) -> SplitResult:

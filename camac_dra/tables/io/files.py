@@ -50,8 +50,10 @@ class Cells:
     place_of: Callable[[int], str] = lambda row: f"row {row + 1}"
 
 
-def read_cells(path: Path, sheet: str | None = None) -> Cells:
+def read_cells(path: Path, sheet: str | None = None, *, flatten: bool = False) -> Cells:
     """Return the cells of a file. For a workbook, read ``sheet``, or else the first non-empty sheet.
+
+    With ``flatten``, the fields of nested JSON objects become columns such as ``intensity.actual``.
 
     Raises:
         TraceError: the file is unreadable, too large, or not a table.
@@ -63,7 +65,7 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
     text = b"".join(with_line_feeds(file.chunks()))
     notes = file.notes
     if re.match(rb'\s*(\{\s*[{"}]|\[\s*[\[{"\]])', text):  # unlike [2024-03-01 10:00]
-        return _cells_from_arrow(formats.from_json(name, text))
+        return _cells_from_arrow(formats.from_json(name, text, flatten=flatten))
     if (jobs := formats.from_workload(name, text)) is not None:
         unit = "seconds:" if "requested_time" in jobs.column_names else ""  # as the workload format defines
         return _cells_from_arrow(jobs, {"time": f"{unit}submit_time", "agent": "user"})

@@ -114,10 +114,11 @@ def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
     return (local - times).to_numpy().astype("timedelta64[m]").astype(int)
 
 
-def from_json(name: str, text: bytes) -> pa.Table:
+def from_json(name: str, text: bytes, *, flatten: bool = False) -> pa.Table:
     """Return the records of a JSON or JSON Lines file, as texts.
 
-    In a Prometheus response, each sample becomes a record with its time and labels.
+    In a Prometheus response, each sample becomes a record with its time and labels. With ``flatten``, each
+    field of a nested object gets a column.
 
     Raises:
         TraceError: the file is damaged, is too large, or has no records.
@@ -129,6 +130,8 @@ def from_json(name: str, text: bytes) -> pa.Table:
         several = len(lines) > 1 and lines[0].rstrip().endswith(b"}") and lines[0].startswith(b"{")
         document: Any = [json.loads(line) for line in lines if line.strip()] if several else json.loads(text)
         records = [*_prometheus_records(document)] or _find_records(document)
+        if flatten:
+            records = [_flattened(record) for record in records]
     except (ValueError, TypeError, RecursionError) as error:
         raise TraceError(f"{name}: is not valid JSON: {error}") from None
     if not any(records):
@@ -151,12 +154,31 @@ def _prometheus_records(document: Any) -> Iterator[dict[str, Any]]:
 
 
 def _find_records(document: Any, depth: int = 3) -> Sequence[Mapping[str, Any]]:
-    """Return the longest list of records in a JSON document, searching up to ``depth`` levels down."""
+    """Return the longest list of records in a JSON document, searching up to ``depth`` levels down.
+
+    An object with a time is a record in itself, unless it holds others.
+    """
     if isinstance(document, list) and document and all(isinstance(row, Mapping) for row in document):
-        return document
+        is_wrapper = len(document) == 1 and not _has_time(document[0])
+        return (_find_records(document[0], depth) if is_wrapper else []) or document
     if not isinstance(document, Mapping) or not depth:
         return []
-    return max((_find_records(below, depth - 1) for below in document.values()), key=len, default=[])
+    found = max((_find_records(below, depth - 1) for below in document.values()), key=len, default=[])
+    return [document] if not found and _has_time(document) else found
+
+
+def _has_time(record: Mapping[str, Any]) -> bool:
+    return any(isinstance(value, str) and is_timestamp_text(value) for value in record.values())
+
+
+def _flattened(record: Mapping[str, Any], depth: int = 3) -> dict[str, Any]:
+    """Add the fields of a record's nested objects, up to ``depth`` levels down, under dotted names."""
+    fields = dict(record)
+    for outer, nested in record.items():
+        if depth and isinstance(nested, Mapping):
+            for inner, value in _flattened(nested, depth - 1).items():
+                fields.setdefault(f"{outer}.{inner}", value)
+    return fields
 
 
 def _text(value: Any) -> str:

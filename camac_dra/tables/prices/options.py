@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 
@@ -18,3 +19,8 @@ class PriceOptions:
     node: str | None = None  # selects the rows with this cell, or with these comma-separated cells
     stamps: str | None = None  # "start" or "end": the edge of its interval that a time marks
     forecast_optional: bool = False  # whether to go on without a forecast that is missing or unreadable
+
+
+def is_url(source: str) -> bool:
+    """Return whether a source of prices is a URL, rather than a path."""
+    return re.match(r"\w{2,}://", source) is not None

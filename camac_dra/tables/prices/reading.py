@@ -24,7 +24,7 @@ from camac_dra.tables.prices.columns import (
     selected_column,
 )
 from camac_dra.tables.prices.intervals import build_series
-from camac_dra.tables.prices.options import PriceOptions
+from camac_dra.tables.prices.options import PriceOptions, is_url
 from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.stamps import find_stamps
 from camac_dra.tables.prices.tariffs import with_weekdays_in_rows
@@ -43,9 +43,14 @@ def read_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo | 
     Raises:
         TraceError: the file is not a table, has no time or price column, or the price column is ambiguous.
     """
+    if is_url(str(options.file)):
+        raise TraceError(
+            "--price: only deploy reads a URL. Save the prices of the whole period in a file, as with "
+            "curl -o prices.json URL, and pass that file"
+        )
     path = Path(options.file)
     try:
-        return _read(read_cells(path), options, resources, zone)
+        return _read(read_cells(path, flatten=True), options, resources, zone)
     except TraceError:
         for sheet in sheets_of(path)[1:_MAX_SHEETS]:  # the first may be a cover
             with suppress(TraceError):

@@ -6,8 +6,8 @@ Shapes: P prices in a series, T intervals.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from datetime import tzinfo
+from dataclasses import dataclass, field, replace
+from datetime import UTC, tzinfo
 
 import numpy as np
 
@@ -47,12 +47,18 @@ class PriceTable:
     forecasts: list[PriceSeries]  # one per series, or none
     time_columns: list[str]
     dated: bool
-    cycle: float | None  # seconds after which a table without dates repeats; a week begins on Monday
-    zone: tzinfo | None  # the table's local time; None is this machine's
-    zone_source: str | None  # such as "the heading"; None if the zone is only assumed
-    unit: str | None  # such as EUR/MWh
-    labels: dict[str, str]  # the cells that all rows share, such as a node, by heading
-    notes: list[str]
+    cycle: float | None = None  # seconds after which a table without dates repeats; a week begins on Monday
+    zone: tzinfo | None = UTC  # the table's local time; None is this machine's
+    zone_source: str | None = None  # such as "the heading"; None if the zone is only assumed
+    unit: str | None = None  # such as EUR/MWh
+    labels: dict[str, str] = field(default_factory=dict)  # cells that all rows share, by heading
+    notes: list[str] = field(default_factory=list)
+
+    @classmethod
+    def single(cls, price: float, resources: list[str], start: float, end: float) -> PriceTable:
+        """Return a table with one price, which applies between two Unix times."""
+        series = PriceSeries("price", resources, np.array([start]), np.array([end]), np.array([price]))
+        return cls(series.name, [series], forecasts=[], time_columns=[], dated=True)
 
     def mean_prices(self, series: PriceSeries, starts: np.ndarray, lengths: float | np.ndarray) -> np.ndarray:
         """Return the time-weighted mean (T,) of a series in the intervals from the Unix times ``starts``.

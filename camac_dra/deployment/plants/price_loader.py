@@ -1,0 +1,177 @@
+"""Reloads the file or URL given to ``deploy --price``, and decides when its prices are stale."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import numpy as np
+
+from camac_dra.coordination.live_price import Fault, NoPrice
+from camac_dra.deployment.plants.price_service import PriceService
+from camac_dra.tables.cells.timestamps import HOUR
+from camac_dra.tables.prices.options import is_url
+from camac_dra.tables.prices.series import PriceSeries, PriceTable
+from camac_dra.utils.errors import ConfigurationError, PlantError
+
+REFRESH = 300.0  # seconds between requests to a URL, whether or not they succeed
+MAX_LAG = HOUR  # for which a table's latest price, or a URL's latest answer, stands in for a newer one
+STALE_STEPS = 3  # steps after which a number that has not been rewritten is stale
+_INSTANT = 1.0  # seconds
+_NUMBER_BYTES = 256  # a longer file is a table
+_RENAME_HINT = "To avoid half-written files, write to a temporary file and then rename it"
+
+_log = logging.getLogger(__name__)
+
+
+class PriceLoader:
+    """A file or URL with a single price, or with a table of times and prices.
+
+    A table without dates, such as a daily tariff, repeats in a cycle. A table with dates does not.
+
+    Attributes:
+        name: the source as it may be shown.
+        content: the source's content as of the last `read`, even if it is stale.
+    """
+
+    def __init__(
+        self, source: str, read_table: Callable[[Path], PriceTable], resources: Sequence[str], step: float
+    ) -> None:
+        """Load the source; raise `ConfigurationError` if it is missing or unreadable.
+
+        A single price applies to all ``resources``. ``step`` is the time between decisions in seconds.
+        """
+        try:
+            self._source = PriceService(source) if is_url(source) else Path(source).absolute()
+        except PlantError as error:
+            raise ConfigurationError(f"--price: {error}") from None
+        self.name = str(self._source) if isinstance(self._source, Path) else self._source.name
+        self.content: float | PriceTable | NoPrice
+        self._read_table = read_table
+        self._resources = list(resources)
+        self._max_age = STALE_STEPS * step if isinstance(self._source, Path) else MAX_LAG
+        self._version: tuple[int, ...] | None = None  # of the file
+        self._requested = -math.inf  # Unix time of the last request
+        self._updated = -math.inf  # Unix time at which the content was written or downloaded
+        self._refresh(time.time())
+        if isinstance(self.content, NoPrice):
+            raise ConfigurationError(self.content.message)
+
+    def read(self, now: float) -> PriceTable | NoPrice:
+        """Return a table that covers the Unix time ``now``, or the reason why there is none."""
+        self._refresh(now)
+        if isinstance(self.content, NoPrice):
+            return self.content
+        if isinstance(self.content, PriceTable):
+            return self._current_table(self.content, now)
+        if (age := now - self._updated) > self._max_age:
+            return self._no_price(
+                Fault.STALE,
+                f"the price is {age / 60:.0f} min old. It must be rewritten at least every "
+                f"{self._max_age / 60:g} min, even if it is unchanged. Check the job that writes it",
+            )
+        return PriceTable.single(self.content, self._resources, now, now + _INSTANT)
+
+    def _current_table(self, table: PriceTable, now: float) -> PriceTable | NoPrice:
+        if table.dated:
+            table = replace(table, series=[self._extend_to(now, series) for series in table.series])
+        if all(table.coverage(series, np.array([now]), _INSTANT).item() for series in table.series):
+            return table
+        local = datetime.fromtimestamp(now, UTC).astimezone(table.zone)
+        return self._no_price(
+            Fault.STALE,
+            f"has no price for the current time, {local:%Y-%m-%d %H:%M} in {local.tzinfo}. Add rows for the "
+            "current time, with a UTC offset if the table uses another time zone",
+        )
+
+    def _extend_to(self, now: float, series: PriceSeries) -> PriceSeries:
+        """Stretch a series that just misses ``now``: measurements arrive late, and forecasts begin ahead."""
+        starts, ends = series.starts.copy(), series.ends.copy()
+        if len(starts) == 1 and isinstance(self._source, PriceService):  # a latest value, not a day's price
+            ends = np.minimum(ends, starts + HOUR)
+        if now < min(ends[-1], self._updated) + MAX_LAG:
+            ends[-1] = max(ends[-1], now + _INSTANT)
+        if now < starts[0] <= now + REFRESH:
+            starts[0] = now
+        return replace(series, starts=starts, ends=ends)
+
+    def _refresh(self, now: float) -> None:
+        if isinstance(self._source, Path):
+            self._reload(self._source)
+        elif abs(now - self._requested) >= REFRESH:  # the clock may be set back
+            self._requested = now
+            self._download(self._source, now)
+
+    def _reload(self, path: Path) -> None:
+        """Reload the file if it has changed."""
+        try:
+            status = path.stat()
+            version = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+            if version != self._version:
+                self._version = version
+                self._updated = status.st_mtime
+                self.content = self._parse(path)
+        except OSError as error:
+            self._version = None
+            fault = Fault.MISSING if isinstance(error, FileNotFoundError) else Fault.UNREADABLE
+            hint = "Expected a file with one number, or with a table of times and prices"
+            self.content = self._no_price(fault, f"cannot be read: {error.strerror or error}. {hint}")
+
+    def _download(self, service: PriceService, now: float) -> None:
+        """Read the service's answer like a file. The last good answer outlasts a short outage."""
+        try:
+            with TemporaryDirectory() as folder:
+                path = Path(folder, "answer")
+                path.write_bytes(service.download(now))
+                content = self._parse(path)
+        except (PlantError, OSError) as error:
+            content = NoPrice(Fault.MISSING, f"--price: {error}")
+        if not isinstance(content, NoPrice):
+            self._updated = now
+        elif abs(now - self._updated) < MAX_LAG:
+            _log.warning("%s. Its last answer is used for now", content.message)
+            return
+        self.content = content
+
+    def _parse(self, path: Path) -> float | PriceTable | NoPrice:
+        """Parse a file as a single price or as a price table."""
+        with path.open("rb") as file:
+            start = file.read(_NUMBER_BYTES + 1)
+        text = start.decode("utf-8-sig", errors="replace").strip()
+        if len(start) > _NUMBER_BYTES or len(text.splitlines()) > 1 or text.startswith(("{", "[")):
+            return self._parse_table(path)
+        try:
+            number = float(text)
+        except ValueError:
+            number = math.nan
+        if math.isfinite(number):
+            return number
+        return self._unreadable(
+            f"must contain one number such as 0.21, or a table of times and prices, got {text[:40]!r}"
+        )
+
+    def _parse_table(self, path: Path) -> PriceTable | NoPrice:
+        """Parse a file as a price table, which must have dates or times of day."""
+        try:
+            table = self._read_table(path)
+        except Exception as error:  # noqa: BLE001 - a half-written archive or workbook can raise anything
+            return self._unreadable(str(error).removeprefix(str(path)).lstrip(":, ").rstrip("."))
+        if not table.dated and table.cycle is None:
+            problem = f"column {table.time_columns[0]!r} must contain dates or times of day, not numbers"
+            return self._no_price(Fault.UNREADABLE, problem)
+        return table
+
+    def _unreadable(self, problem: str) -> NoPrice:
+        names_an_option = "--" in problem
+        if isinstance(self._source, Path) and not names_an_option:
+            problem += f". {_RENAME_HINT}"
+        return self._no_price(Fault.UNREADABLE, problem)
+
+    def _no_price(self, fault: Fault, problem: str) -> NoPrice:
+        return NoPrice(fault, f"--price: {self.name}: {problem}")
