@@ -13,6 +13,8 @@ from camac_dra.holding.policy import WAIT_COST, decide
 from camac_dra.planning.backfilling import EasyPool, EasyScheduler
 from camac_dra.tables.cells.timestamps import HOUR
 
+_QUEUE_DEPTH = 2_000  # jobs in a snapshot; an overloaded pool's whole queue would make the replay quadratic
+
 
 class Holder:
     """The policy of a deployment, in one process and with forecasts that were computed beforehand."""
@@ -46,41 +48,43 @@ def replay(
     limit = np.maximum(np.nan_to_num(jobs["limit"], posinf=0.0), runtime)
     scheduler = EasyScheduler(jobs["submit"], runtime, limit, jobs["size"])
     pool = scheduler.pool(min(capacity, 2.0 * jobs["size"].sum()))
-    everyone = np.arange(len(jobs))
+    jobs["release"] = jobs["start"] = jobs["end"] = np.inf
     if holder is None:
-        jobs["release"] = jobs["submit"]
-        pool.run(everyone, jobs["release"])
+        _release(jobs, pool, np.arange(len(jobs)), jobs["submit"], until=np.inf)
     else:
-        _hold(jobs, runtime, capacity, holder, pool)
-    jobs["start"] = jobs["release"] + pool.waits(everyone)
+        _hold(jobs, runtime, holder, pool)
     jobs["end"] = jobs["start"] + runtime
     return jobs
 
 
-def _hold(jobs: np.ndarray, runtime: np.ndarray, capacity: float, holder: Holder, pool: EasyPool) -> None:
-    """Run all jobs through the holder and the pool, hour by hour, and record their release times."""
+def _hold(jobs: np.ndarray, runtime: np.ndarray, holder: Holder, pool: EasyPool) -> None:
+    """Run all jobs through the holder and the pool, hour by hour. Hours without a held job are skipped."""
     submit = np.append(jobs["submit"], np.inf)
-    release, start, end = jobs["release"], jobs["start"], jobs["end"]
-    release[:] = start[:] = end[:] = np.inf
-    held = active = np.arange(0)
+    held = running = np.arange(0)
     arrived = 0
     now = submit[0] // HOUR * HOUR
     while now < np.inf:
-        start[active] = release[active] + pool.waits(active)
-        has_ended = start[active] + runtime[active] <= now
-        ended = active[has_ended]
-        end[ended] = start[ended] + runtime[ended]
-        snapshot = Snapshot(now, capacity, jobs.take(np.concatenate([active, held])))
+        ends = jobs["start"][running] + runtime[running]
+        jobs["end"][running] = np.where(ends <= now, ends, np.inf)
+        snapshot = Snapshot(now, np.inf, jobs.take(np.concatenate([running, pool.waiting(_QUEUE_DEPTH)])))
+        running = running[ends > now]
 
         first, arrived = arrived, int(submit.searchsorted(now + HOUR))
         held = np.concatenate([held, np.arange(first, arrived)])
         times = holder.releases(snapshot, jobs.take(held))
         is_due = times < now + HOUR
-        order = times.argsort(kind="stable")[: np.count_nonzero(is_due)]
-        released = held[order]
-        release[released] = times[order]
+        due, held = held[is_due], held[~is_due]
 
-        active = np.concatenate([active[~has_ended], released])
-        held = held[~is_due]
         now = now + HOUR if len(held) else np.floor(submit[arrived] / HOUR) * HOUR
-        pool.run(released, times[order], until=now)
+        running = np.concatenate([running, _release(jobs, pool, due, times[is_due], until=now)])
+
+
+def _release(
+    jobs: np.ndarray, pool: EasyPool, due: np.ndarray, times: np.ndarray, until: float
+) -> np.ndarray:
+    """Release the jobs ``due`` at their ``times``, run the pool, and return the jobs that started."""
+    jobs["release"][due] = times
+    order = times.argsort(kind="stable")
+    started, waits = pool.run(due[order], times[order], until)
+    jobs["start"][started] = jobs["release"][started] + waits
+    return started

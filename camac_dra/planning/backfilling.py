@@ -43,6 +43,7 @@ _NONE = cast(int, np.int64(2**62))
 
 _JOB = np.dtype(
     [
+        ("index", np.int64),  # in the caller's list
         ("submit", np.float64),
         ("runtime", np.float64),
         ("limit", np.float64),
@@ -103,12 +104,11 @@ class EasyScheduler:
         """Return each job's wait in seconds (J,); infinite for a job that is larger than the pool."""
         if capacity >= self.peak:
             return np.zeros(len(self._size))
-        if not capacity > 0.0:
-            return np.full(len(self._size), np.inf)
-        pool = self.pool(capacity)
-        jobs = np.arange(len(self._size))
-        pool.run(jobs, self._submit / _MICROSECONDS)
-        return pool.waits(jobs)
+        waits = np.full(len(self._size), np.inf)
+        if capacity > 0.0:
+            started, seconds = self.pool(capacity).run(np.arange(len(waits)), self._submit / _MICROSECONDS)
+            waits[started] = seconds
+        return waits
 
     def pool(self, capacity: float) -> EasyPool:
         """Return an empty pool with a positive, finite capacity, to which the jobs can be submitted."""
@@ -122,6 +122,7 @@ class EasyScheduler:
         limit = self._limit[order]
         is_first = np.append(True, (size[1:] != size[:-1]) | (limit[1:] != limit[:-1]))
         jobs = np.zeros(len(order), _JOB)
+        jobs["index"] = np.arange(len(jobs))
         jobs["runtime"] = self._runtime
         jobs["limit"] = self._limit
         jobs["start"] = np.inf
@@ -139,7 +140,7 @@ class EasyPool:
         self._records = records
         self._sizes = np.clip(size / grain, 1.0, grains + 1.0)
         self._jobs = np.empty_like(records)  # in order of submission
-        self._positions = np.empty(len(records), np.int64)  # of each job in `_jobs`
+        self._started = np.empty(len(records), np.int64)
         self._count = 0
         self._state = np.zeros(1, _STATE)[0]
         self._state["now"] = -np.inf
@@ -150,20 +151,27 @@ class EasyPool:
         heaps[:, 0] = (0.0, 0)
         self._heaps = tuple(heaps)
 
-    def run(self, jobs: np.ndarray, times: np.ndarray, until: float = math.inf) -> None:
-        """Submit jobs, by index, at rising ``times``, and simulate all events before ``until``."""
+    def run(
+        self, jobs: np.ndarray, times: np.ndarray, until: float = math.inf
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Submit jobs, by index, at rising ``times``, and simulate all events before ``until``.
+
+        Returns the jobs that started meanwhile, and their seconds in the queue.
+        """
         first = self._count
         self._count += len(jobs)
-        self._positions[jobs] = np.arange(first, self._count)
         submitted = self._records.take(jobs, out=self._jobs[first : self._count], mode="clip")
         submitted["submit"] = np.rint(_MICROSECONDS * times)
         submitted["size"] = self._sizes[jobs]
-        _schedule(_MICROSECONDS * until, self._jobs[: self._count], self._state, self._queue, *self._heaps)
+        known = self._jobs[: self._count]
+        count = _schedule(_MICROSECONDS * until, known, self._started, self._state, self._queue, *self._heaps)
+        started = known.take(self._started[:count])
+        return started["index"], (started["start"] - started["submit"]) / _MICROSECONDS
 
-    def waits(self, jobs: np.ndarray) -> np.ndarray:
-        """Return the seconds that submitted jobs spent in the queue; infinite if they have not started."""
-        positions = self._positions[jobs]
-        return (self._jobs["start"][positions] - self._jobs["submit"][positions]) / _MICROSECONDS
+    def waiting(self, depth: int) -> np.ndarray:
+        """Return the waiting jobs among the ``depth`` submissions that begin with the head of the queue."""
+        front = self._jobs[self._queue["oldest"][1] : self._count][:depth]
+        return front["index"][front["start"] == np.inf]
 
 
 def _leaf_indices(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
@@ -184,13 +192,14 @@ def _leaf_indices(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
 def _schedule(
     until: float,
     jobs: np.ndarray,
+    started: np.ndarray,
     state: np.void,
     queue: np.ndarray,
     running: np.ndarray,
     before: np.ndarray,
     after: np.ndarray,
-) -> None:
-    """Advance the scheduler to the time ``until``, and record the start times of the jobs.
+) -> int:
+    """Advance the scheduler to the time ``until``, list the jobs that start in ``started``, and count them.
 
     Each iteration of the loop handles one event: a job ends, arrives or starts. If no event is due, the
     clock advances. If the oldest waiting job does not fit, a future start time is reserved for it.
@@ -201,6 +210,7 @@ def _schedule(
     """
     now = state["now"]
     arrived = state["arrived"]
+    count = 0
     while now < until:
         head = queue[1]["oldest"]
         next_end = running[1]["key"] if running[0]["value"] else np.inf
@@ -232,11 +242,14 @@ def _schedule(
         if index != _NONE:
             job = jobs[index]
             job["start"] = now
+            started[count] = index
+            count += 1
             _set_oldest(queue, job, job["successor"])
             _push(running, now + job["runtime"], index)
             _allocate(state, before, after, now + job["limit"], job["size"])
     state["now"] = now
     state["arrived"] = arrived
+    return count
 
 
 @compiled
