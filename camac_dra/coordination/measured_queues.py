@@ -44,6 +44,7 @@ class MeasuredQueues(Queues):
         timestamp: the Unix time of that measurement.
         served: (1, N, R) the measured amount of work done in the current step. If None, the agents are
             assumed to have used the capacity that they were granted.
+        continued: (1, N, R) the part of that work done by jobs that were already running.
         schedule: the source of past prices, if any.
         history: the saved record of this plant's steps, if any.
     """
@@ -77,6 +78,7 @@ class MeasuredQueues(Queues):
         self.measured: Draw
         self.timestamp = 0.0
         self.served: np.ndarray | None = None
+        self.continued: np.ndarray = np.zeros(self.cells)
         self.schedule: PriceSchedule | None = None
         self.history: PlantHistory | None = None
         self._training = training
@@ -138,7 +140,8 @@ class MeasuredQueues(Queues):
             return super().settle(world, draw, grants)
         served = self._served(pending, grants if self.served is None else self.served, None)
         waiting = np.maximum(pending - served, 0.0)
-        recent = add_arrivals(world["recent"], draw.arrivals)
+        # A running job arrives anew in each step, and its usage does nothing for the older work that waits.
+        recent = _without_newest(add_arrivals(world["recent"], draw.arrivals), self.continued)
         overdue = np.maximum(waiting - deferrable_backlog(recent, self.patience), 0.0)
         # Work that was already reported as lost in an earlier step.
         already_counted = np.maximum(waiting - deferrable_backlog(recent, self.patience + 1), 0.0)
@@ -172,6 +175,11 @@ def _known_length(past: Past) -> int:
     return int(np.logical_or.accumulate(known).sum())
 
 
+def _without_newest(recent: np.ndarray, amount: np.ndarray) -> np.ndarray:
+    """Remove an amount (1, N, R) of the newest work from the running totals of recent arrivals."""
+    return np.maximum(recent - amount[..., None], 0.0)
+
+
 def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
     """Work out how much work arrived or was withdrawn, by comparing a measurement with the modelled queues.
 
@@ -189,5 +197,5 @@ def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
     arrivals = draw.arrivals - world["waiting"]
     if "recent" in world:
         withdrawn = np.maximum(-arrivals, 0.0)
-        world = {**world, "recent": np.maximum(world["recent"] - withdrawn[..., None], 0.0)}
+        world = {**world, "recent": _without_newest(world["recent"], withdrawn)}
     return world, replace(draw, arrivals=arrivals)

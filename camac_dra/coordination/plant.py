@@ -362,7 +362,7 @@ class MeasuredPlant(Plant):
         self._wall_clock = wall_clock
         self._price_source: PriceSource | None = None
         self._price_schedule: PriceSchedule | None = None
-        self._measurement = self._measure_and_validate(first=True)
+        self._measurement = self._previous_measurement = self._measure_and_validate(first=True)
         self._reset_model()
         self._next = clock() + interval
 
@@ -439,10 +439,7 @@ class MeasuredPlant(Plant):
         self.actuate(grants)
         self._wait_and_measure()
         self._measured_queues.served = self._work_done(grants)
-        try:
-            return replace(self._advance(grants), used=self._measurement.used)
-        finally:
-            self._measured_queues.served = None
+        return replace(self._advance(grants), used=self._measurement.used)
 
     def watch(self) -> Effect:
         """Wait for the end of the step without changing the plant, and return the measured outcome.
@@ -452,19 +449,48 @@ class MeasuredPlant(Plant):
         Raises:
             PlantError: the measurement is invalid. The model does not advance, so the call can be retried.
         """
-        before = self._measurement.demand
         self._wait_and_measure()
         used = self._measurement.used
         if used is None:
-            used = np.maximum(before - self._measurement.demand, 0.0)
+            used = np.maximum(self._previous_measurement.demand - self._measurement.demand, 0.0)
         self._last_grants = None
         return replace(self._advance(used), grants=used, used=used)
 
     def _advance(self, grants: np.ndarray) -> Effect:
+        queues = self._measured_queues
         previous = self.env.state.draw
-        effect = super()._advance(grants)
+        queues.continued = self._continued_work(grants[None] if queues.served is None else queues.served)
+        try:
+            effect = super()._advance(grants)
+        finally:
+            queues.served = None
+            queues.continued = np.zeros(queues.cells)
         self._record_step(previous)
         return effect
+
+    def _continued_work(self, served: np.ndarray) -> np.ndarray:
+        """Return the part of the last step's work (1, N, R) that was done by jobs that were already running.
+
+        Amounts do not show one job replacing another, so a job is taken to run on unless the queue shrinks.
+        """
+        before = self._previous_measurement
+        if not self.demand_includes_usage or before.used is None:
+            return np.zeros_like(served)
+        started = np.maximum(self._waiting(before) - self._waiting(self._measurement), 0.0)
+        return np.clip(served - started, 0.0, before.used)
+
+    def _waiting(self, measurement: Measurement) -> np.ndarray:
+        """Return the measured demand (N, R) that is not running."""
+        if self.demand_includes_usage and measurement.used is not None:
+            return np.maximum(measurement.demand - measurement.used, 0.0)
+        return measurement.demand
+
+    def _timeliness(
+        self, before: EnvironmentState, info: Mapping[str, np.ndarray]
+    ) -> tuple[np.ndarray, np.ndarray] | tuple[None, None]:
+        """Count a job as on time only in the step in which it starts."""
+        started = info["served"] - self._measured_queues.continued
+        return super()._timeliness(before, {"served": started, "lost": info["lost"]})
 
     def _record_step(self, previous: Draw | None) -> None:
         """Add the step that has just begun to the history, if one is kept."""
@@ -487,6 +513,7 @@ class MeasuredPlant(Plant):
         moved to the next step, so the step can be retried.
         """
         self._sleep(max(0.0, self._next - self._clock()))
+        self._previous_measurement = self._measurement
         self._measurement = self._measure_and_validate()
         self._next = max(self._next, self._clock()) + self.interval
         self._publish_measurement()
@@ -503,9 +530,7 @@ class MeasuredPlant(Plant):
         used = self._measurement.used
         if used is None:
             return None
-        waiting = self._measurement.demand
-        if self.demand_includes_usage:
-            waiting = np.maximum(waiting - used, 0.0)
+        waiting = self._waiting(self._measurement)
         return np.minimum(np.maximum(used, grants - waiting), self.env.state.pending)
 
     def _reset_model(self) -> None:

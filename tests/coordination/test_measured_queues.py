@@ -82,6 +82,33 @@ def test_completed_work_is_derived_from_measured_usage(tmp_path, includes_usage,
     assert timeliness(plant.step(grant, then)) == expected
 
 
+def jobs_plant(folder: Path, running: float, waiting: float) -> Service:
+    """Return a plant with a patience of 12 steps, whose demand includes running jobs."""
+    plant = Service(traced(folder, patience=12), pending=running)
+    plant.demand_includes_usage = True
+    plant.used = running
+    plant.step(running, then=running + waiting)
+    return plant
+
+
+@pytest.mark.parametrize("running", [0.0, 2.0, 8.0])
+@pytest.mark.parametrize("grant", [None, 0.0, 8.0], ids=["shadow", "denied", "granted"])
+def test_a_running_job_does_not_serve_the_waiting_one(tmp_path, running: float, grant: float | None) -> None:
+    plant = jobs_plant(tmp_path, running, waiting=8.0)
+    effects = [plant.watch() if grant is None else plant.step(grant, plant.pending) for _ in range(48)]
+    assert [*map(timeliness, effects)] == [(0, 0)] * 11 + [(0, 8)] + [(0, 0)] * 36
+
+
+@pytest.mark.parametrize("used", [4.0, 8.0], ids=["after the running job", "beside it"])
+@pytest.mark.parametrize(("steps", "expected"), [(11, [4, 0]), (12, [0, 4])])
+def test_a_job_counts_once_by_the_time_of_its_start(tmp_path, used: float, steps: int, expected) -> None:
+    plant = jobs_plant(tmp_path, running=4.0, waiting=4.0)
+    seen = [timeliness(plant.step(4.0, then=8.0)) for _ in range(steps)]
+    plant.used = used
+    seen += [timeliness(plant.step(used, then=used)) for _ in range(20)]
+    assert np.sum(seen, axis=0).tolist() == expected
+
+
 def test_real_plant_runs_continuously_instead_of_in_episodes(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=1.0)
     for _ in range(10):

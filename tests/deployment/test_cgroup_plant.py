@@ -307,3 +307,10 @@ def test_memory_demand_of_real_processes_excludes_the_page_cache(tmp_path: Path)
             "cache hit the limit"
         )
         assert peak_demand < 0.1
+
+
+def test_headroom_beside_steady_usage_is_never_late(groups: Path) -> None:
+    plant = CgroupPlant(str(groups), problem(memory=4.0).with_value("patience", 2), 0.01)
+    effects = [plant.watch() for _ in range(4)]
+    plant.close()
+    assert all(effect.on_time.all() and not effect.late.any() for effect in effects)

@@ -111,6 +111,10 @@ class CgroupPlant(MeasuredPlant):
             used=np.column_stack([used[name] for name in self._resources]),
         )
 
+    def _continued_work(self, served: np.ndarray) -> np.ndarray:
+        """Return zero: a group's processes take turns, so all of its usage serves the work that waits."""
+        return np.zeros_like(served)
+
     def check_writable(self) -> None:
         """Raise `PlantError` if the current user lacks permission to change a control group's limits."""
         for path in (group / file for group in self._groups for file in self._files):
