@@ -93,8 +93,6 @@ class PriceLoader:
     def _extend_to(self, now: float, series: PriceSeries) -> PriceSeries:
         """Stretch a series that just misses ``now``: measurements arrive late, and forecasts begin ahead."""
         starts, ends = series.starts.copy(), series.ends.copy()
-        if len(starts) == 1 and isinstance(self._source, PriceService):  # a latest value, not a day's price
-            ends = np.minimum(ends, starts + HOUR)
         if now < min(ends[-1], self._updated) + MAX_LAG:
             ends[-1] = max(ends[-1], now + _INSTANT)
         if now < starts[0] <= now + REFRESH:

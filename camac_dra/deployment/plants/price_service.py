@@ -16,6 +16,7 @@ from camac_dra.utils.schema.base import SECONDS
 
 _URL = re.compile(r"(?P<origin>\w+://[^/?#]*)/?(?P<path>[^#]*)")
 _TIME = re.compile(r"\{now(?:(?P<count>[+-]\d{1,4})(?P<unit>min|h|d))?\}")
+_MIN_TOKEN_LENGTH = 8  # a shorter text may occur in an answer by chance
 _ACCEPT = {"Accept": "application/json, text/csv, */*;q=0.1"}
 
 
@@ -51,7 +52,9 @@ class PriceService:
         with closing(self._client):
             token = self._log_in() if self._login else self._secret
             headers = {self._header: token} if self._header else {"Authorization": f"Bearer {token}"}
-            return self._get(_TIME.sub(format_time, self._path), headers if token else {}).body
+            body = self._get(_TIME.sub(format_time, self._path), headers if token else {}).body
+        # Error messages quote an unreadable answer, which may repeat the token.
+        return body.replace(token.encode(), b"PRICE_TOKEN") if len(token) >= _MIN_TOKEN_LENGTH else body
 
     def _check_credentials(self) -> None:
         server = urlsplit(self._client.url)

@@ -64,8 +64,8 @@ def find_stamps(
         TraceError: there are no times, they are ambiguous, or they contradict the options.
     """
     selection = RoleOverrides.of(replace(table, roles={}), Columns(time=options.time)).time
-    columns = [table.column(name) for name in selection] or columns
-    when = find_time(columns, selection)
+    columns = [table.column(name) for name in selection] or _without_bookkeeping(columns)
+    when = _single_reading(columns) or find_time(columns, selection)
     if when is not None and when.dates:
         stamps = _dated_stamps(table, _with_hour_ranges(when, columns), options, zone)
     elif (cycle := find_cycle(table, columns)) is not None:
@@ -86,6 +86,26 @@ def find_stamps(
         rows = np.flatnonzero(np.isfinite(when.times))
         stamps = Stamps(when.names, rows, when.times[rows])
     return replace(stamps, ending=_marks_ends(table, stamps, options.stamps))
+
+
+def _without_bookkeeping(columns: Sequence[Column]) -> list[Column]:
+    """Drop times such as ``createdAt``, if another start time tells the rows apart at least as well."""
+    starts = [one for one in columns if one.kind is Kind.TIME and not _names_end(one.name)]
+    finest = max((one.distinct for one in starts if not _is_bookkeeping(one)), default=0)
+    return [one for one in columns if not (one in starts and _is_bookkeeping(one) and one.distinct <= finest)]
+
+
+def _is_bookkeeping(column: Column) -> bool:
+    return any(map(_BOOKKEEPING.match, words(column.name)))
+
+
+def _single_reading(columns: Sequence[Column]) -> TimeCandidate | None:
+    """Return the time of a service's latest value: a lone row with a UTC offset, which lasts an hour."""
+    for column in columns:
+        if len(column.codes) == 1 and column.kind is Kind.TIME and not column.local:
+            when = TimeCandidate([column.name], column.rows(), points=0.0, durations=np.array([HOUR]))
+            return replace(when, local=False, utc_offset=column.utc_offset)
+    return None
 
 
 def _with_hour_ranges(when: TimeCandidate, columns: Sequence[Column]) -> TimeCandidate:
@@ -138,7 +158,7 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
 
 def _runs_parallel(column: Column, when: TimeCandidate) -> bool:
     """Return whether a column has the times of ``when``, up to one offset in summer and one in winter."""
-    if column.kind is not Kind.TIME or any(map(_BOOKKEEPING.match, words(column.name))):
+    if column.kind is not Kind.TIME or _is_bookkeeping(column):
         return False
     offsets = pd.Series(column.rows() - when.times).dropna().unique()
     return 0 < len(offsets) <= 2 and bool(np.ptp(offsets) <= HOUR and np.abs(offsets).max() <= _MAX_OFFSET)
