@@ -16,7 +16,7 @@ MANIFEST = Path(__file__).resolve().parents[2] / "cluster" / "kubernetes-plant.y
 QUOTA_RIGHTS = MANIFEST.with_name("kubernetes-quotas.yaml")
 EVICTION_RIGHTS = MANIFEST.with_name("kubernetes-eviction.yaml")
 ACCOUNT = "system:serviceaccount:camac-dra:camac-dra"
-GROUPS = {"jobs": "apis/batch/v1"} | dict.fromkeys(
+GROUPS = dict.fromkeys(("jobs", "cronjobs"), "apis/batch/v1") | dict.fromkeys(
     ("deployments", "replicasets", "statefulsets", "daemonsets"), "apis/apps/v1"
 )
 RUNNING = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}

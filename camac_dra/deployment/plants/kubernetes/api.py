@@ -25,7 +25,7 @@ WATCH_SECONDS = 5  # per watch; below the request deadline, so that a dead conne
 PARALLEL = 8  # concurrent requests
 GROUPS = {
     **dict.fromkeys(("replicasets", "statefulsets", "daemonsets"), "/apis/apps/v1"),
-    "jobs": "/apis/batch/v1",
+    **dict.fromkeys(("jobs", "cronjobs"), "/apis/batch/v1"),
 }
 
 
@@ -67,8 +67,12 @@ class Api:
         target: a string that opens the same cluster when passed to `Api`.
     """
 
-    def __init__(self, target: str) -> None:
-        """Load the credentials for ``target`` (see `login`). No request is sent yet."""
+    def __init__(self, target: str, manifest: str = "") -> None:
+        """Load the credentials for ``target`` (see `login`). No request is sent yet.
+
+        ``manifest`` is the file to recommend if a permission is missing; by default, the quota plant's.
+        """
+        self._manifest = manifest
         self._login = login(target)
         self.url = self._login.client.url
         self.target = self._login.target
@@ -79,7 +83,7 @@ class Api:
         """Send a request and return the Kubernetes object in the response.
 
         The result is None if the response's status is in ``tolerate``, or if the request writes to a
-        namespace that is being deleted. A PATCH request is sent as a JSON merge patch.
+        namespace that is being deleted. The body of a PATCH is a merge patch (dict) or a JSON patch (list).
 
         Raises:
             PlantError: the request failed, even after retries.
@@ -92,12 +96,14 @@ class Api:
             raise PlantError(f"{response.url}: expected a Kubernetes API response, got {result!r:.80}")
         return result
 
-    def objects(self, kind: str, fields: str = "", tolerate: tuple[int, ...] = ()) -> Iterator[Object]:
+    def objects(
+        self, kind: str, fields: str = "", tolerate: tuple[int, ...] = (), page_size: int | None = None
+    ) -> Iterator[Object]:
         """Yield the objects of one kind from all namespaces, filtered by the field selector ``fields``.
 
-        The objects are fetched page by page.
+        The objects are fetched in pages of ``page_size``, which defaults to `PAGE`; 0 fetches all at once.
         """
-        query = {"limit": str(PAGE), "fieldSelector": fields}
+        query = {"limit": str(PAGE if page_size is None else page_size), "fieldSelector": fields}
         deadline = time.monotonic() + LIST_SECONDS
         while time.monotonic() < deadline:
             page = self.request("GET", f"{path_of(kind)}?{urlencode(query)}", tolerate=tolerate)
@@ -164,7 +170,10 @@ class Api:
         on_line: Callable[[bytes], None] | None = None,
     ) -> HttpResponse | None:
         """Send a request and return the unparsed HTTP response. Failures are handled as in `request`."""
-        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        patch_type = (
+            "application/json-patch+json" if isinstance(body, list) else "application/merge-patch+json"
+        )
+        content_type = patch_type if method == "PATCH" else "application/json"
         client = self._login.client
         send = partial(client.request, method, path, body, content_type=content_type, on_line=on_line)
         response = send(self._login.token())
@@ -189,7 +198,7 @@ class Api:
         with contextlib.suppress(PlantError, LookupError, TypeError):
             message += f": {response.json()['message']!s:.400}"
         if response.status == 403 and " cannot " in message:
-            return f"{message}. {_manifest_for(message)} lists the required permissions"
+            return f"{message}. {self._manifest or _manifest_for(message)} lists the required permissions"
         return message
 
 

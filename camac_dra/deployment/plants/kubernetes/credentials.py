@@ -30,7 +30,7 @@ KUBECTL_PROXY = "http://127.0.0.1:8001"
 PLUGIN_SECONDS = 60.0  # the timeout for a credential plugin
 _RENEWAL_MARGIN = 30.0  # a token is renewed this many seconds before it expires
 _UNSUPPORTED = ("auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra")
-_PROXY_HINT = f"Run `kubectl proxy` and use --plant kubernetes:{KUBECTL_PROXY}"
+_PROXY_HINT = f"Run `kubectl proxy` and give {KUBECTL_PROXY} as the context in --plant"
 
 Entry = dict[str, Any]  # a context, cluster or user of a kubeconfig, with the "folder" of its file
 

@@ -242,15 +242,21 @@ def wanted_pods(kind: str, controller: Object) -> int:
     return spec.get("replicas", 1)
 
 
-def _wanted_by_job(spec: Object, status: Object) -> int:
-    ended = any(
-        condition["type"] in _JOB_ENDS and condition["status"] == "True"
+def end_condition(status: Object) -> Object | None:
+    """Return the first condition in a Job's status that marks it as finished, if there is one."""
+    endings = (
+        condition
         for condition in status.get("conditions", ())
+        if condition["type"] in _JOB_ENDS and condition["status"] == "True"
     )
+    return next(endings, None)
+
+
+def _wanted_by_job(spec: Object, status: Object) -> int:
     managed_externally = (
         spec.get("managedBy", "kubernetes.io/job-controller") != "kubernetes.io/job-controller"
     )
-    if ended or managed_externally or spec.get("suspend"):
+    if end_condition(status) or managed_externally or spec.get("suspend"):
         return 0
     parallel = spec.get("parallelism", 1)
     done = status.get("succeeded", 0) + len(status.get("uncountedTerminatedPods", {}).get("succeeded", ()))
