@@ -60,7 +60,7 @@ install-dev: $(installed_dev)  ## also install the test and lint dependencies
 install-servers: debian-servers conda-servers  ## as root, install the servers that tests need; put SERVERS/bin on PATH
 debian-servers:
 	@apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends \
-		iproute2 procps openssh-client openssh-server rsync redis-server slurm-wlm munge > /dev/null
+		iproute2 procps openssh-client openssh-server rsync redis-server slurm-wlm munge slurmdbd mariadb-server-core mariadb-client-core > /dev/null
 conda-servers:
 	@micromamba create -y -q -p $(abspath $(SERVERS)) -c conda-forge kubernetes-server kubernetes-client etcd seaweedfs
 

@@ -29,6 +29,7 @@ import pytest  # noqa: E402
 from hypothesis import settings  # noqa: E402
 
 from tests.real_kubernetes import kubernetes, kubernetes_session  # noqa: E402, F401 (fixtures)
+from tests.real_slurm import slurm, slurm_session  # noqa: E402, F401 (fixtures)
 
 # Tests assert behaviour, never timings: a busy machine must not fail a property.
 settings.register_profile("no_deadlines", deadline=None)
@@ -61,11 +62,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         # A group runs in one process, so that its tests share their server or their module's fixtures.
-        group = "kubernetes" if "kubernetes_session" in fixtures else item.nodeid.partition("::")[0]
-        item.add_marker(pytest.mark.xdist_group(group))
+        server = next((name for name in ("kubernetes", "slurm") if f"{name}_session" in fixtures), None)
+        item.add_marker(pytest.mark.xdist_group(server or item.nodeid.partition("::")[0]))
         if "ray_session" in fixtures:
             item.add_marker("ray")
-        if "kubernetes_session" in fixtures:
+        if server:
             item.add_marker("slow")
         if item.get_closest_marker("ray") or item.path.is_relative_to(ROOT / "tests" / "released"):
             item.add_marker("slow")

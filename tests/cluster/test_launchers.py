@@ -70,7 +70,7 @@ def test_slurm_job_gives_the_same_rewards_as_a_local_run(machines, needs, local_
         needs(program)
     for node in (1, 2):
         shutil.copy(ROOT / "tests" / "tools" / "slurm.sh", machines.home(node))
-        code, output = machines.run(node, "~/slurm.sh 2")
+        code, output = machines.run(node, "~/slurm.sh node 2")
         assert code == 0, output
     project = machines.home() / PROJECT
     sbatch = "SLURM_CONF=~/slurm/slurm.conf sbatch --wait --cpus-per-task 2 --output job.log"
