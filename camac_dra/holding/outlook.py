@@ -1,12 +1,12 @@
 """The information behind an hour's decisions: the price forecast, the queue, and past run times.
 
-Axes: H hours of a forecast, K teams, M remembered jobs.
+Axes: J jobs, H hours of a forecast, M possible run times.
 """
 
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 import numpy as np
@@ -14,9 +14,14 @@ import numpy as np
 from camac_dra.holding.jobs import Snapshot
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 
-_REMEMBERED_JOBS = 8  # of each team
+_SAMPLES = 8  # run times that are remembered for each kind of job
+_AT_LIMIT = 2  # of them are replaced by the time limit, since long runs do most of the work
+_FIRST_GUESS = 2 * HOUR  # for a new kind of job without a time limit
+_MAX_KINDS = 4_096
 _QUEUE_MEMORY = 7 * DAY  # the time constant with which past queue times are forgotten
 _MAX_QUEUE_TIME = 12 * HOUR  # so that one starving job does not dominate a mean
+
+Kind = tuple[int, int, float]  # the team, the size's power of two, and the time limit
 
 
 @dataclass(frozen=True)
@@ -26,8 +31,16 @@ class Outlook:
     time: float
     forecast: np.ndarray  # (H,) hourly prices, from the current hour on; NaN if that has none
     queue_time: float  # expected seconds from a release to the start
-    mean_work: float  # unit-seconds per finished job; 0 before the first
-    runtimes: np.ndarray  # (K, M) seconds that each team's latest jobs ran, padded with 0
+    mean_work: float  # unit-hours per finished job; 0 before the first
+    runtimes: Mapping[Kind, tuple[float, ...]]  # M each, oldest first
+
+    def possible_runtimes(self, jobs: np.ndarray) -> np.ndarray:
+        """Return equally likely run times (J, M) in seconds, from time limits and the teams' past jobs."""
+        unknown = (math.inf,) * _SAMPLES
+        runs = np.array([self.runtimes.get(kind, unknown) for kind in _kinds(jobs)])
+        runs[jobs["limit"] < math.inf, :_AT_LIMIT] = math.inf
+        runs = np.minimum(runs, jobs["limit"][:, None])
+        return np.where(runs < math.inf, runs, _FIRST_GUESS)
 
 
 class Observer:
@@ -38,8 +51,8 @@ class Observer:
 
     def __init__(self) -> None:
         self._time = -math.inf
-        self._runtimes = np.zeros((0, _REMEMBERED_JOBS))
-        self._finished: Counter[int] = Counter()  # by team
+        self._runtimes: dict[Kind, tuple[float, ...]] = {}  # in order of last use
+        self._finished = 0
         self._work = 0.0
         self._recent_work = 0.0
         self._recent_queueing = 0.0  # work times queue time
@@ -58,7 +71,7 @@ class Observer:
             time=snapshot.time,
             forecast=forecast,
             queue_time=sum(queue_times) / len(queue_times),
-            mean_work=self._work / (self._finished.total() or 1),
+            mean_work=self._work / (self._finished or 1),
             runtimes=self._runtimes.copy(),
         )
 
@@ -66,7 +79,8 @@ class Observer:
         if not len(ended):
             return
         runtime = np.maximum(ended["end"] - ended["start"], 1.0)
-        work = ended["size"] * runtime
+        work = ended["size"] * runtime / HOUR
+        self._finished += len(ended)
         self._work += work.sum()
 
         decay = math.exp(min(self._time - now, 0.0) / _QUEUE_MEMORY)
@@ -75,12 +89,16 @@ class Observer:
         self._recent_queueing = decay * self._recent_queueing + recent @ _queue_times(ended, now)
         self._time = now
 
-        if (new_teams := ended["team"].max() + 1 - len(self._runtimes)) > 0:
-            self._runtimes = np.pad(self._runtimes, ((0, new_teams), (0, 0)))
         order = np.lexsort((runtime, ended["end"]))
-        for team, seconds in zip(ended["team"][order].tolist(), runtime[order].tolist(), strict=True):
-            self._runtimes[team, self._finished[team] % _REMEMBERED_JOBS] = seconds
-            self._finished[team] += 1
+        for kind, seconds in zip(_kinds(ended.take(order)), runtime[order].tolist(), strict=True):
+            self._runtimes[kind] = (*self._runtimes.pop(kind, (seconds,) * _SAMPLES)[1:], seconds)
+            if len(self._runtimes) > _MAX_KINDS:
+                del self._runtimes[next(iter(self._runtimes))]
+
+
+def _kinds(jobs: np.ndarray) -> Iterator[Kind]:
+    _, power = np.frexp(jobs["size"])
+    return zip(jobs["team"].tolist(), power.tolist(), jobs["limit"].tolist(), strict=True)
 
 
 def _queue_times(jobs: np.ndarray, now: float) -> np.ndarray:

@@ -80,7 +80,7 @@ def test_saving_and_wait_match_the_hand_computed_ones_in_every_output(capsys):
 
 
 def test_costly_waiting_saves_nothing(capsys):
-    assert plan("--wait_cost", "1e6")["gpus"]["saving"] == 0.0
+    assert plan("--wait_cost", "100")["gpus"]["saving"] == 0.0
     assert "save nothing" in printed(capsys)
 
 

@@ -1,0 +1,86 @@
+"""The replay with holding, its forecasts, and the count of the saving."""
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from camac_dra.environment.dynamics.publication import Publication
+from camac_dra.holding.effect import Effect
+from camac_dra.holding.jobs import job_records
+from camac_dra.holding.prices import HORIZON, HourlyPrices
+from camac_dra.holding.replay import Holder, replay
+from camac_dra.planning.backfilling import EasyScheduler
+
+HOUR = 3600.0
+CAPACITY = 24
+WAVE = 100.0 + 60.0 * np.cos(np.arange(400) * np.pi / 12)
+FORECASTS = np.lib.stride_tricks.sliding_window_view(WAVE, HORIZON)
+
+
+def random_log(seed, count=300):
+    rng = np.random.default_rng(seed)
+    submit = np.sort(rng.integers(0, 200 * 60, count)) * 60.0
+    runtime = 60.0 * rng.integers(1, 240, count)
+    sizes = rng.integers(1, 9, count)
+    return job_records(
+        team=sizes % 3, size=sizes, limit=4 * HOUR, submit=submit, deadline=submit + 12 * HOUR
+    ), runtime
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_released_jobs_meet_the_scheduler_of_plan(seed):
+    jobs, runtime = random_log(seed)
+    after = replay(jobs, runtime, CAPACITY, Holder(0.0, FORECASTS))
+    order = after["release"].argsort(kind="stable")
+    queued = after[order]
+    waits = EasyScheduler(queued["release"], runtime[order], queued["limit"], queued["size"]).waits(CAPACITY)
+    assert waits.any()
+    assert queued["start"] - queued["release"] == pytest.approx(waits)
+    assert Effect.of(replay(jobs, runtime, CAPACITY), after, HourlyPrices(0.0, WAVE)).saving > 0.1
+
+
+def test_no_decision_uses_a_run_time_before_the_job_has_ended():
+    jobs, runtime = random_log(0)
+    first = replay(jobs, runtime, CAPACITY, Holder(0.0, FORECASTS))
+    for now in HOUR * np.arange(10, 200, 25):
+        second = replay(
+            jobs, np.where(first["end"] > now, 4 * HOUR, runtime), CAPACITY, Holder(0.0, FORECASTS)
+        )
+        assert (first["release"].clip(max=now + HOUR) == second["release"].clip(max=now + HOUR)).all()
+
+
+def test_jobs_outside_the_priced_period_are_not_held():
+    jobs, runtime = random_log(0)
+    after = replay(jobs, runtime, CAPACITY, Holder(48 * HOUR, FORECASTS[:48]))
+    held = after[after["release"] > after["submit"]]
+    assert 48 * HOUR <= held["submit"].min() < held["release"].max() <= 96 * HOUR
+
+
+def test_forecast_follows_the_daily_cycle_without_seeing_later_prices():
+    forecasts = HourlyPrices(0.0, WAVE).forecasts(200, 230)
+    assert forecasts[:, :25] == pytest.approx(FORECASTS[200:230, :25], abs=10.0)
+    for hour in (200, 215, 216, 229):
+        (known_then,) = HourlyPrices(0.0, WAVE[: hour + 1]).forecasts(hour, hour + 1)
+        assert known_then == pytest.approx(forecasts[hour - 200], abs=1e-2)
+
+
+def test_forecast_uses_prices_once_they_are_published():
+    values = np.random.default_rng(0).uniform(50, 150, 96)
+    publication = Publication(values[:, None], pd.date_range("1970", periods=96, freq="h"), "13:00")
+    noon, later = HourlyPrices(0.0, values, publication).forecasts(36, 38)
+    assert later[:35] == pytest.approx(values[37:72])
+    assert np.isclose(noon[:36], values[36:72]).tolist() == 12 * [True] + 24 * [False]
+
+
+def test_effect_by_hand():
+    def schedule(*hours):
+        start = HOUR * np.array(hours)
+        return job_records(team=0, size=[1, 3], submit=0, deadline=HOUR, start=start, end=start + HOUR)
+
+    prices = HourlyPrices(0.0, np.array([10.0, 6.0, 2.0]))
+    effect = Effect.of(schedule(0, 0), schedule(1, 1.5), prices)
+    assert effect.saved.tolist() == [4.0, 18.0]
+    assert (effect.saving, effect.added_wait) == (22 / 40, 1.25 * HOUR)
+    assert (effect.on_time_before, effect.on_time_after) == (1.0, 0.25)
+    assert Effect.of(schedule(0, 0), schedule(0, 5), prices).saving == 0.0, "an unpriced hour is not free"
+    assert Effect.of(schedule(0, 0), schedule(1, 1), HourlyPrices(0.0, -prices.values)).saving is None
