@@ -37,5 +37,4 @@ class Snapshot:
     """All that the policy may know about a cluster at one time."""
 
     time: float
-    capacity: float  # units; infinite if unknown
     jobs: np.ndarray  # `JOB`: all held, queued and running jobs, and those that ended since the last snapshot

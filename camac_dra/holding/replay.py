@@ -66,7 +66,7 @@ def _hold(jobs: np.ndarray, runtime: np.ndarray, holder: Holder, pool: EasyPool)
     while now < np.inf:
         ends = jobs["start"][running] + runtime[running]
         jobs["end"][running] = np.where(ends <= now, ends, np.inf)
-        snapshot = Snapshot(now, np.inf, jobs.take(np.concatenate([running, pool.waiting(_QUEUE_DEPTH)])))
+        snapshot = Snapshot(now, jobs.take(np.concatenate([running, pool.waiting(_QUEUE_DEPTH)])))
         running = running[ends > now]
 
         first, arrived = arrived, int(submit.searchsorted(now + HOUR))
