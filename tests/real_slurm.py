@@ -7,6 +7,7 @@ is set. Its users are system users that every Debian has.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -61,8 +62,8 @@ class Slurm:
 
     def cancel_all(self) -> None:
         """Cancel all jobs, and wait for their end. Slurm still lists them for five minutes."""
-        listing = ("squeue", "--all", "--noheader", "--format=%F")
-        if jobs := self.run(*listing).split():
+        listing = ("squeue", "--all", "--noheader", "--format=%i")
+        if jobs := set(re.findall(r"(?m)^\d+", self.run(*listing))):  # without task or component
             self.run("scancel", "--quiet", *jobs)
             eventually(lambda: not self.run(*listing))
 

@@ -1,0 +1,137 @@
+"""Interpret the output of Slurm's ``squeue --array``. Sizes are CPUs, which every job has."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from camac_dra.deployment.plants.scheduler import Job, JobState
+from camac_dra.utils.errors import PlantError
+
+MARK = "can-wait"
+_ABSENT = ("", "(null)", "N/A")
+_RUNNING = ("RUNNING", "CONFIGURING", "RESIZING", "SIGNALING", "STOPPED")
+# Prefixes of the reasons to wait for free CPUs. "BeginTime" outlasts a release until Slurm next schedules.
+_QUEUEING = ("None", "BeginTime", "Priority", "Resources", "Nodes required", "ReqNodeNotAvail, May be")
+_YEAR = 365 * 86400  # Slurm's limit for a running job without one
+
+
+class Row(NamedTuple):
+    """A job, an array's task or a heterogeneous job's component, with the field names of squeue(1)."""
+
+    JobID: str  # shared by the tasks that have not left their array
+    ArrayJobID: str
+    ArrayTaskID: str
+    HetJobID: str
+    Name: str
+    Comment: str
+    Account: str
+    UserName: str
+    UserID: str
+    State: str
+    Reason: str
+    PriorityLong: str  # 0 after `scontrol hold`
+    Dependency: str
+    RestartCnt: str
+    tres_alloc: str  # the request, until the job starts
+    TimeLimit: str
+    SubmitTime: str
+    EligibleTime: str  # the begin time
+    StartTime: str
+    EndTime: str
+
+
+def row_format(separator: str) -> str:
+    """Return the ``--Format`` that prints each field of `Row` in full, followed by ``separator``."""
+    return ",".join(f"{field.replace('_', '-')}:0{separator}" for field in Row._fields)
+
+
+def parse_rows(text: str, separator: str) -> Iterator[Row]:
+    """Split output in the `row_format`. Cells may contain anything but the separator."""
+    *cells, rest = text.split(separator)
+    width = len(Row._fields)
+    numbers = [cell.strip() for cell in cells[::width]]
+    if rest.strip() or len(cells) % width or not all(map(str.isdecimal, numbers)):
+        raise PlantError(f"squeue did not print the requested format: {text[:200]!r}")
+    cells[::width] = numbers
+    return (Row(*cells[start : start + width]) for start in range(0, len(cells), width))
+
+
+def collect_jobs(rows: Iterable[Row], now: float, owner: int | None) -> Iterator[tuple[Job, str]]:
+    """Yield each job with its address for ``scontrol``. Given a user id, only that user's jobs are held."""
+    groups = defaultdict(list)
+    for row in rows:
+        groups[row.JobID if row.HetJobID in _ABSENT else row.HetJobID].append(row)
+    for number, group in groups.items():
+        first = min(group, key=lambda row: int(row.JobID))
+        tasks = sorted(int(row.ArrayTaskID) for row in group if row.ArrayTaskID.isdecimal())
+        components = [first] if tasks else group
+        if (state := _common_state({_state(row, now, owner) for row in components})) is None:
+            continue
+        job = Job(
+            id=f"{number}@{first.SubmitTime}",  # Slurm reuses numbers
+            name=first.Name,
+            team=first.UserName if first.Account in _ABSENT else first.Account,
+            state=state,
+            size=sum(_cpus(row.tres_alloc) for row in components),
+            limit=max(_limit(row.TimeLimit) for row in components),
+            submit=_time(first.SubmitTime),
+            deadline=_time(first.EligibleTime) if state is JobState.HELD else math.inf,
+            start=_time(first.StartTime) if state in (JobState.RUNNING, JobState.FINISHED) else math.inf,
+            end=max(_time(row.EndTime) for row in components) if state is JobState.FINISHED else math.inf,
+            tasks=len(tasks) or 1,
+            array=f"{first.ArrayJobID}@{first.SubmitTime}" if tasks and first.ArrayJobID != number else None,
+        )
+        # An array's bare number would also reach the tasks that were held or changed separately.
+        yield job, f"{first.ArrayJobID}_[{_ranges(tasks)}]" if tasks else number
+
+
+def _state(row: Row, now: float, owner: int | None) -> JobState | None:
+    if row.State in _RUNNING:
+        return JobState.RUNNING
+    if row.State != "PENDING":
+        has_run = _time(row.SubmitTime) <= _time(row.StartTime) < _time(row.EndTime) < math.inf
+        return JobState.FINISHED if has_run and row.State != "SUSPENDED" else None
+    if row.PriorityLong == "0" or row.Dependency not in _ABSENT:
+        return None
+    if now < _time(row.EligibleTime) < math.inf:
+        opted_in = row.Comment == MARK and row.RestartCnt == "0"  # a requeued job's begin time is Slurm's own
+        return JobState.HELD if opted_in and (owner is None or row.UserID == str(owner)) else None
+    return JobState.QUEUED if row.Reason.startswith(_QUEUEING) else None
+
+
+def _common_state(states: set[JobState | None]) -> JobState | None:
+    """Return the state of a job from those of its components, which start together but may end apart."""
+    for state in (JobState.RUNNING, JobState.FINISHED):
+        if state in states:
+            return state
+    return states.pop() if len(states) == 1 else None
+
+
+def _time(text: str) -> float:
+    return float(text) if text.isdecimal() else math.inf
+
+
+def _cpus(resources: str) -> float:
+    match = re.search(r"(?:^|,)cpu=([1-9]\d*)", resources)
+    return float(match[1]) if match else 1.0
+
+
+def _limit(text: str) -> float:
+    """Convert ``[[days-]hours:]minutes:seconds`` to seconds, and words such as UNLIMITED to infinity."""
+    if not (match := re.fullmatch(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d+)", text)):
+        return math.inf
+    days, hours, minutes, seconds = map(float, match.groups("0"))
+    total = ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+    return total if 0 < total < _YEAR else math.inf
+
+
+def _ranges(tasks: list[int]) -> str:
+    """Abbreviate ascending indices, as in ``1-4,7-7``."""
+    members = set(tasks)
+    firsts = (task for task in tasks if task - 1 not in members)
+    lasts = (task for task in tasks if task + 1 not in members)
+    return ",".join(f"{first}-{last}" for first, last in zip(firsts, lasts, strict=True))
