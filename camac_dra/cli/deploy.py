@@ -6,6 +6,7 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.cli import deploy_jobs
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
@@ -31,18 +32,22 @@ OPTIONS = {
     "--agents_per_actor": option(
         "K",
         "Run K agents in each Ray actor process. By default, the agents are spread over one process per "
-        "core.",
+        "core. For a batch scheduler, the default is 100, with at most one process per core.",
         type=int,
     ),
     "--interval": option(
         "SECONDS",
         "Start decisions at least this many seconds apart. For a real plant with agents trained with "
-        "model.bidding=forecast or slack, the default is the step length used in training. Otherwise, the "
-        "default is 0.",
+        "model.bidding=forecast or slack, the default is the step length used in training. For a batch "
+        "scheduler, it is 60. Otherwise, it is 0.",
         type=float,
         default=0.0,
     ),
-    "--steps": option("N", "Stop after N decisions. The default is one episode.", type=int),
+    "--steps": option(
+        "N",
+        "Stop after N decisions. The default is one episode, or no limit for a batch scheduler.",
+        type=int,
+    ),
     "--seed": option("S", "Use this random seed for the simulated plant and for sampled actions.", type=int),
     "--quorum": option(
         "SHARE",
@@ -65,16 +70,18 @@ OPTIONS = {
     "--plant": option(
         "PLANT",
         "Control this real system: http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted path "
-        "of a function that returns a custom plant. By default, the plant is simulated.",
+        "of a function that returns a custom plant. By default, the plant is simulated. For a batch "
+        "scheduler (slurm: or kubernetes-jobs:CONTEXT), release held jobs when --price is low; this needs no "
+        "checkpoint.",
     ),
     "--evict": flag(
         "Evict new pods that exceed their team's quota. Kubernetes sometimes admits such pods before it "
         "has recalculated quota usage."
     ),
     "--price": path_option(
-        "FILE",
-        "Read the plant's current price from this file, which holds one number or a table of times and "
-        "prices. Future rows count as published prices. The file is reread during the deployment.",
+        "FILE|URL",
+        "Read the plant's current price from this file or URL, which holds one number or a table of times "
+        "and prices. Future rows count as published prices. The source is reread during the deployment.",
     ),
     "--learn": flag(
         "Let each agent keep learning while it is deployed. This option requires agents trained with "
@@ -89,6 +96,27 @@ OPTIONS = {
 
 
 def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    from camac_dra.deployment.plants import is_scheduler
+
+    given = _given_options(args)
+    if is_scheduler(args.plant):
+        return deploy_jobs.deploy_jobs(args, [*given, *(f"--{name}" for name in overrides)])
+    if refused := [name for name in given if name in deploy_jobs.OPTIONS]:
+        raise ConfigurationError(f"{refused[0]}: applies only to --plant slurm: or kubernetes-jobs:CONTEXT")
+    return _deploy_allocation(args, overrides)
+
+
+def _given_options(args: argparse.Namespace) -> list[str]:
+    """Return the options on the command line. A parsed number may equal its default, but is a new object."""
+    given = []
+    for name, keywords in COMMAND.arguments.items():
+        value = getattr(args, keywords.get("dest", name[2:]))
+        if value is not False and value is not keywords.get("default"):
+            given.append(name)
+    return given
+
+
+def _deploy_allocation(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = prepare_session(quiet=args.quiet)
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
@@ -183,7 +211,8 @@ def deployment_exit_code(deployed: Deployed) -> int:
 
 COMMAND = Command(
     _deploy,
-    "Run trained agents as Ray actors that allocate the resources of a real or simulated system (the plant).",
-    {**POLICY, **CONFIG, **OPTIONS, **JSON_OUTPUT, **CLUSTER, **TRUST},
+    "Run agents as Ray actors that allocate the resources of a real or simulated system (the plant), or "
+    "release a batch scheduler's held jobs.",
+    {**POLICY, **CONFIG, **OPTIONS, **deploy_jobs.OPTIONS, **JSON_OUTPUT, **CLUSTER, **TRUST},
     epilog=SETTINGS_HELP,
 )

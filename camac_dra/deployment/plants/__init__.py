@@ -1,7 +1,7 @@
 """Adapters (*plants*) through which a deployment measures and controls a real system.
 
 The ``--plant`` option selects one. Its value is ``http://HOST/PATH``, ``cgroups:FOLDER`` or
-``kubernetes:CONTEXT``.
+``kubernetes:CONTEXT``, or a batch scheduler: ``slurm:`` or ``kubernetes-jobs:CONTEXT``.
 """
 
 from __future__ import annotations
@@ -13,6 +13,9 @@ from camac_dra.coordination.plant import MeasuredPlant
 from camac_dra.deployment.plants import cgroups
 from camac_dra.deployment.plants.cgroups import CgroupPlant
 from camac_dra.deployment.plants.kubernetes import KubernetesPlant, limits
+from camac_dra.deployment.plants.kubernetes.jobs import KubernetesScheduler
+from camac_dra.deployment.plants.scheduler import Scheduler
+from camac_dra.deployment.plants.slurm import SlurmScheduler
 from camac_dra.deployment.plants.web import WebPlant
 from camac_dra.utils.errors import ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -28,6 +31,21 @@ PLANTS: Mapping[str, Callable[[str, EnvironmentConfig, float], MeasuredPlant]] =
 """Plant factories by ``--plant`` prefix. Each takes the text after the colon, the ``environment`` section,
 and the interval in seconds."""
 
+SCHEDULERS: Mapping[str, Callable[..., Scheduler]] = MappingProxyType(
+    {"slurm": SlurmScheduler, "kubernetes-jobs": KubernetesScheduler}
+)
+
+
+def is_scheduler(plant: str | None) -> bool:
+    """Return whether a value of ``--plant`` names a batch scheduler."""
+    return plant is not None and plant.partition(":")[0] in SCHEDULERS
+
+
+def open_scheduler(plant: str, *, shadow: bool = False) -> Scheduler:
+    """Connect to a batch scheduler; raise `ConfigurationError` if it is unreachable or a right is missing."""
+    kind, _, target = plant.partition(":")
+    return SCHEDULERS[kind](target, shadow=shadow)
+
 
 def clean(plant: str) -> list[str]:
     """Remove any resource limits that earlier deployments left on a plant.
@@ -40,7 +58,10 @@ def clean(plant: str) -> list[str]:
     """
     kind, colon, target = plant.partition(":")
     if not colon or kind not in ("cgroups", "kubernetes"):
-        raise ConfigurationError(f"--plant: must be cgroups:FOLDER or kubernetes:CONTEXT, got {plant!r}")
+        raise ConfigurationError(
+            f"--plant: must be cgroups:FOLDER or kubernetes:CONTEXT (or, for the `clean` command, slurm: or "
+            f"kubernetes-jobs:CONTEXT), got {plant!r}"
+        )
     try:
         return cgroups.clean(target) if kind == "cgroups" else limits.clean(target)
     except PlantError as error:
