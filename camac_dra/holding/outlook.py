@@ -21,7 +21,7 @@ _MAX_KINDS = 4_096
 _QUEUE_MEMORY = 7 * DAY  # the time constant with which past queue times are forgotten
 _MAX_QUEUE_TIME = 12 * HOUR  # so that one starving job does not dominate a mean
 
-Kind = tuple[int, int, float]  # the team, the size's power of two, and the time limit
+Kind = tuple[int, float, float]  # team, size and time limit
 
 
 @dataclass(frozen=True)
@@ -97,8 +97,7 @@ class Observer:
 
 
 def _kinds(jobs: np.ndarray) -> Iterator[Kind]:
-    _, power = np.frexp(jobs["size"])
-    return zip(jobs["team"].tolist(), power.tolist(), jobs["limit"].tolist(), strict=True)
+    return zip(jobs["team"].tolist(), jobs["size"].tolist(), jobs["limit"].tolist(), strict=True)
 
 
 def _queue_times(jobs: np.ndarray, now: float) -> np.ndarray:

@@ -19,7 +19,7 @@ from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.utils.errors import ConfigurationError
 
 WAIT_COST = 0.5  # per cent of the mean job's cost, per hour that a job is held
-WAIT_COSTS = (0.1, WAIT_COST, 1.0)
+WAIT_COSTS = (0.12, WAIT_COST, 1.0)
 
 REASONS = (
     "no later start is worth the wait",
