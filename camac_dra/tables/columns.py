@@ -41,6 +41,8 @@ _MISSING_TEXTS = [
     "..",
 ]
 _NO_VALUE = ["na", "none"]  # missing among numbers and times, but valid names: North America, unassigned work
+_SLURM_TIMES = "(?i)Eligible|Start|End|Elapsed|CPUTime|Timelimit(Raw)?"  # headings
+_SLURM_PLACEHOLDERS = ["Unknown", "UNLIMITED", "Partition_Limit", "Partition+", "INVALID"]
 
 
 class Kind(Enum):
@@ -158,9 +160,7 @@ def parse_columns(cells: Cells, decimal: str | None = None, *, day_first: bool |
     """
     named = _blank_repeated_headers([_make_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_blank_out(column, _NO_VALUE) for column in named]
-    numeric = [
-        one for one in columns if numbers.numeric_share(sample_texts(one.texts, one.codes)) > _MAJORITY
-    ]
+    numeric = [one for one in columns if numbers.numeric_share(_typical(one, one.texts)) > _MAJORITY]
     usual = decimal or numbers.decimal_sign([one.texts for one in numeric], cells.separator)
     for column, as_names in zip(columns, named, strict=True):
         if not column.distinct:
@@ -172,6 +172,14 @@ def parse_columns(cells: Cells, decimal: str | None = None, *, day_first: bool |
             column.texts = as_names.texts
             _merge_similar_names(column)
     return columns
+
+
+def _typical(column: Column, texts: pa.Array) -> pa.Array:
+    """Sample a column's ``texts`` (D,) to detect its type. Slurm's placeholders may fill most of the rows."""
+    if not re.fullmatch(_SLURM_TIMES, column.name):
+        return sample_texts(texts, column.codes)
+    placeholder = pc.is_in(column.texts, pa.array(_SLURM_PLACEHOLDERS)).to_numpy(zero_copy_only=False)
+    return sample_texts(texts, column.codes[column.rows(placeholder) == 0])
 
 
 def _blank_repeated_headers(columns: list[Column]) -> list[Column]:
@@ -190,7 +198,10 @@ def _split_key_values(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
     for name, column in zip(cells.names, cells.columns, strict=True):
         column = column.unify_dictionaries().combine_chunks()
         texts = column.dictionary
-        if share(texts, _PAIRS) <= _MAJORITY:
+        tres = re.fullmatch("(?i)(Alloc|Req)TRES", name)  # lists only the resources that a job has
+        if tres:
+            texts = pc.utf8_trim_whitespace(texts)
+        if share(texts, _PAIRS) <= (0.0 if tres else _MAJORITY):
             yield name, column
             continue
         found = [dict(re.findall(r"([^=,]+)=([^=,]+)", text)) for text in texts.to_pylist()]
@@ -199,7 +210,7 @@ def _split_key_values(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
             yield name, column
             continue
         for key in keys:
-            values = pa.array([one.get(key, "") for one in found], pa.string())
+            values = pa.array([one.get(key, "0" if tres and one else "") for one in found], pa.string())
             yield f"{name} {key}", pa.DictionaryArray.from_arrays(column.indices, values)
 
 
@@ -245,8 +256,10 @@ def _read_numbers(column: Column, override: str | None, usual: str) -> bool:
 def _read_times(column: Column, *, day_first: bool | None) -> None:
     """Parse a column in place as timestamps, times of day or durations, if most of its cells match."""
     texts = timestamps.normalize_notation(column.texts)
+    if re.fullmatch(_SLURM_TIMES, column.name):  # fixed-width output cuts off the seconds from 10 days on
+        texts = pc.replace_substring_regex(texts, r"(-\d\d:\d\d):?\+$", r"\1:00")
     ends = None
-    usual = sample_texts(texts, column.codes)
+    usual = _typical(column, texts)
     if timestamps.timestamp_share(usual) <= _MAJORITY and (parted := timestamps.split_ranges(texts)):
         texts, ends = parted
         usual = texts

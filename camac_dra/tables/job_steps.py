@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.columns import Column, Kind
+from camac_dra.tables.slurm import is_sacct
 from camac_dra.utils.errors import TraceError
 
 _JOB = r"^\d[\w+\[\]%,-]*"  # 4000, array task 4000_7, component 4000+1 of a heterogeneous job
@@ -23,8 +24,7 @@ _NAMES = "(batch|extern|interactive)"
 _STEP = rf"{_JOB}\.({_NAMES}|\d+(\+\d+)?|[\w+]*\+)$"
 _NAMED_STEP = rf"{_JOB}\.{_NAMES}$"
 _CUT_BEFORE_DOT = rf"{_JOB}\+$"
-_BLANK_IN_STEPS = ("user", "uid", "group", "partition", "timelimit")
-_SACCT_AMOUNT = "(Alloc|Req|N)(CPUS|Nodes|TRES)"
+_BLANK_IN_STEPS = ("user", "uid", "group", "partition", "timelimit", "timelimitraw")
 _EXTERN_DELAY = 5.0  # seconds by which the extern step may end after its job
 _MANY_BATCHES = 0.2  # of the rows; fewer may be jobs that are called batch
 _MANY_COPIES = 0.4  # of the cut ids; if each job has a batch step, half of the rows are copies
@@ -78,12 +78,15 @@ def _steps_of_listed_jobs(column: Column) -> np.ndarray:
 def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
     """Return a mask (J,) of the job steps in ``sacct`` output that has no JobID column.
 
-    Job steps are recognized by their blank User and Partition fields.
+    Job steps are recognized by their blank User and Partition fields, or by having no time limit and no wait.
     """
     fields = {column.name: column for column in columns if column.kind is not Kind.NOTHING}
-    if any(re.match(_SACCT_AMOUNT, heading) for heading in fields):
+    if is_sacct(fields):
         if blank := [fields[heading].codes < 0 for heading in ("User", "Partition") if heading in fields]:
             return np.all(blank, axis=0)
+        if (limits := fields.get("Timelimit") or fields.get("TimelimitRaw")) and (limits.codes < 0).any():
+            submit, start = (_seconds(fields.get(field), len(limits.codes)) for field in ("Submit", "Start"))
+            return (limits.codes < 0) & ~(submit < start)
         if "JobName" in fields and _matches(fields["JobName"], "^(batch|extern)$").mean() >= _MANY_BATCHES:
             raise TraceError(
                 f"{name}: jobs cannot be distinguished from job steps without a JobID column. Add that "

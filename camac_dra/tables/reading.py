@@ -44,7 +44,8 @@ from camac_dra.tables.rows.clock_changes import even_out_clock_changes
 from camac_dra.tables.rows.jobs import job_log
 from camac_dra.tables.rows.missing import fill_missing
 from camac_dra.tables.rows.selection import Rows, read_quota_column, usable_rows
-from camac_dra.tables.slurm import truncation_warning
+from camac_dra.tables.sacct import with_sacct_roles
+from camac_dra.tables.slurm import is_sacct, truncation_warning
 from camac_dra.tables.step_length import StepChoice, with_step
 from camac_dra.tables.summary import summary
 from camac_dra.tables.table import Table
@@ -119,6 +120,8 @@ def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
 
 def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     table = _read_long_table(path, columns)
+    if is_sacct(table.in_file):
+        table = with_sacct_roles(table, columns)
     overrides = RoleOverrides.of(table, columns)
     roles = _infer_checked_roles(table, overrides)
     quotas, parts = _apply_kind_and_quota(roles, table, overrides)

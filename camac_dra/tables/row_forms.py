@@ -13,6 +13,8 @@ Shapes: J rows.
 
 from __future__ import annotations
 
+import re
+
 import numpy as np
 
 from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
@@ -50,7 +52,8 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
     if grid.form is Form.SPREAD:
         _spread(grid, rows, notes)
     if grid.form in LASTING:
-        for name in (*rows.end, *roles.when.began):
+        operands = [name for formula in rows.end for name in re.split(" [-/] ", formula)]  # End - Start
+        for name in (*rows.end, *operands, *roles.when.began):
             roles.unused.pop(name, None)
     if grid.form is Form.STEPS and (between := int((grid.places(rows.times) % 1.0 > 2e-3).sum())):
         fall = "falls between two steps and is" if between == 1 else "fall between two steps and are"
@@ -118,13 +121,14 @@ def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
     The adjustment removes the effects of daylight saving time and of months with different lengths.
     """
     dates = roles.when.dates
+    submitted = rows.durations is not None and is_submission(roles.when.names[0])  # jobs keep exact times
     months = None
     if dates and (months := numbered_months(rows.times, rows.series())) is not None:
         notes.append("Each month is one step, and the steps are numbered.")
         rows.times = months - months.min()
         rows.durations = None
         dates = False
-    elif dates and (steady := remove_clock_shifts(rows.times)) is not None:
+    elif dates and not submitted and (steady := remove_clock_shifts(rows.times)) is not None:
         notes.append("Clocks changed for daylight saving: times are shifted to keep the steps even.")
         rows.times = steady
     readings = roles.how == "mean" or (roles.readings and roles.how != "held")

@@ -6,14 +6,14 @@ Shapes: J rows.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells.numbers import SLURM_MEMORY
+from camac_dra.tables.cells.numbers import SLURM_MEMORY, SLURM_SIZE
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.io.files import Cells
@@ -21,6 +21,11 @@ from camac_dra.tables.io.files import Cells
 _EACH = {"n": ("node", r"(?i)(req|alloc|n)?nodes"), "c": ("core", r"(?i)(req|alloc|n)?cpus")}
 _TRES = r"(Alloc|Req)TRE[S+]"
 _OWNER = r"Account|User|Group|Partition|QOS"
+
+
+def is_sacct(headings: Iterable[str]) -> bool:
+    """Return whether a table has one of the fields in which ``sacct`` gives the size of a job."""
+    return any(map(SLURM_SIZE.match, headings))
 
 
 def drop_truncated_amounts(cells: Cells) -> tuple[Cells, list[str]]:

@@ -11,11 +11,12 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import in_both_orders
 from camac_dra.tables.columns import Column, Kind, parse_columns
 from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
-from camac_dra.tables.slurm import drop_truncated_amounts, memory_of_jobs
+from camac_dra.tables.slurm import drop_truncated_amounts, is_sacct, memory_of_jobs
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of
 from camac_dra.utils.tabular.layout import plain_heading
@@ -35,6 +36,7 @@ class Table:
     roles: Mapping[str, str] = field(default_factory=dict)  # column names by role, if the format sets them
     in_file: Sequence[str] = ()  # the original headings, before columns were split or unpivoted
     cut_amounts: Sequence[str] = ()  # columns that were emptied, since sacct cut their cells short
+    runtime: Column | None = None  # in seconds, if the format defines it
 
     @classmethod
     def of(
@@ -54,13 +56,15 @@ class Table:
         table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names, cut)
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
         if (parts := find_job_steps(name, table.columns)).any():
-            table.notes.append(f"{parts.sum():,} of {len(parts):,} rows are steps of other jobs: left out.")
+            table.notes.append(
+                f"{parts.sum():,} of {len(parts):,} rows are steps of other jobs, and add no work: left out."
+            )
             table = table.only(~parts)
         times = [column for column in table.columns if column.kind is Kind.TIME]
         timeless = (
             np.all([~np.isfinite(column.rows()) for column in times], axis=0) if times else np.zeros(1, bool)
         )
-        if not timeless.any():
+        if not timeless.any() or is_sacct(cells.names):  # a pending job may have no time yet
             return table
         table.check_date_order(times[0])
         table.leave_out(timeless, "no time in", times[0])
@@ -70,7 +74,12 @@ class Table:
         """Return the table restricted to the rows in a mask (J,)."""
         if these.all():
             return self
-        return replace(self, columns=[one.only(these) for one in self.columns], lines=self.lines[these])
+        return replace(
+            self,
+            columns=[one.only(these) for one in self.columns],
+            lines=self.lines[these],
+            runtime=self.runtime and self.runtime.only(these),
+        )
 
     def named(self, column: str, option: str) -> str:
         """Return the name of the column that the user selected with a command-line option.
@@ -134,10 +143,12 @@ class Table:
         *,
         option: str = "",
         most: float = _MAX_UNUSABLE_SHARE,
+        work: Mapping[str, np.ndarray] | None = None,
     ) -> None:
         """Add a note that tells the user that the rows marked in ``wrong`` (J,) are unusable and left out.
 
-        This method only reports the rows; the caller removes them.
+        This method only reports the rows; the caller removes them. For jobs, ``work`` gives each row's size
+        times its runtime (J,), by amount column.
 
         Raises:
             TraceError: the fraction of unusable rows exceeds ``most``. If ``option`` names a command-line
@@ -153,7 +164,17 @@ class Table:
         if number > most * len(wrong):
             hint = f". If that is the wrong column, pass {option}" * bool(option)
             raise TraceError(f"{self.name}: has too many unusable rows: {problem}{hint}")
-        self.notes.append(f"{problem}: left out.")
+        self.notes.append(f"{problem}: left out.{_describe_work(wrong, work) if work else ''}")
+
+
+def _describe_work(rows: np.ndarray, work: Mapping[str, np.ndarray]) -> str:
+    """Return a sentence on the share of the known work that the rows in a mask (J,) hold."""
+    shares = [
+        f"{np.nansum(own[rows]) / np.nansum(own):.1%} of the work in {name!r}"
+        for name, own in work.items()
+        if np.nansum(own) and np.isfinite(own[rows]).any()
+    ]
+    return f" That is {abridge(shares)}." if shares else " The work in such rows is unknown."
 
 
 def read_table(path: str | Path, decimal: str | None = None, sheet: str | None = None) -> Table:

@@ -28,6 +28,7 @@ _TIME_UNIT = r"(?i)ms|s|secs?|seconds?|min|mins|minutes?|h|hrs?|hours?|days?"
 _PREFIXES = {"n": 1e-9, "u": 1e-6, "µ": 1e-6, "m": 1e-3, "": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 _PREFIXES |= {"T": 1e12, "P": 1e15} | {f"{letter}i": 1024.0**n for n, letter in enumerate("KMGTP", 1)}
 SLURM_MEMORY = re.compile(r"(?i)req_?mem|min_memory|(max|ave)(rss|vmsize)|tres\w* v?mem$")  # headings
+SLURM_SIZE = re.compile(r"(Alloc|Req|N)(CPUS|Nodes)|(?i:(Alloc|Req)TRES)")  # other schedulers have ncpus
 _SAMPLED_COLUMNS = 100  # columns sampled to detect the decimal separator
 _MIN_VOTES = 3  # texts needed as evidence for a decimal or thousands separator
 
@@ -85,13 +86,13 @@ def may_be_thousands(texts: pa.Array) -> str:
 
 
 def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
-    """Rewrite numbers that have a trailing minus sign or a Slurm memory suffix in standard notation.
+    """Rewrite numbers that have a trailing minus sign or a Slurm suffix in standard notation.
 
     For example, 2.50- becomes -2.50. Slurm's 4G becomes 4Gi, because Slurm's suffixes are powers of 1024.
     """
     if pc.any(pc.ends_with(texts, "-")).as_py():
         texts = pc.replace_substring_regex(texts, r"^(\d[\d.,]*)-$", r"-\1")
-    if not SLURM_MEMORY.search(heading):
+    if not (SLURM_MEMORY.search(heading) or SLURM_SIZE.match(heading)):
         return texts
     texts = pc.replace_substring_regex(texts, r"^0[nc?]$", "0")
     return pc.replace_substring_regex(texts, r"(\d[KMGTP])[nc]?$", r"\1i")

@@ -1,8 +1,5 @@
 """Find the duration and the time limit of each row.
 
-If a Slurm log has neither an end column nor an ``Elapsed`` column, a job's runtime is its ``CPUTimeRAW``
-divided by its number of CPUs.
-
 Shapes: J rows.
 """
 
@@ -19,19 +16,18 @@ from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.ranks import DURATION
 from camac_dra.tables.inference.roles import Roles
+from camac_dra.tables.table import Table
 
 _FEW_SIZES = 20  # held resources come in few distinct sizes, such as 8 GPUs
 _FEW_SIZES_SHARE = 0.1  # the same bound, as a share of the rows
 _MIN_FILLED = 0.8  # share of the rows that must have a duration
 _MIN_WITHIN_LIMIT_SHARE = 0.8  # of the jobs that end within their time limit
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
-_CPU_TIME = r"(?i)CPUTime(RAW)?"  # sacct(1): the elapsed time multiplied by the number of CPUs
-_CPUS = (r"(?i)(Alloc|N)CPUS", r"(?i)ReqCPUS")
-_SLURM_LENGTH = "Elapsed|CPUTime|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
+_SLURM_LENGTH = "Elapsed|CPUTime|Suspended|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
 
-def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
+def infer_durations(roles: Roles, table: Table) -> tuple[np.ndarray | None, Sequence[str]]:
     """Return the duration of each row (J,), and the names of the columns that the durations came from.
 
     The durations are in the same unit as the rows' times.
@@ -43,8 +39,12 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
     when = roles.when
     if not (are_held(roles) or roles.sessions):
         return (when.durations, when.end) if roles.ends else (None, ())
+    if table.runtime is not None and not roles.ends:
+        return table.runtime.rows() / when.unit, [table.runtime.name]
     lengths = [
-        one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _MIN_FILLED
+        one
+        for one in table.columns
+        if roles.unused.get(one.name) == DURATION.why and one.filled >= _MIN_FILLED
     ]
     waits = [one for one in lengths if one.has_topic("waiting")]
     lengths = [
@@ -59,16 +59,14 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
         queued = when.began == when.names and is_submission(when.names[0])  # the end includes the wait
         lengths = run if clocks or (queued and not roles.ends) else []
         if queued and waits and not run:
-            ran = when.durations - np.nan_to_num(_in_seconds(waits[0], when.unit)) / when.unit
+            ran = when.durations - np.nan_to_num(in_seconds(waits[0], when.unit)) / when.unit
             return np.where(ran < 0.0, np.nan, ran), [f"{when.end[0]} - {when.names[0]} - {waits[0].name}"]
     elif roles.readings:
         lengths = [one for one in run if not one.has_topic("statistic")]  # not the average length of stay
     if lengths:
         column = [*run, *lengths][0]
         in_days = when.dates and not np.nansum(when.times % DAY)
-        return _in_seconds(column, DAY if in_days else when.unit) / when.unit, [column.name]
-    if when.durations is None and (elapsed := _from_cpu_time(columns)) is not None:
-        return elapsed[0] / when.unit, elapsed[1]
+        return in_seconds(column, DAY if in_days else when.unit) / when.unit, [column.name]
     return when.durations, when.end
 
 
@@ -86,15 +84,14 @@ def time_limit(
         limits = limits_in(column, roles)
         known = ran & (limits > 0.0)
         within = durations[known] <= limits[known] + _GRACE / roles.when.unit
-        if within.sum() > _MIN_WITHIN_LIMIT_SHARE * max(len(within), ran.sum() / 2):
+        if within.sum() > _MIN_WITHIN_LIMIT_SHARE * len(within):
             return column
     return None
 
 
 def limits_in(column: Column, roles: Roles) -> np.ndarray:
     """Return the time limits (J,) in the same unit as the rows' times. Cells such as UNLIMITED give NaN."""
-    unit = 60.0 if column.name.casefold() == _RAW_LIMIT else roles.when.unit
-    return _in_seconds(column, unit) / roles.when.unit
+    return in_seconds(column, roles.when.unit) / roles.when.unit
 
 
 def are_held(roles: Roles) -> bool:
@@ -112,11 +109,13 @@ def _is_held(column: Column) -> bool:
     )
 
 
-def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
+def in_seconds(column: Column, default_unit: float) -> np.ndarray:
     """Return a column's durations (J,) in seconds.
 
     Plain numbers are read in the unit that the heading names, or in ``default_unit`` if it names none.
     """
+    if column.name.casefold() == _RAW_LIMIT:
+        default_unit = 60.0
     if column.kind is Kind.CLOCK and re.fullmatch(_SLURM_LENGTH, column.name):
         parts = pd.Series(column.texts.to_pylist()).str.extract(r"^(\d+):(\d\d)$").to_numpy(float)
         return column.rows(np.where(np.isnan(parts[:, 0]), column.values, parts @ [60.0, 1.0]))
@@ -130,20 +129,6 @@ def _names_time_limit(column: Column) -> bool:
     name = column.name.casefold()
     timed = any(map(column.has_topic, ("length", "run", "unit of time"))) or name == _RAW_LIMIT
     return timed and (column.has_topic("asked") or any(word in name for word in ("limit", "wall")))
-
-
-def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]] | None:
-    """Derive the runtimes (J,) of Slurm jobs, in seconds, from their CPU time and number of CPUs.
-
-    Return the runtimes and the names of the two source columns, or None if either column is missing.
-    """
-    numeric = [one for one in columns if one.kind in (Kind.NUMBER, Kind.CLOCK)]
-    times = [one for one in numeric if re.fullmatch(_CPU_TIME, one.name)]
-    counts = [one for heading in _CPUS for one in numeric if re.fullmatch(heading, one.name)]
-    if not (times and counts):
-        return None
-    seconds = _in_seconds(times[0], 1.0) / np.maximum(counts[0].rows(), 1.0)
-    return seconds, [times[0].name, counts[0].name]
 
 
 def _is_time_of_day(column: Column) -> bool:

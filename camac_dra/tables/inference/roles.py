@@ -26,6 +26,7 @@ import numpy as np
 import pyarrow as pa
 
 from camac_dra.tables.cells.headings import has_topic, is_about
+from camac_dra.tables.cells.numbers import SLURM_SIZE
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.inference.agent_columns import AgentColumns
@@ -93,6 +94,9 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     roles.how = "" if overrides.how == FREE else overrides.how
     roles.ends = any(name in overrides.time and name not in when.names for name in when.end)
     taken = {*when.names, *when.end, *overrides.others}
+    if table.runtime is not None and overrides.amounts:  # a job's other sizes are not names of agents
+        sizes = {one.name for one in table.columns if SLURM_SIZE.match(one.name)}
+        taken |= sizes - {*overrides.amounts, overrides.agent, overrides.resource}
     sample = Sample.of(
         [one for one in table.columns if one.name not in taken], when.times, when.durations, dates=when.dates
     )
@@ -106,7 +110,9 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
         for one in numbers
         if one not in (candidates.key or ()) and one.name in (overrides.amounts or [one.name])
     ]
-    confidence = _readings_confidence(sample, roles, numbers, keyed=candidates.key is not None)
+    confidence = 0.0
+    if table.runtime is None:
+        confidence = _readings_confidence(sample, roles, numbers, keyed=candidates.key is not None)
     roles.readings = confidence > 0.5 or overrides.how == FREE
     amounts = Amounts(sample, numbers, roles.agent, readings=roles.readings)
     names = _choose_amounts(roles, amounts, overrides, sample)

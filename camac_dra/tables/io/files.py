@@ -15,6 +15,7 @@ import pyarrow as pa
 from pyarrow import csv as pa_csv
 
 from camac_dra.tables.io import formats
+from camac_dra.tables.io.sacct import quote_free_text
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular.layout import TextLayout, find_layout
 from camac_dra.utils.tabular.limits import MAX_BYTES, check_size
@@ -73,7 +74,7 @@ def read_cells(path: Path, sheet: str | None = None, *, flatten: bool = False) -
         return _cells_from_arrow(readings)
     for line in text[:_HEAD_BYTES].split(b"\n", _HEAD_LINES)[:_HEAD_LINES]:
         check_size(name, 1, 1 + max(map(line.count, (b",", b";", b"\t", b"|"))))
-    text = _without_open_quote(text, notes)
+    text = _without_open_quote(quote_free_text(text), notes)
     layout = find_layout(head_of(text))
     if layout is None and (layout := find_layout(formats.with_tabs(head_of(text)))) is not None:
         text = formats.with_tabs(text.decode()).encode()

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 import pandas as pd
 
+from camac_dra.tables.cells.headings import unit_time
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind, are_different_metrics
@@ -31,6 +33,7 @@ _MAX_CLOCK_CHANGE_DAYS = 3  # duplicates on up to this many days may be due to c
 _MANY_COLUMNS = 50  # with more amount columns, each is taken to belong to a different agent
 _OUTLIER_GAP = 0.25  # the gap that makes a time an outlier, as a share of the span of the other rows
 _OUTLIER_ROWS = 100  # with fewer rows, that gap must be proportionally larger
+_LONGEST_STAY = 180 * DAY  # of a job in a scheduler; less than a mistyped year
 
 
 @dataclass
@@ -86,12 +89,18 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     table.check_unambiguous(times, when.names)
     for name in (times.name, *when.end):
         table.check_date_order(table.column(name))
-    table.leave_out(~usable, "no time in", times, option="--time COLUMN")
+    durations, end = infer_durations(roles, table)
+    jobs = table.runtime is not None or (
+        not roles.readings and any(one.has_topic("held") for one in roles.amounts)
+    )
+    work = (
+        {one.name: _work(one, durations) for one in roles.amounts} if jobs and durations is not None else {}
+    )
+    leave_out = partial(table.leave_out, work=work)
+    leave_out(~usable, "no time in", times, option="--time COLUMN")
     for role, column in (("agent", roles.agent), ("resource", roles.resource)):
         if column is not None:
-            table.leave_out(
-                (column.codes < 0) & usable, "no", column, option=f"--{role} COLUMN or --{role} none"
-            )
+            leave_out((column.codes < 0) & usable, "no", column, option=f"--{role} COLUMN or --{role} none")
             usable &= column.codes >= 0
     amounts = _read_amounts(roles, table)
     agent, resource = (
@@ -99,18 +108,21 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     )
     empty = usable & np.all([one.codes < 0 for one in roles.amounts], axis=0)
     nothing = "no amount in" if len(roles.amounts) == 1 else "no amount in any column, including"
-    table.leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
+    leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
     usable &= np.isfinite(amounts).any(axis=1)
     far = np.zeros(len(usable), bool)
     far[usable] = _time_outliers(when.times[usable])
-    table.leave_out(far, "a time far from all others in", times)
+    if jobs and durations is not None and far.any():
+        # A log lists every job that was queued or running in its period, even if submitted long before.
+        others = when.times[usable & ~far]
+        lead = when.times.clip(others.min(), others.max()) - when.times
+        genuine = (table.runtime is not None) | ((lead > 0.0) & (lead < durations))
+        far &= ~(genuine & (np.abs(lead) * when.unit < _LONGEST_STAY))
+    leave_out(far, "a time far from all others in", times)
     usable &= ~far
-    table.leave_out(
-        summed := usable & _summary_rows(when, usable), "a time span that suggests a summary row in", times
-    )
-    rows = Rows(
-        when.times, agent, resource, amounts, *infer_durations(roles, table.columns), sessions=roles.sessions
-    )
+    summed = usable & _summary_rows(when, usable) & (not jobs)
+    leave_out(summed, "a time span that suggests a summary row in", times)
+    rows = Rows(when.times, agent, resource, amounts, durations, end, sessions=roles.sessions)
     if rows.durations is not None and (limit := time_limit(roles, table.columns, rows.durations, rows.end)):
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
@@ -121,7 +133,6 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
             "how long each job runs. Name the start and end columns with --time START,END"
         )
     # The jobs of an array are identical, but are not duplicates.
-    jobs = not roles.readings and any(one.has_topic("held") for one in roles.amounts)
     if when.dates and not jobs and (duplicates := _duplicate_rows(rows)).any():
         table.notes.append(
             f"{duplicates.sum():,} of {len(duplicates):,} rows are duplicates of other rows: left out."
@@ -130,6 +141,14 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     if roles.how in ("", "increase"):
         _difference_counters(roles, rows, table.notes)
     return rows.only(np.isfinite(rows.amounts).any(axis=1))
+
+
+def _work(sizes: Column, durations: np.ndarray) -> np.ndarray:
+    """Return each job's size times its runtime (J,), or NaN if either is unknown."""
+    work = sizes.rows()
+    if unit_time(sizes.name) is None:  # GPU-hours are work already
+        work *= np.where(np.isfinite(durations), durations, np.nan)
+    return np.where(work >= 0.0, work, np.nan)
 
 
 def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
