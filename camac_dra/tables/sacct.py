@@ -13,6 +13,7 @@ import pandas as pd
 
 from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.inference.durations import in_seconds
+from camac_dra.tables.inference.sums import is_multiple
 from camac_dra.tables.inference.time_columns import number_as_date
 from camac_dra.tables.options import NONE, ROWS, Columns
 from camac_dra.tables.table import Table
@@ -21,6 +22,7 @@ from camac_dra.utils.errors import TraceError
 # In order of preference. A job holds its allocation, which may be a whole node for a request of one CPU.
 _ALLOCATED_CPUS = ("AllocTRES cpu", "AllocCPUS", "NCPUS")
 _REQUESTED_CPUS = ("ReqTRES cpu", "ReqCPUS")
+_MEMORY = ("AllocTRES mem", "ReqTRES mem", "ReqMem")
 _NODES = ("AllocNodes", "NNodes", "ReqNodes")
 _GPUS = (
     "AllocTRES gres/gpu",
@@ -49,10 +51,20 @@ def with_sacct_roles(table: Table, columns: Columns) -> Table:
     roles = {}
     if times := _find(table, "Submit", "Eligible", "Start"):
         roles["time"] = times[0].name
-    amounts = _find(table, *_ALLOCATED_CPUS, *_REQUESTED_CPUS, *_NODES) + _find(table, *_GPUS)
+    amounts = _resources(table)
     if amounts and columns.resource in (None, NONE):
         roles["amount"] = "held:" + ",".join(one.name for one in amounts)
     return replace(table, roles=roles)
+
+
+def _resources(table: Table) -> list[Column]:
+    """Return the CPUs and GPUs, and the memory and nodes unless they are proportional to the CPUs."""
+    cpus = _find(table, *_ALLOCATED_CPUS, *_REQUESTED_CPUS)
+    chosen = cpus + _find(table, *_GPUS)
+    for column in _find(table, *_MEMORY) + _find(table, *_NODES):
+        if not any(is_multiple(column.rows(), one.rows()) for one in cpus):
+            chosen.append(column)
+    return sorted(chosen, key=table.columns.index)
 
 
 def _find(table: Table, *headings: str) -> list[Column]:

@@ -37,7 +37,7 @@ def job(submit: float, hours: int = 2, wait: float = 0.1, **fields: str) -> dict
         "TimelimitRaw": "180",
         "ReqCPUS": "1",
         "AllocCPUS": "4",
-        "AllocTRES": "billing=4,cpu=4,mem=1G,node=1",
+        "AllocTRES": "billing=4,cpu=4,node=1",
     } | fields
 
 
@@ -172,8 +172,11 @@ def test_daily_jobs_keep_their_times_across_a_clock_change(tmp_path):
 def test_real_exports(name, cpu_seconds):
     demand = read_demand(EXPORTS / f"{name}.txt")
     assert demand.agents == ["biology", "physics"]
-    assert unit_hours(demand) == {"AllocTRES cpu": cpu_seconds / HOUR, "AllocTRES gres/gpu": 46 / HOUR}
-    assert demand.jobs.requested[:3].tolist() == [14 * 24 * HOUR, 60, 2 * HOUR]
+    assert demand.resources == ["AllocTRES cpu", "AllocTRES mem", "AllocTRES gres/gpu"]
+    cpus, _, gpus = unit_hours(demand).values()
+    assert (cpus, gpus) == (cpu_seconds / HOUR, 46 / HOUR)
+    assert demand.jobs.size[demand.jobs.resource == 1][:3].tolist() == [24_000, 3_000, 64_000]
+    assert demand.jobs.requested[demand.jobs.resource == 0][:3].tolist() == [14 * 24 * HOUR, 60, 2 * HOUR]
     assert not demand.close
     assert not any("no time" in note or "no amount" in note for note in demand.notes)
 
@@ -187,4 +190,5 @@ def test_the_documented_command_asks_for_the_fields_of_the_real_export():
 def test_upper_case_and_spaces_after_separators_change_nothing(tmp_path):
     text = (EXPORTS / "documented.txt").read_text()
     (tmp_path / "jobs.txt").write_text(text.replace("AllocTRES", "ALLOCTRES").replace("|", "| "))
-    assert [*unit_hours(read_demand(tmp_path / "jobs.txt")).values()] == [1978 / HOUR, 46 / HOUR]
+    expected = read_demand(EXPORTS / "documented.txt")
+    np.testing.assert_array_equal(read_demand(tmp_path / "jobs.txt").amounts, expected.amounts)
