@@ -23,7 +23,7 @@ from camac_dra.planning.progress import Screen
 from camac_dra.planning.report import CapacityPlan, parse_options, read_table
 from camac_dra.tables import Demand
 from camac_dra.tables.cells.timestamps import DAY, HOUR
-from camac_dra.tables.prices.alignment import align_prices
+from camac_dra.tables.prices.alignment import MAX_MISSING, align_prices
 from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.summary import describe_prices
 from camac_dra.tables.prices.time_zones import dates_of, demand_zone, unix_times, wall_clock
@@ -59,7 +59,8 @@ def plan_holding(options: Mapping[str, Any], screen: Screen) -> HoldingPlan:
     table, demand, zone = read_price_table(demand, options, options["timezone"])
     clock = demand_zone(demand, None) or _local_zone(table, zone)
     submit, _ = unix_times(log.submit, clock)
-    prices = _hourly_prices(table, demand, submit, zone, options["price_published"])
+    priced = _without_early_jobs(submit, table, demand.notes)
+    prices = _hourly_prices(table, demand, priced, zone, options["price_published"])
     plan = CapacityPlan.of_demand(demand, source, question, screen)
     estimates = estimate_savings(plan, prices, clock, wait_cost, screen)
     command = _deploy_command(options, zone if table.zone_source is None else None)
@@ -68,6 +69,15 @@ def plan_holding(options: Mapping[str, Any], screen: Screen) -> HoldingPlan:
 
 def _local_zone(table: PriceTable, zone: str | None) -> tzinfo | None:
     return table.zone if zone is None else ZoneInfo(zone)
+
+
+def _without_early_jobs(submit: np.ndarray, table: PriceTable, notes: list[str]) -> np.ndarray:
+    """Drop a few submissions before the first price: an export includes the jobs that were under way."""
+    is_early = submit < table.series[0].starts[0]
+    if not (table.dated and 0.0 < is_early.mean() <= MAX_MISSING):
+        return submit
+    notes.append(f"Jobs submitted in hours without a price (up to {is_early.sum():,}) are not held.")
+    return submit[~is_early]
 
 
 def _hourly_prices(

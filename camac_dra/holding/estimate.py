@@ -91,7 +91,7 @@ def estimate_savings(
     """
     answers = [answer for answer in plan.answers if answer.resource in prices]
     records = {resource: _records(jobs, clock) for resource, jobs in plan.case.jobs.items()}
-    start = min(jobs["submit"][0] for jobs in records.values()) // HOUR * HOUR
+    start = min(jobs["submit"][0] for jobs in records.values())
     end = max(jobs["deadline"].max() for jobs in records.values())
     wait_costs = sorted({*WAIT_COSTS, wait_cost}, reverse=True)
     estimates = {}
@@ -101,7 +101,7 @@ def estimate_savings(
             progress.begin("forecasting prices")
             if prices[answer.resource] is not hourly:
                 hourly = prices[answer.resource]
-                first, last = (int((time - hourly.start) // HOUR) for time in (start, end))
+                first, last = (max(int((time - hourly.start) // HOUR), 0) for time in (start, end))
                 forecasts = hourly.forecasts(first, min(last + 1, len(hourly.values)))
             jobs = plan.case.jobs[answer.resource]
             capacity = answer.enough if plan.case.quotas_guessed else answer.today
@@ -110,7 +110,8 @@ def estimate_savings(
             effects = {}
             for cost in wait_costs:
                 progress.begin(f"holding jobs with --wait_cost {cost:g}")
-                after = replay(before, jobs.runtime[fits], capacity, Holder(start, forecasts, cost))
+                holder = Holder(hourly.start + first * HOUR, forecasts, cost)
+                after = replay(before, jobs.runtime[fits], capacity, holder)
                 effects[cost] = Effect.of(before, after, hourly)
             estimates[answer.resource] = Estimate(jobs, fits, capacity, wait_cost, effects)
     return estimates

@@ -9,13 +9,15 @@ $(if $(word 2,$(OUT)),$(error OUT must not contain spaces))
 OPENB ?=
 # Paths of job logs for `whole_jobs`; without them it generates one.
 JOB_LOGS ?=
+# A folder with the four logs of `holding`; see docs/holding.md.
+HOLDING_LOGS ?=
 # A folder with further price series for `prices`; see docs/learning.md.
 PRICES ?=
 # An interpreter that has BenchMARL adds its MAPPO to `third_party`; see docs/benchmarks.md.
 BENCHMARL ?=
 
 # These measure results, not time, and run two at a time.
-shared := online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
+shared := holding online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
 alone := third_party time_to_report time_to_quality learner training_cost prices rllib_speed tables whole_jobs plan_price year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
@@ -43,6 +45,7 @@ year_wide := planning.py --year wide
 year_long := planning.py --year long
 tables := tables.py
 whole_jobs := whole_jobs.py $(JOB_LOGS)
+holding := holding.py $(if $(HOLDING_LOGS),--logs "$(HOLDING_LOGS)")
 plan_price := whole_jobs.py --holding $(JOB_LOGS)
 messaging := messaging.py
 cluster := cluster.py

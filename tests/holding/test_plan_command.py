@@ -185,3 +185,13 @@ def test_plan_without_prices_does_not_import_torch():
         "sys.exit(main(['plan', 'jobs.csv']) or 'torch' in sys.modules)"
     )
     subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, timeout=300)
+
+
+def test_job_from_long_before_the_export_needs_no_price(capsys):
+    days = pd.date_range("2025-06-01 09:00", periods=60)
+    write_jobs(submit=days.insert(0, pd.Timestamp("2025-03-20")), team="maps")
+    times = pd.date_range("2025-06-01", "2025-08-01", freq="h")
+    prices = pd.DataFrame({"time": times, "price": np.where(times.hour.isin([12, 13]), 20, 100)})
+    prices.to_csv("prices.csv", index=False)
+    assert plan("--price_published", "always")["gpus"]["saving"] == pytest.approx(0.8)
+    assert "(up to 1) are not held" in printed(capsys)

@@ -71,8 +71,8 @@ def test_decisions_keep_deadlines_and_depend_on_no_other_job_or_unit(seed):
 
 def test_run_times_come_from_the_limit_and_the_teams_similar_jobs():
     outlook = observe(HOUR, limit=[2 * HOUR, np.inf], release=0.0, start=0.0, end=[600.0, 900.0])
-    jobs = held(team=[0, 0, 1, 0], size=[4, 4, 4, 64], limit=[2 * HOUR, np.inf, 2 * HOUR, np.inf])
-    assert outlook.possible_runtimes(jobs).mean(axis=1).tolist() == [1800 + 450, 900, 7200, 7200]
+    jobs = held(team=[0, 0, 1, 0], size=[4, 4, 4, 64], limit=[2 * HOUR, np.inf, 3 * HOUR, 8760 * HOUR])
+    assert outlook.possible_runtimes(jobs).mean(axis=1).tolist() == [1800 + 450, 900, 10800, 7200]
 
 
 def test_queue_time_counts_waiting_and_finished_jobs_but_no_hold():
