@@ -16,7 +16,7 @@ from camac_dra.deployment.holding.history import History, as_jobs, hourly_prices
 from camac_dra.holding.effect import Effect
 from camac_dra.holding.replay import replay
 from camac_dra.tables.cells.timestamps import HOUR
-from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, format_compact
+from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
 
 SHADOW_NOTE = "Shadow mode releases nothing, so marked jobs wait until their latest release time."
 _ASSUMED = (
@@ -110,7 +110,7 @@ class Report:
         if self.effect is None or self.effect.saving is None:
             return "There is no saving to report until jobs have finished at a positive cost."
         subject = "Holding would have" if self.shadow else "Holding has"
-        verb = "raised" if self.effect.saving < 0.0 else "lowered"
+        verb = "raised" if round(self.effect.saving, 3) < 0.0 else "lowered"
         return f"{subject} {verb} the cost of the finished jobs by {100.0 * abs(self.effect.saving):.1f} %."
 
     def _facts(self) -> list[tuple[str, str]]:
@@ -118,7 +118,7 @@ class Report:
             return []
         return [
             (f"{len(effect.saved):,}", f"finished since {self.since:%Y-%m-%d %H:%M} UTC"),
-            (format_compact(effect.saved.sum()), f"saved, in {self.unit}"),
+            (f"{effect.saved.sum():z,.2f}", f"saved, in {self.unit}"),
             (f"{effect.added_wait / HOUR:.1f} h", "of added wait per marked job"),
             (
                 f"{100.0 * effect.on_time_after:.0f} %",
