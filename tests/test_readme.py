@@ -27,6 +27,7 @@ MANUAL = (
     "benchmarks",
     "python",
     "deployment",
+    "holding",
     "measurements",
 )
 NAMES = ("README.md", *(f"docs/{page}.md" for page in MANUAL))

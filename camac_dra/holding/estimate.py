@@ -95,12 +95,13 @@ def estimate_savings(
     end = max(jobs["deadline"].max() for jobs in records.values())
     wait_costs = sorted({*WAIT_COSTS, wait_cost}, reverse=True)
     estimates = {}
-    hourly = None
+    previous = None
     with screen.working(len(answers) * (1 + len(wait_costs))) as progress:
         for answer in answers:
             progress.begin("forecasting prices")
-            if prices[answer.resource] is not hourly:
-                hourly = prices[answer.resource]
+            hourly = prices[answer.resource]
+            if hourly is not previous:
+                previous = hourly
                 first, last = (max(int((time - hourly.start) // HOUR), 0) for time in (start, end))
                 forecasts = hourly.forecasts(first, min(last + 1, len(hourly.values)))
             jobs = plan.case.jobs[answer.resource]

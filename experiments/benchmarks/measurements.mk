@@ -19,7 +19,7 @@ BENCHMARL ?=
 # These measure results, not time, and run two at a time.
 shared := holding online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := third_party time_to_report time_to_quality learner training_cost prices rllib_speed tables whole_jobs plan_price year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
+alone := third_party time_to_report time_to_quality learner training_cost prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
 prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
 online_memory := online_learning.py
@@ -46,6 +46,7 @@ year_long := planning.py --year long
 tables := tables.py
 whole_jobs := whole_jobs.py $(JOB_LOGS)
 holding := holding.py $(if $(HOLDING_LOGS),--logs "$(HOLDING_LOGS)")
+holding_live := holding_live.py
 plan_price := whole_jobs.py --holding $(JOB_LOGS)
 messaging := messaging.py
 cluster := cluster.py

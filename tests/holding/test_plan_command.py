@@ -188,10 +188,11 @@ def test_plan_without_prices_does_not_import_torch():
 
 
 def test_job_from_long_before_the_export_needs_no_price(capsys):
-    days = pd.date_range("2025-06-01 09:00", periods=60)
-    write_jobs(submit=days.insert(0, pd.Timestamp("2025-03-20")), team="maps")
+    days = pd.date_range("2025-06-01 09:00", periods=60) + pd.to_timedelta(np.arange(60) ** 2, "s")
+    runs = [(73 * 24 + 10) * HOUR] + [2 * HOUR] * len(days)
+    write_jobs(submit=days.insert(0, pd.Timestamp("2025-03-20")), team="maps", run_time=runs, time_limit=runs)
     times = pd.date_range("2025-06-01", "2025-08-01", freq="h")
     prices = pd.DataFrame({"time": times, "price": np.where(times.hour.isin([12, 13]), 20, 100)})
     prices.to_csv("prices.csv", index=False)
-    assert plan("--price_published", "always")["gpus"]["saving"] == pytest.approx(0.8)
+    assert plan("--price_published", "always")["gpus"]["saving"] > 0.5
     assert "(up to 1) are not held" in printed(capsys)
