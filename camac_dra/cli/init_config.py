@@ -23,6 +23,7 @@ from camac_dra.planning.inputs import (
     environment_settings,
     parse_workload_options,
     resolve_example,
+    restrict_to_quotas,
 )
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.configuration import (
@@ -61,6 +62,7 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
         demand = read_demand(path, column_selection(source), deadlines=deadlines_in_seconds(source))
     else:
         demand = read_interactively(path, column_selection(source), ask, deadlines_in_seconds(source))
+    demand = restrict_to_quotas(demand, source)
     zone = options["timezone"]
     if zone is None and source is not requested:
         zone = EXAMPLE_ZONES[requested.file]

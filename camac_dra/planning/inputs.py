@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Any
 
@@ -15,11 +16,13 @@ import numpy as np
 
 from camac_dra.migrations.names import keep_old_names
 from camac_dra.planning.queues import Work
-from camac_dra.planning.quotas import Quotas, read_quotas
+from camac_dra.planning.quotas import Quotas, read_quotas, resources_with_quotas
 from camac_dra.planning.whole_jobs import Jobs
 from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.inference.units import POWER, Measure, Unit
+from camac_dra.tables.options import NONE
 from camac_dra.tables.rows.jobs import JobLog
 from camac_dra.tables.step_length import AUTO
 from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
@@ -129,6 +132,23 @@ def deadlines_in_seconds(source: Source) -> list[float]:
     return [seconds for seconds in times if seconds]
 
 
+def restrict_to_quotas(demand: Demand, source: Source) -> Demand:
+    """Leave out, with a note, the resources that the quotas file omits, unless the user selected them."""
+    selected = source.columns.amount or source.columns.resource not in (None, NONE)
+    if selected or source.quotas is None or not Path(source.quotas).is_file():
+        return demand
+    teams = [demand.parts.get(name, (name, ""))[0] for name in demand.agents]
+    covered = resources_with_quotas(Path(source.quotas), demand, teams)
+    if covered.all() or not demand.amounts[:, :, covered].any():
+        return demand
+    kept, omitted = (abridge(map(repr, compress(demand.resources, mask))) for mask in (covered, ~covered))
+    note = (
+        f"The quotas are taken to be for {kept}. No quota was found for {omitted}: left out. To include a "
+        "resource, name it in the quotas file."
+    )
+    return replace(demand.only(covered), notes=[*demand.notes, note])
+
+
 def parse_workload_options(demand: Demand, source: Source) -> WorkloadOptions:
     """Parse ``--quotas``, ``--patience`` and ``--worth`` for the agents in a demand table.
 
@@ -200,7 +220,7 @@ def load_demand(source: Source) -> Demand:
         source.file, column_selection(_with_default_step(source)), deadlines=deadlines_in_seconds(source)
     )
     demand.notes += _reading_notes(demand)
-    return demand
+    return restrict_to_quotas(demand, source)
 
 
 def build_case(demand: Demand, source: Source) -> Case:

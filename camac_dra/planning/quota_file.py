@@ -15,6 +15,7 @@ from camac_dra.planning.quota_totals import QuotaRow, is_named_total
 from camac_dra.tables import Demand, Kind
 from camac_dra.tables.cells.headings import has_topic, is_calendar
 from camac_dra.tables.cells.texts import abridge
+from camac_dra.tables.slurm import is_sacct
 from camac_dra.utils.errors import TraceError, did_you_mean
 
 _SEVERAL_RESOURCES_HINT = (
@@ -61,6 +62,15 @@ def read_rows(
             rows[key].units[resource_index] = value
     _check_teams(sheet, teams, [name for name, _ in rows])
     return list(rows.values()), [selection.heading for selection in selections]
+
+
+def covered_resources(sheet: QuotaSheet, demand: Demand) -> list[bool]:
+    """Return whether the file has quotas for each resource (R,). Under Slurm, unnamed quotas are for CPUs."""
+    names = [*(heading for heading, _ in sheet.fields), *(_resource_cells(sheet, demand) or ())]
+    named = [bool(_best_matches(names, resource, demand)) for resource in demand.resources]
+    if any(named) or not is_sacct(demand.resources):
+        return named
+    return [match_resource("cpu", resource, None) >= Match.SIMILAR for resource in demand.resources]
 
 
 def _check_teams(sheet: QuotaSheet, teams: Sequence[str], names: Sequence[str]) -> None:

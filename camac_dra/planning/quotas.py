@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
-from camac_dra.planning.quota_file import read_rows
+from camac_dra.planning.quota_file import covered_resources, read_rows
 from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.planning.quota_sheet import arrange_by_team
 from camac_dra.planning.quota_totals import QuotaRow, drop_totals
@@ -53,6 +53,17 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
         quotas = _from_file(Path(source), replace(cells, names=unit.headings), unit.demand, teams)
     units = {team: quota / unit.scales for team, quota in quotas.units.items()}
     return Quotas(units, [*quotas.notes, *unit.notes])
+
+
+def resources_with_quotas(path: Path, demand: Demand, teams: Sequence[str]) -> np.ndarray:
+    """Return a mask (R,) of the resources that a quotas file covers; none if the file is unusable."""
+    try:
+        cells = read_cells(path)
+        unit = infer_quota_unit(str(path), demand, cells.names)
+        sheet = arrange_by_team(path, replace(cells, names=unit.headings), teams)
+    except TraceError:  # `read_quotas` explains it
+        return np.zeros(len(demand.resources), bool)
+    return np.array(covered_resources(sheet, unit.demand))
 
 
 def _read_quota_cells(path: Path) -> Cells:

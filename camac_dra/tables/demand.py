@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import compress
 
 import numpy as np
 import pandas as pd
@@ -52,6 +53,16 @@ class Demand:
     def __post_init__(self) -> None:
         """If no units were given, mark the unit of each resource as unknown."""
         self.units = self.units or [Unit(name) for name in self.resources]
+
+    def only(self, resources: np.ndarray) -> Demand:
+        """Return the demand for the resources that a mask (R,) selects."""
+        return replace(
+            self,
+            amounts=self.amounts[:, :, resources],
+            resources=list(compress(self.resources, resources)),
+            units=list(compress(self.units, resources)),
+            jobs=self.jobs and self.jobs.only(resources),
+        )
 
     def trace(self) -> pd.DataFrame:
         """Return the demand as a trace table, with a row for each nonzero amount.

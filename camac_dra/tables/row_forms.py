@@ -19,8 +19,7 @@ import numpy as np
 
 from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
 from camac_dra.tables.cells.texts import abridge
-from camac_dra.tables.inference.durations import are_held
-from camac_dra.tables.inference.evidence import gaps_within
+from camac_dra.tables.inference.durations import are_held, names_held_units
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.inference.units import adds_up
@@ -58,16 +57,12 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
     if grid.form is Form.STEPS and (between := int((grid.places(rows.times) % 1.0 > 2e-3).sum())):
         fall = "falls between two steps and is" if between == 1 else "fall between two steps and are"
         notes.append(f"{between:,} of {len(rows.times):,} rows {fall} counted in the earlier one.")
-    if grid.form is Form.EVENTS and are_held(roles) and _names_held_units(roles):
+    if grid.form is Form.EVENTS and are_held(roles) and names_held_units(roles):
         notes.append(
             "No end or duration was found, so each row counts only in the step in which it begins. This "
             "understates the demand of longer jobs. Add a column with their end or runtime."
         )
     return grid
-
-
-def _names_held_units(roles: Roles) -> bool:
-    return any(one.has_topic("held") and unit_time(one.name) is None for one in roles.amounts)
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
@@ -82,7 +77,7 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
     grid.readings = grid.form is Form.LEVELS or roles.how == "mean" or rows.counted
     if roles.how == "mean":
         grid.form = Form.LEVELS
-    elif grid.form is Form.LEVELS and (used_up or roles.how or _are_regular_jobs(rows, roles)):
+    elif grid.form is Form.LEVELS and (used_up or roles.how or rows.jobs):
         grid.form = Form.EVENTS
     states = rows.durations is None and not roles.how and not any(adds_up(one.name) for one in roles.amounts)
     if states and (durations := held_until_changed(rows)) is not None:
@@ -94,25 +89,6 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
             _treat_as_jobs(grid, rows, roles, notes, however_short=choice.made)
         elif _are_spread(grid, rows):
             grid.form = Form.SPREAD
-
-
-def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
-    """Return whether evenly spaced rows are jobs rather than periodic measurements.
-
-    The decision is based on the rows' durations.
-    """
-    if rows.durations is None or not np.isfinite(rows.durations).any():
-        return False
-    gaps = gaps_within(rows.times, rows.series())
-    gap = np.median(gaps) if len(gaps) else 0.0
-    if not roles.when.has_topic("start"):  # only a runtime is evidence then, and not an uptime counter
-        durations = rows.durations[np.lexsort((rows.times, rows.series()))]
-        counts_up = np.isclose(np.diff(durations), gap, rtol=_ONE_STEP).mean() > 0.5
-        if counts_up or rows.end == roles.when.end or not _names_held_units(roles):
-            return False
-    usual = np.median(rows.durations[np.isfinite(rows.durations)])
-    back_to_back = np.isclose(usual, gap, rtol=_ONE_STEP)
-    return bool(usual > 0.0 and (is_submission(roles.when.names[0]) or not back_to_back))
 
 
 def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:

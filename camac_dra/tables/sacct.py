@@ -51,20 +51,32 @@ def with_sacct_roles(table: Table, columns: Columns) -> Table:
     roles = {}
     if times := _find(table, "Submit", "Eligible", "Start"):
         roles["time"] = times[0].name
-    amounts = _resources(table)
+    cpus = _sizes(table, *_ALLOCATED_CPUS, *_REQUESTED_CPUS)
+    amounts = cpus if columns.quota else _resources(table, cpus)  # a column holds the quotas of one resource
     if amounts and columns.resource in (None, NONE):
         roles["amount"] = "held:" + ",".join(one.name for one in amounts)
     return replace(table, roles=roles)
 
 
-def _resources(table: Table) -> list[Column]:
-    """Return the CPUs and GPUs, and the memory and nodes unless they are proportional to the CPUs."""
-    cpus = _find(table, *_ALLOCATED_CPUS, *_REQUESTED_CPUS)
-    chosen = cpus + _find(table, *_GPUS)
-    for column in _find(table, *_MEMORY) + _find(table, *_NODES):
-        if not any(is_multiple(column.rows(), one.rows()) for one in cpus):
+def _resources(table: Table, cpus: list[Column]) -> list[Column]:
+    """Return the GPUs, CPUs, memory and nodes. If the last three are proportional, one stands for all."""
+    chosen = list[Column]()
+    sizes = cpus + _sizes(table, *_MEMORY) + _sizes(table, *_NODES)
+    for column in sorted(sizes, key=lambda one: len(one.name)):
+        if not any(is_multiple(column.rows(), one.rows()) for one in chosen):
             chosen.append(column)
-    return sorted(chosen, key=table.columns.index)
+    return sorted(chosen + _sizes(table, *_GPUS), key=table.columns.index)
+
+
+def _sizes(table: Table, *headings: str) -> list[Column]:
+    """Return the preferred columns for a resource. Of those with equal values, the shortest heading wins."""
+    sizes = {
+        one: np.nan_to_num(one.rows()) * (one.unit or 1.0) for name in headings for one in _find(table, name)
+    }
+    equal = (
+        [one for one in sizes if np.allclose(sizes[one], sizes[best])] for best in _find(table, *headings)
+    )
+    return list(dict.fromkeys(min(group, key=lambda one: len(one.name)) for group in equal))
 
 
 def _find(table: Table, *headings: str) -> list[Column]:

@@ -172,7 +172,8 @@ def test_daily_jobs_keep_their_times_across_a_clock_change(tmp_path):
 def test_real_exports(name, cpu_seconds):
     demand = read_demand(EXPORTS / f"{name}.txt")
     assert demand.agents == ["biology", "physics"]
-    assert demand.resources == ["AllocTRES cpu", "AllocTRES mem", "AllocTRES gres/gpu"]
+    cpu = "ReqCPUS" if name == "steps" else "AllocTRES cpu"
+    assert demand.resources == [cpu, "AllocTRES mem", "AllocTRES gres/gpu"]
     cpus, _, gpus = unit_hours(demand).values()
     assert (cpus, gpus) == (cpu_seconds / HOUR, 46 / HOUR)
     assert demand.jobs.size[demand.jobs.resource == 1][:3].tolist() == [24_000, 3_000, 64_000]
@@ -192,3 +193,32 @@ def test_upper_case_and_spaces_after_separators_change_nothing(tmp_path):
     (tmp_path / "jobs.txt").write_text(text.replace("AllocTRES", "ALLOCTRES").replace("|", "| "))
     expected = read_demand(EXPORTS / "documented.txt")
     np.testing.assert_array_equal(read_demand(tmp_path / "jobs.txt").amounts, expected.amounts)
+
+
+@pytest.mark.parametrize(
+    ("fields", "resources"),
+    [
+        ("AllocCPUS,ReqCPUS", ["ReqCPUS"]),
+        ("AllocCPUS,NCPUS,AllocNodes,NNodes", ["NCPUS", "NNodes"]),
+        ("AllocCPUS,ReqMem,AllocTRES", ["AllocCPUS", "ReqMem", "AllocTRES gres/gpu"]),
+        ("AllocTRES,ReqTRES", ["ReqTRES cpu", "ReqTRES gres/gpu", "ReqTRES mem"]),
+    ],
+)
+def test_the_shortest_of_equal_fields_names_the_resource(tmp_path, fields, resources):
+    sizes = {"ReqCPUS": "4", "NCPUS": "4", "AllocNodes": "2", "NNodes": "2", "ReqMem": "2048Mc"}
+    sizes |= dict.fromkeys(["AllocTRES", "ReqTRES"], "cpu=4,gres/gpu=1,mem=8G")
+    rows = [row | sizes for row in USUAL]
+    assert read(tmp_path, rows, f"Account,Submit,Elapsed,{fields}").resources == resources
+
+
+@pytest.mark.parametrize("fields", ["Elapsed,gpus", "Start,End,gpus", "Elapsed"])
+def test_regular_jobs_of_other_schedulers_are_selected_as_jobs(tmp_path, fields):
+    rows = [row | {"gpus": "1"} for row in (job(-200, 300), *USUAL, job(7, 60, Account=""))]
+    demand = read(tmp_path, rows, f"Account,Submit,{fields}")
+    assert list(unit_hours(demand).values()) == [540]
+    assert any("10.0% of the work" in note for note in demand.notes)
+
+
+def test_whole_nodes_stand_for_their_cpus(tmp_path):
+    rows = [row | {"NNodes": str(n), "AllocCPUS": str(32 * n)} for n, row in enumerate(USUAL, 1)]
+    assert read(tmp_path, rows, "Account,Submit,Elapsed,AllocCPUS,NNodes").resources == ["NNodes"]

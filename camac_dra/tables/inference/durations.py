@@ -11,9 +11,10 @@ from collections.abc import Sequence
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import is_submission, unit_of_time
+from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind
+from camac_dra.tables.inference.evidence import combined, gaps_within
 from camac_dra.tables.inference.ranks import DURATION
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.table import Table
@@ -22,6 +23,7 @@ _FEW_SIZES = 20  # held resources come in few distinct sizes, such as 8 GPUs
 _FEW_SIZES_SHARE = 0.1  # the same bound, as a share of the rows
 _MIN_FILLED = 0.8  # share of the rows that must have a duration
 _MIN_WITHIN_LIMIT_SHARE = 0.8  # of the jobs that end within their time limit
+_ONE_GAP = 0.1  # relative tolerance for a duration that equals the gap between rows
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
 _SLURM_LENGTH = "Elapsed|CPUTime|Suspended|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
@@ -97,6 +99,39 @@ def limits_in(column: Column, roles: Roles) -> np.ndarray:
 def are_held(roles: Roles) -> bool:
     """Return whether the table's amounts measure reusable resources (GPUs) rather than consumables (kWh)."""
     return roles.how == "held" or (not roles.how and all(map(_is_held, roles.amounts)))
+
+
+def names_held_units(roles: Roles) -> bool:
+    """Return whether an amount's heading names units that jobs hold, such as GPUs but not GPU-hours."""
+    return any(one.has_topic("held") and unit_time(one.name) is None for one in roles.amounts)
+
+
+def are_jobs(roles: Roles, durations: np.ndarray | None, end: Sequence[str]) -> bool:
+    """Return whether the rows are jobs or sessions, given the result of `infer_durations`.
+
+    Jobs that come at regular intervals resemble readings, and only their durations tell them apart.
+    """
+    if durations is None:
+        return False
+    if not roles.readings or roles.how == "held":
+        return True
+    timed = np.isfinite(roles.when.times)
+    times = roles.when.times[timed]
+    durations = durations[timed]
+    if not np.isfinite(durations).any():
+        return False
+    codes = (one.codes[timed] for one in (roles.agent, roles.resource) if one)
+    series = combined(np.zeros(len(times), int), *codes)
+    gaps = gaps_within(times, series)
+    gap = np.median(gaps) if len(gaps) else 0.0
+    if not roles.when.has_topic("start"):  # only a runtime is evidence then, and not an uptime counter
+        increases = np.diff(np.nan_to_num(durations[np.lexsort((times, series))], posinf=0.0))
+        counts_up = np.isclose(increases, gap, rtol=_ONE_GAP).mean() > 0.5
+        if counts_up or end == roles.when.end or not names_held_units(roles):
+            return False
+    usual = np.median(durations[np.isfinite(durations)])
+    back_to_back = np.isclose(usual, gap, rtol=_ONE_GAP)
+    return bool(usual > 0.0 and (is_submission(roles.when.names[0]) or not back_to_back))
 
 
 def _is_held(column: Column) -> bool:

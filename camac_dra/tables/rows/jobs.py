@@ -6,7 +6,7 @@ Shapes: J jobs or rows, A amount columns.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -29,6 +29,20 @@ class JobLog:
     size: np.ndarray  # (J,) units, above 0
     step: float  # length of the demand's steps
     limit_column: str | None  # None: the table has no time limits, and each limit is the runtime
+
+    def only(self, resources: np.ndarray) -> JobLog:
+        """Return the jobs of the resources that a mask selects, with those resources renumbered."""
+        kept = resources[self.resource]
+        return replace(
+            self,
+            submit=self.submit[kept],
+            runtime=self.runtime[kept],
+            limit=self.limit[kept],
+            requested=self.requested[kept],
+            agent=self.agent[kept],
+            resource=(resources.cumsum() - 1)[self.resource[kept]],
+            size=self.size[kept],
+        )
 
 
 def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: float, step: float) -> JobLog:

@@ -16,7 +16,7 @@ from camac_dra.tables.cells.headings import unit_time
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind, are_different_metrics
-from camac_dra.tables.inference.durations import infer_durations, limits_in, time_limit
+from camac_dra.tables.inference.durations import are_held, are_jobs, infer_durations, limits_in, time_limit
 from camac_dra.tables.inference.evidence import MAX_AMOUNT, SAMPLE_ROWS, hardly_repeat, repeats
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import MIN_STEPS
@@ -47,6 +47,7 @@ class Rows:
     # (J,) durations in the unit of the times: inf if still running, NaN if unknown. None: no column has them.
     durations: np.ndarray | None
     end: Sequence[str]  # the columns that give the end or duration
+    jobs: bool = False  # whether rows are jobs or sessions, rather than readings or instant events
     counted: bool = False  # whether amounts are the increases of counters
     sessions: bool = False  # whether amounts are energy that is consumed while the rows last
     limits: np.ndarray | None = None  # (J,) time limits in the unit of the times; None: no column has them
@@ -90,12 +91,9 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     for name in (times.name, *when.end):
         table.check_date_order(table.column(name))
     durations, end = infer_durations(roles, table)
-    jobs = table.runtime is not None or (
-        not roles.readings and any(one.has_topic("held") for one in roles.amounts)
-    )
-    work = (
-        {one.name: _work(one, durations) for one in roles.amounts} if jobs and durations is not None else {}
-    )
+    jobs = are_jobs(roles, durations, end)
+    runtimes = durations if jobs and are_held(roles) and not roles.sessions else None
+    work = {} if runtimes is None else {one.name: _work(one, runtimes) for one in roles.amounts}
     leave_out = partial(table.leave_out, work=work)
     leave_out(~usable, "no time in", times, option="--time COLUMN")
     for role, column in (("agent", roles.agent), ("resource", roles.resource)):
@@ -112,17 +110,21 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     usable &= np.isfinite(amounts).any(axis=1)
     far = np.zeros(len(usable), bool)
     far[usable] = _time_outliers(when.times[usable])
-    if jobs and durations is not None and far.any():
+    if runtimes is not None and far.any():
         # A log lists every job that was queued or running in its period, even if submitted long before.
         others = when.times[usable & ~far]
         lead = when.times.clip(others.min(), others.max()) - when.times
-        genuine = (table.runtime is not None) | ((lead > 0.0) & (lead < durations))
+        genuine = (table.runtime is not None) | ((lead > 0.0) & (lead < runtimes))
         far &= ~(genuine & (np.abs(lead) * when.unit < _LONGEST_STAY))
     leave_out(far, "a time far from all others in", times)
     usable &= ~far
-    summed = usable & _summary_rows(when, usable) & (not jobs)
+    # Each request for units counts: a long job is no summary, and the jobs of an array are no duplicates.
+    requests = table.runtime is not None or (
+        (jobs or not roles.readings) and any(one.has_topic("held") for one in roles.amounts)
+    )
+    summed = usable & _summary_rows(when, usable) & (not requests)
     leave_out(summed, "a time span that suggests a summary row in", times)
-    rows = Rows(when.times, agent, resource, amounts, durations, end, sessions=roles.sessions)
+    rows = Rows(when.times, agent, resource, amounts, durations, end, jobs=jobs, sessions=roles.sessions)
     if rows.durations is not None and (limit := time_limit(roles, table.columns, rows.durations, rows.end)):
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
@@ -132,8 +134,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
             f"{table.name}: no end time or duration column was found. '--amount held:COLUMN' needs to know "
             "how long each job runs. Name the start and end columns with --time START,END"
         )
-    # The jobs of an array are identical, but are not duplicates.
-    if when.dates and not jobs and (duplicates := _duplicate_rows(rows)).any():
+    if when.dates and not requests and (duplicates := _duplicate_rows(rows)).any():
         table.notes.append(
             f"{duplicates.sum():,} of {len(duplicates):,} rows are duplicates of other rows: left out."
         )
