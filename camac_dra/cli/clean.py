@@ -44,7 +44,7 @@ def _release_jobs(plant: str) -> int:
         )
     if poll.problems:
         raise PlantError("\n".join(poll.problems))
-    print("No job is held")
+    print("No job that you may release is still held")
     return 0
 
 

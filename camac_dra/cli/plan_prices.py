@@ -24,11 +24,12 @@ from camac_dra.planning.report import CapacityPlan, parse_options, read_table
 from camac_dra.tables import Demand
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.prices.alignment import MAX_MISSING, align_prices
-from camac_dra.tables.prices.series import PriceTable
+from camac_dra.tables.prices.series import PriceTable, spread_of
 from camac_dra.tables.prices.summary import describe_prices
 from camac_dra.tables.prices.time_zones import dates_of, demand_zone, unix_times, wall_clock
 from camac_dra.utils.errors import TraceError
 
+_SPIKE_SPREADS = 100.0  # from the median
 _NO_JOBS = (
     "--price needs a job log, with a row for each job that gives its submission time, its size, and its end "
     "or runtime. For work that can pause, pass the same table and prices to the 'init' command"
@@ -98,6 +99,11 @@ def _hourly_prices(
     schedule = publication_schedule(published, aligned, hourly)
     priced = replace(hourly, times=labels[aligned.first_step :])
     demand.notes += describe_prices(table, aligned, priced, zone, schedule)
+
+    deviations = np.abs(aligned.values - np.median(aligned.values, axis=0)).max(axis=1)
+    if deviations.max() > _SPIKE_SPREADS * spread_of(aligned.values.ravel()):
+        spike = priced.times[deviations.argmax()]
+        demand.notes.append(f"Check the extreme price at {spike}: one such hour can decide the saving.")
 
     start = float(hours[0] - HISTORY * HOUR)
     prices = dict[str, HourlyPrices]()

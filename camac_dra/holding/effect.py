@@ -13,13 +13,14 @@ from camac_dra.holding.prices import HourlyPrices
 from camac_dra.tables.cells.timestamps import HOUR
 
 _ROUNDING = 1e-3  # seconds
+_MIN_NET_COST = 0.25  # of the gross cost; where negative prices cancel the rest, a percentage means nothing
 
 
 @dataclass(frozen=True)
 class Effect:
     """The difference that holding makes. Idle units cost nothing, and waits cover the jobs that can wait."""
 
-    saving: float | None  # fraction of the cost per unit-hour; None unless that cost was positive
+    saving: float | None  # fraction of the cost per unit-hour; None unless that cost was clearly positive
     saved: np.ndarray  # (J,) price x unit-hours
     added_wait: float  # mean seconds per job
     on_time_before: float  # share of the work that starts by its deadline
@@ -38,10 +39,13 @@ class Effect:
         mean_price = cost_before.sum() / (work_before.sum() or 1.0)
         saved = cost_before - cost_after + mean_price * (work_after - work_before)
         total = mean_price * work_after.sum()
+        gross = _integral(before, prices.start, np.abs(known)).sum()
         can_wait = after["deadline"] > after["submit"]
         delays = (after["start"] - before["start"])[can_wait]
         return cls(
-            saving=float(saved.sum() / total) if total > 0.0 else None,
+            saving=float(saved.sum() / total)
+            if total and cost_before.sum() > _MIN_NET_COST * gross
+            else None,
             saved=saved,
             added_wait=float(delays.mean()) if can_wait.any() else 0.0,
             on_time_before=_share_on_time(before[can_wait]),

@@ -58,9 +58,12 @@ class Estimate:
 
     @property
     def load(self) -> float:
-        """The mean share of the pool that is busy."""
-        unit_seconds = self.jobs.size[self.fits] @ self.jobs.runtime[self.fits]
-        return min(float(unit_seconds / (self.capacity * self.jobs.length)), 1.0)
+        """The mean share of the pool that is busy, after the first tenth of the jobs, which may be sparse."""
+        submit = self.jobs.submit
+        first = submit[len(submit) // 10]
+        last = max(submit[-1], first + DAY)
+        seconds = (submit + self.jobs.runtime).clip(first, last) - submit.clip(first, last)
+        return min(float((self.jobs.size * seconds)[self.fits].sum() / (self.capacity * (last - first))), 1.0)
 
     def too_large(self) -> tuple[int, float]:
         """Return the number of jobs that are larger than the pool, and their share of the work."""

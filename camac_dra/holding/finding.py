@@ -13,6 +13,7 @@ from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.utils.reporting.page import MAIN_SERIES, Curves, Finding, Line, PageSection, PageTable
 
 _NEGLIGIBLE = 0.0005  # a saving that rounds to 0.0 %
+_FAIR_TRADE = 0.2  # points of saving per point of work that is made late
 _DOMINANT = 0.5  # share of the work
 _IDLE_POWER = 0.25  # of a busy unit's, as an example
 _LABEL_WIDTH = 0.2  # of the chart, on a phone
@@ -25,7 +26,9 @@ def holding_finding(case: Case, resource: str, estimate: Estimate, picture: str)
     subject = f"{len(estimate.fits):,} jobs, {case.period}"
     cautions = list(_cautions(case, estimate))
     if effect.saving is None:
-        lead = "Without holding, the replayed jobs cost zero or less, so there is no percentage to give."
+        lead = (
+            "Without holding, the replayed jobs cost about zero or less, so there is no percentage to give."
+        )
         return Finding(subject, [f"The saving from holding jobs on {pool} is undefined."], lead, cautions)
     title = f"Holding jobs would {_outcome(effect.saving)} on {pool}."
     lead = (
@@ -48,6 +51,9 @@ def _outcome(saving: float) -> str:
 
 
 def _cautions(case: Case, estimate: Estimate) -> Iterator[str]:
+    effect = estimate.effect
+    if (effect.saving or 0.0) < _FAIR_TRADE * (effect.on_time_before - effect.on_time_after):
+        yield "The saving is small for the work that it makes late. Raise --wait_cost, or do not hold jobs."
     if case.quotas_guessed:
         yield "This is the recommended capacity. Pass --quotas for today's: a fuller cluster saves less."
     else:

@@ -59,7 +59,7 @@ class Observer:
         self._recent_queueing = 0.0  # work times queue time
 
     def observe(self, snapshot: Snapshot, forecast: np.ndarray) -> Outlook:
-        """Return the outlook at the time of a snapshot, whatever the order of its jobs."""
+        """Return the outlook at the time of a snapshot, whatever its order. The next call invalidates it."""
         jobs = snapshot.jobs
         has_ended = jobs["end"] < math.inf
         self._remember(jobs.compress(has_ended), snapshot.time)
@@ -73,7 +73,7 @@ class Observer:
             forecast=forecast,
             queue_time=sum(queue_times) / len(queue_times),
             mean_work=self._work / (self._finished or 1),
-            runtimes=self._runtimes.copy(),
+            runtimes=self._runtimes,
         )
 
     def _remember(self, ended: np.ndarray, now: float) -> None:

@@ -30,7 +30,7 @@ _BEST_START, _DEADLINE, _NO_PRICE = range(3)
 
 _LOOKAHEAD = 48  # hours with candidate releases; the forecast covers as many more for the run
 _MARGIN = 0.01  # share of the patience that is left for polling and for the scheduler's cycle
-_HERDING = 1.5 * HOUR  # of extra queueing, since other held jobs aim at the same hours
+_HERDING = 0.125  # share of the patience, up to a day's, that is spent behind jobs held for the same hour
 # Per unit-hour that starts late, in standard deviations of the price. It grows with the cube of the cost of
 # waiting, so that the one setting ranges from ignoring the queue to hardly ever risking a deadline.
 _LATE_COST = 1.1
@@ -56,7 +56,8 @@ def decide(jobs: np.ndarray, outlook: Outlook, wait_cost: float = WAIT_COST) -> 
     earliest = np.maximum(jobs["submit"], outlook.time)
     if not len(jobs) or not np.isfinite(outlook.forecast).all():
         return Decisions(earliest, np.zeros(len(jobs)), np.full(len(jobs), _NO_PRICE))
-    latest = np.maximum(jobs["submit"] + (1.0 - _MARGIN) * (jobs["deadline"] - jobs["submit"]), earliest)
+    patience = jobs["deadline"] - jobs["submit"]
+    latest = np.maximum(jobs["submit"] + (1.0 - _MARGIN) * patience, earliest)
     hours = (outlook.time // HOUR + np.arange(len(outlook.forecast) + 1)) * HOUR
     count = min(hours.searchsorted(latest.max()), _LOOKAHEAD) + 1
     times = hours[:count, None].clip(earliest, latest)  # (C, J)
@@ -66,7 +67,7 @@ def decide(jobs: np.ndarray, outlook: Outlook, wait_cost: float = WAIT_COST) -> 
     mean_cost = (outlook.mean_work or work) * np.abs(outlook.forecast).mean()
     cost = jobs["size"] * _run_cost(times, runs, hours, outlook.forecast)
     cost += wait_cost / 100.0 * mean_cost * (times - earliest) / HOUR
-    late_risk = np.exp((times - latest) / (outlook.queue_time + _HERDING))
+    late_risk = np.exp((times - latest) / (outlook.queue_time + _HERDING * patience.clip(1.0, DAY)))
     total = cost + _LATE_COST * (wait_cost / WAIT_COST) ** 3 * outlook.forecast.std() * work * late_risk
 
     best = total.argmin(axis=0)

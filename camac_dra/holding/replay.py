@@ -45,7 +45,8 @@ def replay(
     jobs = jobs.copy()
     if not len(jobs):
         return jobs
-    limit = np.maximum(np.nan_to_num(jobs["limit"], posinf=0.0), runtime)
+    longest = jobs["limit"].max(where=np.isfinite(jobs["limit"]), initial=0.0)
+    limit = np.maximum(np.minimum(jobs["limit"], longest), runtime)  # as in `JobLog.limit`
     scheduler = EasyScheduler(jobs["submit"], runtime, limit, jobs["size"])
     pool = scheduler.pool(min(capacity, 2.0 * jobs["size"].sum()))
     jobs["release"] = jobs["start"] = jobs["end"] = np.inf

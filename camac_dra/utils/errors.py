@@ -85,7 +85,7 @@ class StatisticsError(CamacError, ValueError):
 
 
 class FleetError(CamacError, RuntimeError):
-    """The agents' processes failed to start on the cluster."""
+    """The agents' processes failed to start on the cluster, or lost its head node."""
 
 
 class ClusterError(CamacError, RuntimeError):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -14,6 +13,7 @@ import pandas as pd
 from camac_dra.tables.prices.tariffs import WEEK
 
 WEEKS = 16
+_MAY = [week % 4 for week in range(WEEKS)]
 _SWF_FIELDS = {1: "submit", 3: "runtime", 4: "allocated", 7: "size", 8: "limit", 11: "team"}
 
 
@@ -57,28 +57,31 @@ def _read_swf(path: Path, origin: int) -> pd.DataFrame:
     return jobs.assign(submit=_dates(origin + jobs["submit"], "Europe/Stockholm"), size=size)
 
 
-def _read_earth(folder: Path) -> pd.DataFrame:
+def _read_earth(folder: Path, ending: int) -> pd.DataFrame:
     """Rebuild jobs of 8 GPUs and of 1 GPU from each team's counts per minute."""
     parts = []
     for path in sorted(folder.glob("*.csv.gz")):
         counts = pd.read_csv(path, index_col="time", parse_dates=True).loc["2020-05-04":]
         for size, kind in {8: "noless_8", 1: "less_8"}.items():
             blocks = (counts[[f"running_gpu_num_{kind}", f"pending_gpu_num_{kind}"]] / size).round()
-            first, last = np.array(list(_runs(blocks.to_numpy(int).tolist())), int).reshape(-1, 2).T
+            first, last = np.array(list(_runs(blocks.to_numpy(int).tolist(), ending)), int).reshape(-1, 2).T
             jobs = pd.DataFrame({"submit": counts.index[first], "runtime": 60.0 * (last - first)})
             parts.append(jobs.assign(size=size, team=path.name, limit=np.inf))
     return pd.concat(parts, ignore_index=True)
 
 
-def _runs(counts: Sequence[Sequence[int]]) -> Iterator[tuple[int, int]]:
-    """Yield start and end minutes that explain counts of running and pending jobs; the oldest ends first."""
-    starts: deque[int] = deque()
+def _runs(counts: Sequence[Sequence[int]], ending: int) -> Iterator[tuple[int, int]]:
+    """Yield start and end minutes that explain counts of running and pending jobs.
+
+    ``ending`` is the index of the running job that ends first: 0 for the oldest, -1 for the newest.
+    """
+    starts: list[int] = []
     waiting = 0
     for minute, (running, pending) in enumerate([*counts, (0, 0)]):
         dequeued = min(waiting - pending, running)
-        starts.extend([minute] * max(running - len(starts), dequeued))
-        while len(starts) > running:
-            yield starts.popleft(), minute
+        while len(starts) > running - max(dequeued, 0):
+            yield starts.pop(ending), minute
+        starts += [minute] * (running - len(starts))
         waiting = pending
 
 
@@ -93,6 +96,7 @@ LOGS = {
     "ThetaGPU": Log("thetagpu.csv.gz", _read_theta, 24, range(13, 29)),
     "KTH": Log("KTH-SP2.swf.gz", partial(_read_swf, origin=843_480_031), 100, range(24, 40)),
     "HPC2N": Log("HPC2N-2002-2.2-cln.swf.gz", partial(_read_swf, origin=1_027_839_845), 240, range(120, 136)),
-    "Earth": Log("Earth_vcs", _read_earth, 856, [week % 4 for week in range(WEEKS)], smallest_held=8),
+    "Earth": Log("Earth_vcs", partial(_read_earth, ending=0), 856, _MAY, smallest_held=8),
+    "Earth, long jobs": Log("Earth_vcs", partial(_read_earth, ending=-1), 856, _MAY, smallest_held=8),
 }
 GENERATED = {"generated": Log("", _generate, 24, range(WEEKS))}

@@ -273,3 +273,12 @@ def test_nested_json_becomes_a_table(outer: list[str], inner: list[str], values:
     document = nest(outer, [{"time": stamp(NOON), **nest(inner, value)} for value in values])
     columns = from_json("answer", json.dumps(document).encode(), flatten=True)
     assert columns[".".join(inner)].to_pylist() == [*map(str, values)]
+
+
+def test_the_status_of_an_error_message_is_no_price() -> None:
+    document = {"timestamp": "2024-07-01T12:00Z", "status": 429, "error": "quota"}
+    with (
+        serving(lambda request: request.reply(document)) as server,
+        pytest.raises(ConfigurationError, match="--price"),
+    ):
+        PriceFeed(PriceOptions(server))

@@ -88,10 +88,21 @@ def test_other_jobs_keep_their_begin_time(slurm: Slurm) -> None:
     before = [field(slurm, number, "EligibleTime") for number in numbers]
     scheduler = SlurmScheduler("")
     assert not listed(scheduler)
-    assert scheduler.release(scheduler.read().jobs) == {}
+    assert scheduler.release([job for job in scheduler.read().jobs if job.name != "child"]) == {}
     assert [field(slurm, number, "EligibleTime") for number in numbers] == before
     slurm.run("scancel", running)
     assert [job.name for job in eventually(lambda: listed(scheduler))] == ["child"]
+
+
+def test_a_released_job_keeps_its_dependency(slurm: Slurm) -> None:
+    parent = slurm.submit()
+    child = slurm.submit(*CAN_WAIT, f"--dependency=afterany:{parent}")
+    eventually(lambda: field(slurm, parent, "State") == "RUNNING")
+    scheduler = SlurmScheduler("")
+    assert scheduler.release(listed(scheduler, JobState.BLOCKED)) == {}
+    eventually(lambda: field(slurm, child, "Reason") == "Dependency")
+    slurm.run("scancel", parent)
+    eventually(lambda: field(slurm, child, "State") == "RUNNING")
 
 
 def test_an_array_keeps_its_throttle_and_its_changed_tasks(slurm: Slurm) -> None:

@@ -196,3 +196,14 @@ def test_job_from_long_before_the_export_needs_no_price(capsys):
     prices.to_csv("prices.csv", index=False)
     assert plan("--price_published", "always")["gpus"]["saving"] > 0.5
     assert "(up to 1) are not held" in printed(capsys)
+
+
+def test_price_spike_that_turns_the_saving_into_a_loss_is_pointed_out(capsys):
+    times = pd.date_range("2025-03-10", "2025-04-05", freq="h")
+    prices = pd.Series(np.where(times.hour.isin([12, 13]), 20, 100), times.rename("time"), name="price")
+    prices["2025-04-01 13:00"] = 99_999
+    prices.to_csv("prices.csv")
+    assert plan()["gpus"]["saving"] < 0.0
+    text = printed(capsys)
+    assert "extreme price at 2025-04-01T13:00" in text
+    assert "do not hold" in text

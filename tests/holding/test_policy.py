@@ -85,3 +85,10 @@ def test_queue_time_counts_waiting_and_finished_jobs_but_no_hold():
 def test_invalid_wait_cost_is_refused(value):
     with pytest.raises(ConfigurationError, match="--wait_cost"):
         check_wait_cost(value)
+
+
+def test_short_patience_is_used_too():
+    jobs = held(limit=HOUR, submit=4 * HOUR, deadline=5.5 * HOUR)
+    forecast = np.where(np.arange(HORIZON) % 24 < 12, 100.0, 0.0)
+    forecast[0] = 110.0
+    assert decide(jobs, replace(CALM, time=4 * HOUR, forecast=forecast)).release == [5 * HOUR]

@@ -84,3 +84,13 @@ def test_effect_by_hand():
     assert (effect.on_time_before, effect.on_time_after) == (1.0, 0.25)
     assert Effect.of(schedule(0, 0), schedule(0, 5), prices).saving == 0.0, "an unpriced hour is not free"
     assert Effect.of(schedule(0, 0), schedule(1, 1), HourlyPrices(0.0, -prices.values)).saving is None
+
+
+def test_job_without_a_limit_is_not_backfilled_on_its_true_run_time():
+    jobs = job_records(team=0, size=[1, 2, 1], limit=[100, 500, np.inf], submit=[0, 1, 2])
+    assert replay(jobs, np.array([100.0, 50.0, 10.0]), capacity=2)["start"].tolist() == [0, 100, 150]
+
+
+def test_prices_that_cancel_out_give_no_percentage():
+    before, after = (job_records(team=0, size=1, submit=0, start=t, end=t + 2 * HOUR) for t in (0, HOUR))
+    assert Effect.of(before, after, HourlyPrices(0.0, np.array([10.0, -9.0, -9.0]))).saving is None

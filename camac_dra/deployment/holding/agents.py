@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -16,9 +17,12 @@ from camac_dra.holding.outlook import Outlook
 from camac_dra.holding.policy import Decisions, decide
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import FleetError
 
 AGENTS_PER_ACTOR = 100
 ANSWER_SECONDS = 60.0  # includes starting a process
+PROBE_SECONDS = 5.0  # between checks of Ray's head node
+_MAX_FAILED_PROBES = 3
 
 _log = logging.getLogger(__name__)
 
@@ -43,6 +47,8 @@ class Agents:
         self._agents_per_actor = agents_per_actor
         self._max_actors = usable_cores()
         self._placement = Placement()
+        self._probed = time.monotonic()
+        self._failed_probes = 0
 
     def decide(self, held: Mapping[str, np.ndarray], outlook: Outlook) -> dict[str, Decisions]:
         """Return the decisions by team. A team is missing if its actor fails, and the replacement too."""
@@ -55,6 +61,15 @@ class Agents:
         answers = self._ask(groups, outlook)
         answers |= self._ask({index: groups[index] for index in groups.keys() - answers}, outlook)
         return {team: decisions for answer in answers.values() for team, decisions in answer.items()}
+
+    def check_head(self) -> None:
+        """Raise `FleetError` once the head node is lost, before Ray ends this process a minute later."""
+        if time.monotonic() - self._probed < PROBE_SECONDS:
+            return
+        self._probed = time.monotonic()
+        self._failed_probes = 0 if is_head_reachable() else self._failed_probes + 1
+        if self._failed_probes >= _MAX_FAILED_PROBES:
+            raise FleetError("Ray's head node does not answer. Start it again, and then `deploy`")
 
     def close(self) -> None:
         """Stop the actors."""

@@ -11,7 +11,7 @@ import numpy as np
 
 from camac_dra.coordination.live_price import NoPrice
 from camac_dra.deployment.holding.history import MAX_FINISHED, History, as_jobs
-from camac_dra.deployment.plants.scheduler import Job, JobState, Scheduler
+from camac_dra.deployment.plants.scheduler import RELEASABLE, Job, JobState, Scheduler
 from camac_dra.holding.jobs import Snapshot
 from camac_dra.holding.outlook import Observer, Outlook
 from camac_dra.holding.policy import REASONS, Decisions
@@ -59,6 +59,7 @@ class Controller:
         self._shadow = shadow
         self._observer = Observer()
         self._unobserved = as_jobs(history.finished)
+        self._unfinished: list[str] = []  # ids in the last listing
         self._outlook: Outlook | None = None
 
     def step(self, now: float, prices: HourlyPrices | NoPrice, decide: Decide) -> Poll:
@@ -94,7 +95,8 @@ class Controller:
         listing = self._scheduler.read()
         ended = self._history.add_listing(listing, now)
         self._unobserved = np.append(self._unobserved, as_jobs(ended))[-MAX_FINISHED:]
-        held = [job for job in listing.jobs if job.state is JobState.HELD]
+        self._unfinished = [job.id for job in listing.jobs if job.state is not JobState.FINISHED]
+        held = [job for job in listing.jobs if job.state in RELEASABLE]
         if self._shadow:
             return [job for job in held if self._history.listed[job.id].decided == math.inf]
         return held
@@ -102,7 +104,8 @@ class Controller:
     def _due(self, held: list[Job], now: float, prices: HourlyPrices, decide: Decide) -> Iterator[Release]:
         teams = defaultdict(list)
         for job in held:
-            teams[job.team].append(job)
+            if job.state is JobState.HELD:
+                teams[job.team].append(job)
         records = {team: as_jobs([self._history.listed[job.id] for job in teams[team]]) for team in teams}
         answers = decide(records, self._hourly_outlook(now, prices))
         for team, jobs in teams.items():
@@ -113,10 +116,15 @@ class Controller:
                 yield Release(jobs[index], REASONS[decisions.reason[index]], decisions.advantage[index])
 
     def _hourly_outlook(self, now: float, prices: HourlyPrices) -> Outlook:
-        if self._outlook is None or self._outlook.time // HOUR != now // HOUR:
-            active = as_jobs([record for record in self._history.listed.values() if record.end == math.inf])
+        """Renew the outlook each hour, and when the hour's price changes, as it does with a lagging feed."""
+        hour = int((now - prices.start) // HOUR)
+        if (
+            self._outlook is None
+            or self._outlook.time // HOUR != now // HOUR
+            or self._outlook.forecast[0] != prices.values[hour]
+        ):
+            active = as_jobs([self._history.listed[key] for key in self._unfinished])
             snapshot = Snapshot(now, np.append(active, self._unobserved))
-            hour = int((now - prices.start) // HOUR)
             self._outlook = self._observer.observe(snapshot, prices.forecasts(hour, hour + 1)[0])
             self._unobserved = as_jobs([])
         return self._outlook

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import signal
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -21,9 +22,11 @@ from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.errors import ConfigurationError, PlantError
-from camac_dra.utils.reporting.progress import StopRequest
+from camac_dra.utils.signals import HANGUP, handling
 
 _NAP = 0.1  # seconds between checks for a stop request
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, *HANGUP)
+_STOPPING = "Stopping. Releasing thousands of jobs can take a minute"
 
 
 @dataclass(frozen=True)
@@ -63,6 +66,7 @@ def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Repo
     Raises:
         ConfigurationError: the price, the scheduler, the log folder or Ray is unusable. No job was changed.
         OutputError: the log cannot be written. As after any later error, the held jobs were released.
+        FleetError: Ray's head node was lost.
         PlantError: jobs may still be held after the stop.
     """
     feed = PriceFeed(request.price)
@@ -76,7 +80,8 @@ def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Repo
         journal = stack.enter_context(closing(Journal(request.folder, owner, report, say)))
         agents = stack.enter_context(closing(Agents(request.wait_cost, request.agents_per_actor)))
         controller = Controller(scheduler, journal.history, shadow=request.shadow)
-        stop = stack.enter_context(StopRequest(lambda: say("Stopping after this poll")))
+        # Even a second signal interrupts nothing, since a release must be completed and logged.
+        signals = stack.enter_context(handling(_STOP_SIGNALS, lambda number: say(_STOPPING)))
         stack.callback(journal.save)
         if request.shadow:
             say(SHADOW_NOTE)
@@ -84,7 +89,8 @@ def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Repo
             stack.callback(_release_at_stop, controller, journal)
         say(f"Polling every {request.interval:g} s, and logging to {request.folder}")
         due = time.monotonic()
-        while not stop and report.steps != request.steps:
+        while not signals and report.steps != request.steps:
+            agents.check_head()
             if (remaining := due - time.monotonic()) > 0.0:
                 time.sleep(min(remaining, _NAP))
                 continue
@@ -92,7 +98,7 @@ def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Repo
             due = time.monotonic() + min(request.interval, HOUR - now % HOUR)  # most releases are on the hour
             report.steps += 1
             journal.add(controller.step(now, feed.read(now), agents.decide))
-    return report, stop.signal_number
+    return report, signals[0] if signals else None
 
 
 def _release_at_stop(controller: Controller, journal: Journal) -> None:

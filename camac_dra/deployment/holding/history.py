@@ -14,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 
-from camac_dra.deployment.plants.scheduler import Job, JobState, Listing
+from camac_dra.deployment.plants.scheduler import RELEASABLE, Job, JobState, Listing
 from camac_dra.environment.dynamics.publication import Publication
 from camac_dra.holding.jobs import JOB
 from camac_dra.holding.prices import HourlyPrices
@@ -63,6 +63,9 @@ class History:
     def add_listing(self, listing: Listing, now: float) -> list[Record]:
         """Update the jobs, and return those that have ended. One that vanished ran until it was last seen."""
         listed = {job.id: self._record(job, now) for job in listing.jobs}
+        for array in self.listed.keys() & {job.array for job in listing.jobs}:
+            if self.listed[array].start == math.inf:  # its other tasks may wait unlisted, behind a throttle
+                listed.setdefault(array, self.listed[array])
         vanished = {key: old._replace(end=self.time) for key, old in self.listed.items() if key not in listed}
         counted = {key for key, old in self.listed.items() if old.end < math.inf}
         ended = [
@@ -142,8 +145,10 @@ class History:
             submit, deadline, release, decided = old.submit, old.deadline, old.release, old.decided
         if job.deadline < math.inf:
             deadline = job.deadline
+        if job.state is JobState.BLOCKED:  # it could not have started yet
+            submit = now
         start = max(job.start, submit)
-        release = math.inf if job.state is JobState.HELD else max(min(release, deadline, start, now), submit)
+        release = math.inf if job.state in RELEASABLE else max(min(release, deadline, start, now), submit)
         team = zlib.crc32(ascii(job.team).encode())  # a table of names would grow without bound
         return Record(team, job.size, job.limit, submit, deadline, release, start, job.end, decided)
 

@@ -81,9 +81,7 @@ class Journal:
                 csv.writer(file, lineterminator="\n").writerows(rows if file.tell() else [COLUMNS, *rows])
 
     def _plot(self, **values: float) -> None:
-        seconds = int(
-            max(self._last.time - self.history.since, 0.0)
-        )  # so that a restart continues the curves
+        seconds = int(max(self._last.time - self.history.since, 0.0))  # a restart continues the curves
         known = {f"holding/{name}": value for name, value in values.items() if math.isfinite(value)}
         self._events.add_scalars(known, seconds)
 

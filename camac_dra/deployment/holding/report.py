@@ -15,6 +15,7 @@ import numpy as np
 from camac_dra.deployment.holding.history import History, as_jobs, hourly_prices
 from camac_dra.holding.effect import Effect
 from camac_dra.holding.replay import replay
+from camac_dra.planning.backfilling import EasyScheduler
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
 
@@ -32,24 +33,38 @@ def measure(jobs: np.ndarray, history: History) -> Effect:
     such as a partition's limit, is therefore on both sides: without holds, the saving is exactly 0.
     """
     runtime = jobs["end"] - jobs["start"]
-    capacity = jobs["size"].max(initial=history.capacity)
-
-    def replayed_starts(release: np.ndarray) -> np.ndarray:
-        order = np.lexsort((jobs["submit"], release))
-        queue = as_jobs(jobs[order])
-        queue["submit"] = release[order]
-        return replay(queue, runtime[order], capacity)["start"][order.argsort()]
-
-    unexplained = jobs["start"] - replayed_starts(jobs["release"])
+    capacity = _usable_capacity(jobs, history.capacity)
+    unexplained = jobs["start"] - _replayed_starts(jobs, jobs["release"], capacity)
 
     def schedule(release: np.ndarray) -> np.ndarray:
         moved = as_jobs(jobs)
-        moved["start"] = np.maximum(replayed_starts(release) + unexplained, release)
+        moved["start"] = np.maximum(_replayed_starts(jobs, release, capacity) + unexplained, release)
         moved["end"] = moved["start"] + runtime
         return moved
 
     decided = jobs["decided"].clip(jobs["submit"], jobs["release"])
     return Effect.of(schedule(jobs["submit"]), schedule(decided), hourly_prices(history.prices))
+
+
+def _usable_capacity(jobs: np.ndarray, listed: float) -> float:
+    """Return the listed capacity or the peak usage, whichever reproduces the real starts better.
+
+    Partitions, GPUs and limits keep jobs from units that look free. A replay with those would miss the queue.
+    """
+    runtime = jobs["end"] - jobs["start"]
+    peak = EasyScheduler(jobs["start"], runtime, runtime, jobs["size"]).peak
+
+    def error(capacity: float) -> float:
+        return float(np.abs(jobs["start"] - _replayed_starts(jobs, jobs["release"], capacity)).sum())
+
+    return min(jobs["size"].max(initial=listed), peak, key=error)
+
+
+def _replayed_starts(jobs: np.ndarray, release: np.ndarray, capacity: float) -> np.ndarray:
+    order = np.lexsort((jobs["submit"], release))
+    queue = as_jobs(jobs[order])
+    queue["submit"] = release[order]
+    return replay(queue, queue["end"] - queue["start"], capacity)["start"][order.argsort()]
 
 
 @dataclass

@@ -65,7 +65,7 @@ class PriceFeed:
         if num_known < _MIN_HISTORY and num_published < _MIN_PUBLISHED:
             warn_once(
                 f"--price: {self._loader.name}: has less than {_MIN_HISTORY} hours of history and few or no "
-                "future prices, so holding jobs will save little until more prices have been collected"
+                "future prices, so holding jobs will save little until the log folder has collected that many"
             )
         publication = Publication(hours[["published"]].to_numpy(), hours.index, ALWAYS)
         return HourlyPrices(

@@ -10,12 +10,16 @@ from typing import Protocol
 
 
 class JobState(Enum):
-    """The stages of a job. A job that waits for anything but its release or free units has none."""
+    """The stages of a job. One that is not held, and waits for anything but free units, has none."""
 
     HELD = "held"  # it has opted in, and the deployment may release it
+    BLOCKED = "blocked"  # held, and also waiting for a dependency
     QUEUED = "queued"
     RUNNING = "running"
     FINISHED = "finished"
+
+
+RELEASABLE = (JobState.HELD, JobState.BLOCKED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +57,7 @@ class Scheduler(Protocol):
         """List the jobs, with a number of requests that does not depend on how many there are."""
 
     def release(self, jobs: Sequence[Job]) -> dict[str, str]:
-        """Release held jobs of the last `read`, and return the cause of each failure by job id.
+        """Release held or blocked jobs of the last `read`, and return each failure's cause by job id.
 
         This is the only write. It never delays or stops a job, whatever has happened since that read.
         """

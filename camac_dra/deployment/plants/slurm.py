@@ -15,7 +15,7 @@ import textwrap
 import time
 from collections.abc import Sequence
 
-from camac_dra.deployment.plants.scheduler import Job, JobState, Listing
+from camac_dra.deployment.plants.scheduler import RELEASABLE, Job, Listing
 from camac_dra.deployment.plants.squeue import collect_jobs, parse_rows, row_format
 from camac_dra.utils.errors import ConfigurationError, PlantError
 
@@ -85,7 +85,7 @@ class SlurmScheduler:
         options = ("--local", "--all", "--array", "--states=all", "--noheader", "--noconvert")
         text = _run("squeue", *options, SQUEUE_FORMAT2=row_format(separator))
         jobs = list(collect_jobs(parse_rows(text, separator), time.time(), self._owner))
-        self._held = {job.id: address for job, address in jobs if job.state is JobState.HELD}
+        self._held = {job.id: address for job, address in jobs if job.state in RELEASABLE}
         return [job for job, _ in jobs]
 
 

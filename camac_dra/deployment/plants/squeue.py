@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from camac_dra.deployment.plants.scheduler import Job, JobState
+from camac_dra.deployment.plants.scheduler import RELEASABLE, Job, JobState
 from camac_dra.utils.errors import PlantError
 
 MARK = "can-wait"
@@ -79,7 +79,7 @@ def collect_jobs(rows: Iterable[Row], now: float, owner: int | None) -> Iterator
             size=sum(_cpus(row.tres_alloc) for row in components),
             limit=max(_limit(row.TimeLimit) for row in components),
             submit=_time(first.SubmitTime),
-            deadline=_time(first.EligibleTime) if state is JobState.HELD else math.inf,
+            deadline=_time(first.EligibleTime) if state in RELEASABLE else math.inf,
             start=_time(first.StartTime) if state in (JobState.RUNNING, JobState.FINISHED) else math.inf,
             end=max(_time(row.EndTime) for row in components) if state is JobState.FINISHED else math.inf,
             tasks=len(tasks) or 1,
@@ -95,12 +95,15 @@ def _state(row: Row, now: float, owner: int | None) -> JobState | None:
     if row.State != "PENDING":
         has_run = _time(row.SubmitTime) <= _time(row.StartTime) < _time(row.EndTime) < math.inf
         return JobState.FINISHED if has_run and row.State != "SUSPENDED" else None
-    if row.PriorityLong == "0" or row.Dependency not in _ABSENT:
+    if row.PriorityLong == "0":
         return None
+    depends = row.Dependency not in _ABSENT
     if now < _time(row.EligibleTime) < math.inf:
         opted_in = row.Comment == MARK and row.RestartCnt == "0"  # a requeued job's begin time is Slurm's own
-        return JobState.HELD if opted_in and (owner is None or row.UserID == str(owner)) else None
-    return JobState.QUEUED if row.Reason.startswith(_QUEUEING) else None
+        if not opted_in or (owner is not None and row.UserID != str(owner)):
+            return None
+        return JobState.BLOCKED if depends else JobState.HELD
+    return JobState.QUEUED if row.Reason.startswith(_QUEUEING) and not depends else None
 
 
 def _common_state(states: set[JobState | None]) -> JobState | None:

@@ -164,7 +164,7 @@ def _find_records(document: Any, depth: int = 3) -> Sequence[Mapping[str, Any]]:
     if not isinstance(document, Mapping) or not depth:
         return []
     found = max((_find_records(below, depth - 1) for below in document.values()), key=len, default=[])
-    return [document] if not found and _has_time(document) else found
+    return [document] if not found and _has_time(document) and not document.get("error") else found
 
 
 def _has_time(record: Mapping[str, Any]) -> bool:

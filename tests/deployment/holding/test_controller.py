@@ -156,3 +156,35 @@ def test_foreign_or_truncated_history_is_refused(tmp_path):
         path.write_bytes(data[:length])
         with pytest.raises(ConfigurationError, match="cannot be read"):
             History.load(path, "me")
+
+
+def test_price_that_arrives_late_is_used_within_its_hour():
+    controller = Controller(FakeScheduler(held_job("a")), History())
+    assert not controller.step(at(2), FALLING, decide_here).releases
+    corrected = published(np.where(np.arange(200) < 2, 400.0, 100.0))
+    assert list(released(controller.step(at(2.2), corrected, decide_here))) == ["a"]
+
+
+def test_job_with_a_dependency_is_released_only_with_all_others():
+    controller = Controller(FakeScheduler(held_job("a", state=JobState.BLOCKED)), History())
+    assert not controller.step(at(4), FALLING, decide_here).releases
+    assert list(released(controller.step(at(5), STALE, decide_here))) == ["a"]
+
+
+def test_throttled_tasks_keep_the_hold_of_their_array():
+    scheduler, history = FakeScheduler(held_job("a", tasks=3)), History()
+    Controller(scheduler, history).step(at(3), FALLING, decide_here)
+    for hour in (3, 4, 5):
+        task = held_job(f"a_{hour}", array="a", state=JobState.FINISHED, start=at(hour), end=at(hour + 1))
+        history.add_listing(Listing([task], 8), at(hour + 1))
+    assert history.finished[["submit", "release"]].tolist() == 3 * [(START, at(3))]
+
+
+def test_queueing_caused_by_holds_counts_even_if_the_listed_capacity_is_unusable():
+    scheduler, history = FakeScheduler(held_job("a"), held_job("b", submit=at(2))), History()
+    controller = Controller(scheduler, history)
+    controller.step(at(3), FALLING, decide_here)
+    for key, hour in {"a": 3, "b": 4}.items():
+        scheduler.change(key, JobState.FINISHED, start=at(hour), end=at(hour + 1))
+    controller.step(at(5), FALLING, decide_here)
+    assert results(history).items() >= {"saving": 0.75, "added_wait_seconds": 2.5 * HOUR}.items()

@@ -80,8 +80,9 @@ def test_wait_cost_reaches_the_agents(ray_cluster, scheduler):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_signal_releases_everything(ray_cluster, scheduler, monkeypatch, number):
+def test_repeated_signal_releases_everything(ray_cluster, scheduler, monkeypatch, number):
     def decide(self, held, outlook):
+        signal.raise_signal(number)
         signal.raise_signal(number)
         return decide_here(held, outlook)
 
@@ -95,6 +96,15 @@ def test_error_releases_everything_even_if_the_disk_is_full(ray_cluster, schedul
     monkeypatch.setattr(journal.Journal, "add", Mock(side_effect=OutputError("the disk is full")))
     assert run.main(DEPLOY) == OutputError.exit_code
     assert {job.state for job in scheduler.jobs.values()} == {JobState.QUEUED}
+
+
+def test_loss_of_the_head_node_between_polls_releases_everything(ray_cluster, scheduler, monkeypatch, capsys):
+    monkeypatch.setattr(agents.Agents, "decide", staticmethod(decide_here))
+    monkeypatch.setattr(agents, "PROBE_SECONDS", 0.0)
+    monkeypatch.setattr(agents, "is_head_reachable", lambda: False)
+    assert run.main([*DEPLOY[:-1], "60", "--steps", "3"]) != 0
+    assert "head node" in capsys.readouterr().err
+    assert logged("reason")[1:] == [STOPPED]
 
 
 def test_outage_at_the_stop_is_an_error(ray_cluster, scheduler, capsys):

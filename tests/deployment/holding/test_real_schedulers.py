@@ -139,7 +139,7 @@ def check_failures(users, folder) -> None:
             return {job.name: job for job in scheduler.read().jobs if job.state is JobState.HELD}
 
         def wait_until_holding(count):
-            eventually(lambda: process.poll() or output.read_text().endswith(f"holding {count}\n"), 300)
+            eventually(lambda: process.poll() or f"holding {count}\n" in output.read_text(), 300)
             assert process.poll() is None, output.read_text()
 
         users.submit("unpriced", 0, HOUR, 12 * HOUR)
