@@ -36,6 +36,12 @@ OPTIONS = {
     "--growth": option("PERCENT", "Assume that demand grows by this percentage per year.", type=float),
     **PRICES,
     **WAIT_COST_OPTION,
+    "--capacity": option(
+        "UNITS",
+        "With --price, hold jobs on a cluster of this size. The default is the sum of the quotas, or else "
+        "the recommended capacity.",
+        type=float,
+    ),
     "--output": path_option("DIR", "Write the report to this folder. The default is runs/plan_DEMAND."),
 }
 
@@ -43,7 +49,7 @@ OPTIONS = {
 def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     check_no_settings(args, overrides)
     options = vars(args)
-    for name in (*PRICES, *WAIT_COST_OPTION):
+    for name in (*PRICES, *WAIT_COST_OPTION, "--capacity"):
         if args.price is None and options[name.removeprefix("--")] is not None:
             raise ConfigurationError(f"{name}: applies to holding jobs, so it requires --price FILE")
     # Arrow's default allocator reserves a gigabyte of address space, which `ulimit -v` counts.

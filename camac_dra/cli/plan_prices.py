@@ -22,12 +22,14 @@ from camac_dra.planning.inputs import resolve_example
 from camac_dra.planning.progress import Screen
 from camac_dra.planning.report import CapacityPlan, parse_options, read_table
 from camac_dra.tables import Demand
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.prices.alignment import MAX_MISSING, align_prices
 from camac_dra.tables.prices.series import PriceTable, spread_of
 from camac_dra.tables.prices.summary import describe_prices
 from camac_dra.tables.prices.time_zones import dates_of, demand_zone, unix_times, wall_clock
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils import shell
+from camac_dra.utils.errors import ConfigurationError, TraceError
 
 _SPIKE_SPREADS = 100.0  # from the median
 _NO_JOBS = (
@@ -51,6 +53,8 @@ def plan_holding(options: Mapping[str, Any], screen: Screen) -> HoldingPlan:
     check_price_options(options, resolve_example(source))
     wait_cost = WAIT_COST if options["wait_cost"] is None else options["wait_cost"]
     check_wait_cost(wait_cost)
+    if (capacity := options["capacity"]) is not None and not 0.0 < capacity < np.inf:
+        raise ConfigurationError(f"--capacity: must be a positive number, got {capacity:g}")
     demand = read_table(source, screen)
     if (log := demand.jobs) is None:
         raise TraceError(f"{source.file}: {_NO_JOBS}")
@@ -62,8 +66,13 @@ def plan_holding(options: Mapping[str, Any], screen: Screen) -> HoldingPlan:
     submit, _ = unix_times(log.submit, clock)
     priced = _without_early_jobs(submit, table, demand.notes)
     prices = _hourly_prices(table, demand, priced, zone, options["price_published"])
+    if capacity is not None and len(prices) > 1:
+        raise ConfigurationError(
+            f"--capacity: needs a single resource, but the log has {abridge(prices)}. Choose one, as in "
+            f"--amount {shell.quote(next(iter(prices)))}, or pass --quotas instead"
+        )
     plan = CapacityPlan.of_demand(demand, source, question, screen)
-    estimates = estimate_savings(plan, prices, clock, wait_cost, screen)
+    estimates = estimate_savings(plan, prices, clock, wait_cost, capacity, screen)
     command = _deploy_command(options, zone if table.zone_source is None else None)
     return HoldingPlan(**vars(plan), estimates=estimates, deploy_command=command)
 

@@ -48,6 +48,7 @@ class Estimate:
     jobs: Jobs
     fits: np.ndarray  # (J,) whether a job fits into the pool; the others are not replayed
     capacity: float
+    is_today: bool  # or else the capacity is the recommended one
     wait_cost: float  # the chosen one
     effects: Mapping[float, Effect]  # by cost of waiting, falling
 
@@ -86,9 +87,10 @@ def estimate_savings(
     prices: Mapping[str, HourlyPrices],
     clock: tzinfo | None,
     wait_cost: float,
+    today: float | None,
     screen: Screen,
 ) -> dict[str, Estimate]:
-    """Replay each priced resource in one pool: of today's size if that is known, else of the recommended one.
+    """Replay each priced resource in one pool: of ``today`` units, of the quotas, or as recommended.
 
     ``clock`` is the zone of the log's times. Resources with the same prices share one forecast.
     """
@@ -97,6 +99,7 @@ def estimate_savings(
     start = min(jobs["submit"][0] for jobs in records.values())
     end = max(jobs["deadline"].max() for jobs in records.values())
     wait_costs = sorted({*WAIT_COSTS, wait_cost}, reverse=True)
+    is_today = today is not None or not plan.case.quotas_guessed
     estimates = {}
     previous = None
     with screen.working(len(answers) * (1 + len(wait_costs))) as progress:
@@ -108,7 +111,7 @@ def estimate_savings(
                 first, last = (max(int((time - hourly.start) // HOUR), 0) for time in (start, end))
                 forecasts = hourly.forecasts(first, min(last + 1, len(hourly.values)))
             jobs = plan.case.jobs[answer.resource]
-            capacity = answer.enough if plan.case.quotas_guessed else answer.today
+            capacity = today or (answer.today if is_today else answer.enough)
             fits = jobs.size <= capacity
             before = replay(records[answer.resource][fits], jobs.runtime[fits], capacity)
             effects = {}
@@ -117,7 +120,7 @@ def estimate_savings(
                 holder = Holder(hourly.start + first * HOUR, forecasts, cost)
                 after = replay(before, jobs.runtime[fits], capacity, holder)
                 effects[cost] = Effect.of(before, after, hourly)
-            estimates[answer.resource] = Estimate(jobs, fits, capacity, wait_cost, effects)
+            estimates[answer.resource] = Estimate(jobs, fits, capacity, is_today, wait_cost, effects)
     return estimates
 
 

@@ -24,7 +24,7 @@ def holding_finding(case: Case, resource: str, estimate: Estimate, picture: str)
     effect = estimate.effect
     pool = format_amount(case, resource, estimate.capacity)
     subject = f"{len(estimate.fits):,} jobs, {case.period}"
-    cautions = list(_cautions(case, estimate))
+    cautions = list(_cautions(estimate))
     if effect.saving is None:
         lead = (
             "Without holding, the replayed jobs cost about zero or less, so there is no percentage to give."
@@ -50,14 +50,15 @@ def _outcome(saving: float) -> str:
     return f"save {_percent(saving)}" if saving > 0.0 else f"cost {_percent(-saving)} more"
 
 
-def _cautions(case: Case, estimate: Estimate) -> Iterator[str]:
+def _cautions(estimate: Estimate) -> Iterator[str]:
     effect = estimate.effect
     if (effect.saving or 0.0) < _FAIR_TRADE * (effect.on_time_before - effect.on_time_after):
         yield "The saving is small for the work that it makes late. Raise --wait_cost, or do not hold jobs."
-    if case.quotas_guessed:
-        yield "This is the recommended capacity. Pass --quotas for today's: a fuller cluster saves less."
+    yield "Every job opts in, and all share one pool."
+    if estimate.is_today:
+        yield "This is today's capacity."
     else:
-        yield "This is today's capacity: the sum of the quotas, shared as one pool."
+        yield "This is the recommended capacity. Pass --capacity for today's: a fuller cluster saves less."
     count, work = estimate.too_large()
     if count:
         yield f"Jobs larger than the pool ({count:,}, with {_percent(work)} of the work) are left out."

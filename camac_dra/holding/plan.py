@@ -20,7 +20,7 @@ _ASSUMPTIONS = (
     "A decision to hold uses time limits and the runtimes of jobs that have ended, never the job's own.",
     "The current hour's mean price counts as known. Later prices are forecast, unless they are published.",
 )
-_SHADOW = "Next, keep the price file up to date, and watch the decisions on Slurm (no job is changed):"
+_SHADOW = "Next, watch the decisions with current prices. Marked jobs then wait in full, so mark only a few:"
 _LIVE = "Then go live. A job opts in with, for example, sbatch --begin=now+12hours --comment=can-wait:"
 
 
@@ -53,7 +53,7 @@ class HoldingPlan(CapacityPlan):
         return {
             **_json_effect(estimate.wait_cost, estimate.effect),
             "capacity": estimate.capacity,
-            "capacity_is": "enough" if self.case.quotas_guessed else "today",
+            "capacity_is": "today" if estimate.is_today else "enough",
             "larger_than_capacity": {"jobs": count, "work": work},
             "by_wait_cost": [_json_effect(cost, effect) for cost, effect in estimate.effects.items()],
             "by_runtime": [asdict(group) for group in estimate.by_runtime()],

@@ -207,3 +207,14 @@ def test_price_spike_that_turns_the_saving_into_a_loss_is_pointed_out(capsys):
     text = printed(capsys)
     assert "extreme price at 2025-04-01T13:00" in text
     assert "do not hold" in text
+
+
+def test_given_capacity_limits_the_saving(capsys):
+    write_jobs(submit=DAYS.repeat(2), team=["maps", "search"] * len(DAYS))
+    holding = plan("--capacity", "8", "--wait_cost", "0")["gpus"]
+    assert (holding["capacity"], holding["capacity_is"]) == (8, "today")
+    assert holding["saving"] == pytest.approx(1 - (40 + 200) / (200 + 120))
+    write_jobs(cpus=range(1, 8))
+    for options in (["--capacity", "nan"], ["--capacity", "8", "--amount", "gpus,cpus"]):
+        assert main(["plan", "jobs.csv", *PRICED, *options]) == 2
+        assert "--capacity" in capsys.readouterr().err

@@ -122,11 +122,13 @@ class Report:
         return Page([finding], _ASSUMED)
 
     def _headline(self) -> str:
-        if self.effect is None or self.effect.saving is None:
-            return "There is no saving to report until jobs have finished at a positive cost."
+        if self.effect is None:
+            return "No job has finished yet."
+        if self.effect.saving is None:
+            return "The finished jobs cost about zero or less, so there is no percentage to give."
         subject = "Holding would have" if self.shadow else "Holding has"
         verb = "raised" if round(self.effect.saving, 3) < 0.0 else "lowered"
-        return f"{subject} {verb} the cost of the finished jobs by {100.0 * abs(self.effect.saving):.1f} %."
+        return f"{subject} {verb} the jobs' cost or emissions by {100.0 * abs(self.effect.saving):.1f} %."
 
     def _facts(self) -> list[tuple[str, str]]:
         if (effect := self.effect) is None:
