@@ -46,7 +46,7 @@ $(installed): requirements.txt setup.py $(installed_torch)
 	@echo "Installing into $(VENV); once, this takes a few minutes"
 	@$(pip) -r requirements.txt
 	@$(pip) --no-deps --no-build-isolation --editable .
-	@$(bin)/python -m camac_dra.planning.precompile
+	@$(bin)/python -m camac_dra.holding.precompile
 	@touch $@
 
 $(installed_dev): requirements-dev.txt $(installed)

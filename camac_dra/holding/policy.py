@@ -5,16 +5,18 @@ risk that the queue delays the start beyond the deadline. The time with the lowe
 waiting costs the same for every job, so small jobs, which save little, go first. The time in the queue is
 taken to be exponentially distributed.
 
-Axes: J jobs, C candidate releases, H hours of a forecast, M possible run times.
+Axes: J jobs, H hours of a forecast, M possible run times.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 import numpy as np
 
 from camac_dra.holding.outlook import Outlook
+from camac_dra.planning.compilation import compiled, inlined
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.utils.errors import ConfigurationError
 
@@ -56,35 +58,65 @@ def decide(jobs: np.ndarray, outlook: Outlook, wait_cost: float = WAIT_COST) -> 
     earliest = np.maximum(jobs["submit"], outlook.time)
     if not len(jobs) or not np.isfinite(outlook.forecast).all():
         return Decisions(earliest, np.zeros(len(jobs)), np.full(len(jobs), _NO_PRICE))
-    patience = jobs["deadline"] - jobs["submit"]
-    latest = np.maximum(jobs["submit"] + (1.0 - _MARGIN) * patience, earliest)
-    hours = (outlook.time // HOUR + np.arange(len(outlook.forecast) + 1)) * HOUR
-    count = min(hours.searchsorted(latest.max()), _LOOKAHEAD) + 1
-    times = hours[:count, None].clip(earliest, latest)  # (C, J)
-
     runs = outlook.possible_runtimes(jobs)
-    work = jobs["size"] * runs.mean(axis=1) / HOUR
-    mean_cost = (outlook.mean_work or work) * np.abs(outlook.forecast).mean()
-    cost = jobs["size"] * _run_cost(times, runs, hours, outlook.forecast)
-    cost += wait_cost / 100.0 * mean_cost * (times - earliest) / HOUR
-    late_risk = np.exp((times - latest) / (outlook.queue_time + _HERDING * patience.clip(1.0, DAY)))
-    total = cost + _LATE_COST * (wait_cost / WAIT_COST) ** 3 * outlook.forecast.std() * work * late_risk
-
-    best = total.argmin(axis=0)
-    release = times[best, np.arange(len(jobs))]
-    advantage = total.min(axis=0, where=times > earliest, initial=np.inf) - total[0]
-    is_hurried = (release == latest) | (cost.argmin(axis=0) > best)
-    return Decisions(
-        release, np.where(advantage < np.inf, advantage, 0.0), np.where(is_hurried, _DEADLINE, _BEST_START)
-    )
+    numbers = (outlook.time // HOUR * HOUR, outlook.queue_time, outlook.mean_work, wait_cost)
+    # Numba would compile again for the read-only arrays that Ray delivers.
+    return Decisions(*_choose(jobs.copy(), earliest, runs, outlook.forecast.copy(), *map(float, numbers)))
 
 
-def _run_cost(times: np.ndarray, runs: np.ndarray, hours: np.ndarray, forecast: np.ndarray) -> np.ndarray:
-    """Return the mean cost (C, J) of one unit over ``runs`` (J, M), up to a constant for each job.
+@compiled
+def _choose(
+    jobs: np.ndarray,
+    earliest: np.ndarray,
+    runs: np.ndarray,
+    forecast: np.ndarray,
+    origin: float,
+    queue_time: float,
+    mean_work: float,
+    wait_cost: float,
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the fields of `Decisions`. The candidates are the earliest, the latest and the full hours.
 
-    ``hours`` (H + 1,) are the edges of the forecast. Whole days after the first cost the same for any start.
+    ``runs`` (J, M) are in seconds, and the ``forecast`` (H,) begins at the Unix time ``origin``.
     """
-    totals = np.append(0.0, (forecast - forecast[0]).cumsum())
-    lengths = np.minimum(runs, DAY + runs % DAY).T
-    at_end = sum(np.interp(times + length, hours, totals) for length in lengths) / len(lengths)
-    return at_end - np.interp(times, hours, totals)
+    release, advantage, reason = earliest.copy(), np.zeros(len(jobs)), np.full(len(jobs), _DEADLINE)
+    hourly_cost = wait_cost / 100.0 * np.abs(forecast).mean()
+    late_cost = _LATE_COST * (wait_cost / WAIT_COST) ** 3 * forecast.std()
+    prices = forecast - forecast[0]  # so that equal prices tie exactly
+    totals = prices.cumsum()
+    times, cost, total = np.empty((3, _LOOKAHEAD + 1))
+    for index, job in enumerate(jobs):
+        patience = job["deadline"] - job["submit"]
+        latest = job["submit"] + (1.0 - _MARGIN) * patience
+        if latest <= earliest[index]:
+            continue
+        work = job["size"] * runs[index].mean() / HOUR
+        queueing = queue_time + _HERDING * min(max(patience, 1.0), DAY)
+        count = math.ceil(min((latest - origin) / HOUR, _LOOKAHEAD)) + 1
+        for hour in range(count):
+            times[hour] = min(max(origin + hour * HOUR, earliest[index]), latest)
+            cost[hour] = job["size"] * _run_cost(prices, totals, times[hour] - origin, runs[index])
+            cost[hour] += hourly_cost * (mean_work or work) * (times[hour] - earliest[index]) / HOUR
+            total[hour] = cost[hour] + late_cost * work * math.exp((times[hour] - latest) / queueing)
+        best = total[:count].argmin()
+        release[index] = times[best]
+        advantage[index] = total[1:count].min() - total[0]
+        if times[best] < latest and best == cost[:count].argmin():
+            reason[index] = _BEST_START
+    return release, advantage, reason
+
+
+@inlined
+def _run_cost(prices: np.ndarray, totals: np.ndarray, start: float, runs: np.ndarray) -> float:
+    """Return a unit's mean cost over ``runs`` (M,). Whole days after the first cancel out, and are cut."""
+    at_end = 0.0
+    for run in runs:
+        at_end += _integral(prices, totals, start + min(run, DAY + run % DAY))
+    return at_end / len(runs) - _integral(prices, totals, start)
+
+
+@inlined
+def _integral(prices: np.ndarray, totals: np.ndarray, seconds: float) -> float:
+    """Integrate hourly ``prices`` (H,), whose running ``totals`` are given, over their first seconds."""
+    hour = min(int(seconds / HOUR), len(prices) - 1)
+    return totals[hour] - (hour + 1 - seconds / HOUR) * prices[hour]

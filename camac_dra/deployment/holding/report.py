@@ -128,7 +128,7 @@ class Report:
             return "The finished jobs cost about zero or less, so there is no percentage to give."
         subject = "Holding would have" if self.shadow else "Holding has"
         verb = "raised" if round(self.effect.saving, 3) < 0.0 else "lowered"
-        return f"{subject} {verb} the jobs' cost or emissions by {100.0 * abs(self.effect.saving):.1f} %."
+        return f"{subject} {verb} the cost or emissions by {100.0 * abs(self.effect.saving):.1f} %."
 
     def _facts(self) -> list[tuple[str, str]]:
         if (effect := self.effect) is None:
