@@ -67,6 +67,7 @@ _STATE = np.dtype(
 _QUEUE_NODE = np.dtype(
     [("oldest", np.int64), ("newest", np.int64), ("size", np.int64), ("limit", np.float64)]
 )
+_START = np.dtype([("index", np.int64), ("wait", np.float64)])
 _HEAP_ENTRY = np.dtype([("key", np.float64), ("value", np.int64)])
 
 # The profile is rebuilt after this many changes, which drops finished jobs and avoids all updates while
@@ -140,7 +141,7 @@ class EasyPool:
         self._records = records
         self._sizes = np.clip(size / grain, 1.0, grains + 1.0)
         self._jobs = np.empty_like(records)  # in order of submission
-        self._started = np.empty(len(records), np.int64)
+        self._started = np.empty(len(records), _START)
         self._count = 0
         self._state = np.zeros(1, _STATE)[0]
         self._state["now"] = -np.inf
@@ -165,8 +166,8 @@ class EasyPool:
         submitted["size"] = self._sizes[jobs]
         known = self._jobs[: self._count]
         count = _schedule(_MICROSECONDS * until, known, self._started, self._state, self._queue, *self._heaps)
-        started = known.take(self._started[:count])
-        return started["index"], (started["start"] - started["submit"]) / _MICROSECONDS
+        started = self._started[:count]
+        return started["index"].copy(), started["wait"] / _MICROSECONDS
 
     def waiting(self, depth: int) -> np.ndarray:
         """Return the waiting jobs among the ``depth`` submissions that begin with the head of the queue."""
@@ -242,7 +243,8 @@ def _schedule(
         if index != _NONE:
             job = jobs[index]
             job["start"] = now
-            started[count] = index
+            started[count]["index"] = job["index"]
+            started[count]["wait"] = now - job["submit"]
             count += 1
             _set_oldest(queue, job, job["successor"])
             _push(running, now + job["runtime"], index)
