@@ -1,5 +1,7 @@
 """The replay with holding, its forecasts, and the count of the saving."""
 
+from unittest.mock import Mock
+
 import numpy as np
 import pandas as pd
 import pytest
@@ -39,14 +41,14 @@ def test_released_jobs_meet_the_scheduler_of_plan(seed):
     assert Effect.of(replay(jobs, runtime, CAPACITY), after, HourlyPrices(0.0, WAVE)).saving > 0.1
 
 
-def test_no_decision_uses_a_run_time_before_the_job_has_ended():
-    jobs, runtime = random_log(0)
-    first = replay(jobs, runtime, CAPACITY, Holder(0.0, FORECASTS))
-    for now in HOUR * np.arange(10, 200, 25):
-        second = replay(
-            jobs, np.where(first["end"] > now, 4 * HOUR, runtime), CAPACITY, Holder(0.0, FORECASTS)
-        )
-        assert (first["release"].clip(max=now + HOUR) == second["release"].clip(max=now + HOUR)).all()
+def test_holder_sees_no_start_or_end_before_it_has_happened():
+    holder = Mock(wraps=Holder(0.0, FORECASTS))
+    replay(*random_log(0), CAPACITY, holder)
+    assert holder.releases.call_count > 100
+    for (snapshot, held), _ in holder.releases.call_args_list:
+        jobs = np.append(snapshot.jobs, held)
+        events = np.append(jobs["start"], jobs["end"])
+        assert ((events <= snapshot.time) | np.isinf(events)).all()
 
 
 def test_jobs_outside_the_priced_period_are_not_held():
@@ -59,8 +61,10 @@ def test_jobs_outside_the_priced_period_are_not_held():
 def test_forecast_follows_the_daily_cycle_without_seeing_later_prices():
     forecasts = HourlyPrices(0.0, WAVE).forecasts(200, 230)
     assert forecasts[:, :25] == pytest.approx(FORECASTS[200:230, :25], abs=10.0)
+    noisy = WAVE + np.random.default_rng(0).normal(0.0, 10.0, len(WAVE)).cumsum()
+    forecasts = HourlyPrices(0.0, noisy).forecasts(200, 230)
     for hour in (200, 215, 216, 229):
-        (known_then,) = HourlyPrices(0.0, WAVE[: hour + 1]).forecasts(hour, hour + 1)
+        (known_then,) = HourlyPrices(0.0, noisy[: hour + 1]).forecasts(hour, hour + 1)
         assert known_then == pytest.approx(forecasts[hour - 200], abs=1e-2)
 
 
