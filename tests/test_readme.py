@@ -12,10 +12,12 @@ from typing import Any
 import pytest
 
 from camac_dra import run
+from camac_dra.deployment import plants
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
 from camac_dra.utils.config.config_file import SHIPPED
 from camac_dra.utils.config.config_loader import build_config
+from tests.deployment.holding.fakes import FakeScheduler
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = (
@@ -151,6 +153,9 @@ def test_readme_commands_succeed_when_run_in_order(
     (tmp_path / "quotas.csv").write_text("team,gpus\nmaps,50\nsearch,50\n")
     prices = [f"{time},{0.1 + 0.01 * (hour % 24):.2f}" for hour, time in enumerate(times)]
     (tmp_path / "carbon.csv").write_text("\n".join(["time,carbon", *prices]))
+    log = [f"maps|{time}:00|02:00:00|03:00:00|8" for time in times[::7]]
+    (tmp_path / "jobs.txt").write_text("\n".join(["Account|Submit|Elapsed|Timelimit|AllocCPUS", *log]))
+    monkeypatch.setattr(plants, "SCHEDULERS", {"slurm": lambda target, shadow: FakeScheduler()})
     monkeypatch.chdir(tmp_path)
 
     def trained() -> Path:
@@ -161,9 +166,11 @@ def test_readme_commands_succeed_when_run_in_order(
         if words[0] in ("benchmark", "scenarios"):
             continue
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
+        if "slurm:" in words:  # it would poll until it is stopped
+            words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done == ["init", "--config", "deploy", "plan", "deploy"]
+    assert done == ["plan", "deploy", "deploy", "init", "--config", "deploy", "plan", "deploy"]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 

@@ -10,6 +10,7 @@ import pytest
 from camac_dra import run
 from camac_dra.utils.config.config_loader import build_config
 from tests.cluster.nodes import ROOT
+from tests.real_slurm import CAN_WAIT
 
 LAUNCHER = r"(?:ray (?:submit|exec|job submit)|sbatch) "
 ON_ITS_OWN_LINE = re.compile(rf"^[ #]*(?:\w+=\S+ )*({LAUNCHER}.+)$", re.MULTILINE)
@@ -31,7 +32,8 @@ def printed_commands():
         found.update(
             each for each in IN_BACKTICKS.findall(text) if not re.fullmatch(rf"{LAUNCHER}-\S+", each)
         )
-    return sorted(found)
+    opt_in = shlex.join(["sbatch", *CAN_WAIT])  # submits a user's own job; tested on a real Slurm
+    return sorted(command for command in found if not command.startswith(opt_in))
 
 
 def through_shell(command):
