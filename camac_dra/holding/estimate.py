@@ -125,7 +125,7 @@ def estimate_savings(
 
 
 def _records(jobs: Jobs, clock: tzinfo | None) -> np.ndarray:
-    """Return the `JOB` records (J,), which hold only what is known at submission."""
+    """Return the `JOB` records (J,) as of submission, without run times."""
     submit, _ = unix_times(jobs.origin + jobs.submit, clock)
     submit = np.maximum.accumulate(submit)  # a time in an hour that the clocks skip would break the order
     return job_records(

@@ -11,13 +11,12 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.holding.jobs import Snapshot
+from camac_dra.holding.jobs import NO_LIMIT, Snapshot
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 
 _SAMPLES = 8  # run times that are remembered for each kind of job
 _AT_LIMIT = 2  # of them are replaced by the time limit, since long runs do most of the work
 _FIRST_GUESS = 2 * HOUR  # for a new kind of job without a time limit
-_NO_LIMIT = 365 * DAY  # the limit that Slurm records for a job without one
 _MAX_KINDS = 4_096
 _QUEUE_MEMORY = 7 * DAY  # the time constant with which past queue times are forgotten
 _MAX_QUEUE_TIME = 12 * HOUR  # so that one starving job does not dominate a mean
@@ -39,9 +38,9 @@ class Outlook:
         """Return equally likely run times (J, M) in seconds, from time limits and the teams' past jobs."""
         unknown = (math.inf,) * _SAMPLES
         runs = np.array([self.runtimes.get(kind, unknown) for kind in _kinds(jobs)])
-        runs[jobs["limit"] < _NO_LIMIT, :_AT_LIMIT] = math.inf
+        runs[jobs["limit"] < NO_LIMIT, :_AT_LIMIT] = math.inf
         runs = np.minimum(runs, jobs["limit"][:, None])
-        return np.where(runs < _NO_LIMIT, runs, _FIRST_GUESS)
+        return np.where(runs < NO_LIMIT, runs, _FIRST_GUESS)
 
 
 class Observer:

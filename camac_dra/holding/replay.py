@@ -12,6 +12,7 @@ from camac_dra.holding.outlook import Observer
 from camac_dra.holding.policy import WAIT_COST, decide
 from camac_dra.planning.backfilling import EasyPool, EasyScheduler
 from camac_dra.tables.cells.timestamps import HOUR
+from camac_dra.tables.rows.jobs import scheduling_limits
 
 _QUEUE_DEPTH = 2_000  # jobs in a snapshot; an overloaded pool's whole queue would make the replay quadratic
 
@@ -45,8 +46,7 @@ def replay(
     jobs = jobs.copy()
     if not len(jobs):
         return jobs
-    longest = jobs["limit"].max(where=np.isfinite(jobs["limit"]), initial=0.0)
-    limit = np.maximum(np.minimum(jobs["limit"], longest), runtime)  # as in `JobLog.limit`
+    limit = scheduling_limits(jobs["limit"], runtime)
     scheduler = EasyScheduler(jobs["submit"], runtime, limit, jobs["size"])
     pool = scheduler.pool(min(capacity, 2.0 * jobs["size"].sum()))
     jobs["release"] = jobs["start"] = jobs["end"] = np.inf

@@ -135,7 +135,7 @@ class History:
         return history
 
     def _record(self, job: Job, now: float) -> Record:
-        """Complete a listed job with what earlier listings showed of it, or of its array."""
+        """Return a listed job's record, with the times from its previous record or its array's."""
         old = self.listed.get(job.id) or self.listed.get(job.array or job.id)
         if old is None or (old.end < math.inf and job.state is not JobState.FINISHED):  # new or requeued
             # Until the last listing it waited for something else, such as a dependency, if it existed.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import io
 import logging
 import math
 from collections.abc import Callable
@@ -13,7 +14,7 @@ from pathlib import Path
 from camac_dra.deployment.holding.controller import Poll, Release
 from camac_dra.deployment.holding.history import History
 from camac_dra.deployment.holding.report import Report
-from camac_dra.deployment.runtime.ledger import MAX_FILE_BYTES
+from camac_dra.deployment.runtime.ledger import append_rows
 from camac_dra.deployment.runtime.plant_thread import count_problem
 from camac_dra.training.persistence.run_directory import lock_directory
 from camac_dra.utils.file_handler import output_errors, writable_directory
@@ -74,11 +75,10 @@ class Journal:
 
     def _append(self, rows: list[list[str]]) -> None:
         path = self._folder / RELEASES
+        text = io.StringIO()
+        csv.writer(text, lineterminator="\n").writerows(rows)
         with output_errors(path):
-            if path.exists() and path.stat().st_size >= MAX_FILE_BYTES:
-                path.replace(path.with_suffix(".1.csv"))
-            with path.open("a", encoding="utf-8", newline="") as file:
-                csv.writer(file, lineterminator="\n").writerows(rows if file.tell() else [COLUMNS, *rows])
+            append_rows(path, COLUMNS, text.getvalue())
 
     def _plot(self, **values: float) -> None:
         seconds = int(max(self._last.time - self.history.since, 0.0))  # a restart continues the curves

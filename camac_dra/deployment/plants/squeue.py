@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from camac_dra.deployment.plants.scheduler import RELEASABLE, Job, JobState
+from camac_dra.holding.jobs import NO_LIMIT
 from camac_dra.utils.errors import PlantError
 
 MARK = "can-wait"
@@ -16,7 +17,6 @@ _ABSENT = ("", "(null)", "N/A")
 _RUNNING = ("RUNNING", "CONFIGURING", "RESIZING", "SIGNALING", "STOPPED")
 # Prefixes of the reasons to wait for free CPUs. "BeginTime" outlasts a release until Slurm next schedules.
 _QUEUEING = ("None", "BeginTime", "Priority", "Resources", "Nodes required", "ReqNodeNotAvail, May be")
-_YEAR = 365 * 86400  # Slurm's limit for a running job without one
 
 
 class Row(NamedTuple):
@@ -129,7 +129,7 @@ def _limit(text: str) -> float:
         return math.inf
     days, hours, minutes, seconds = map(float, match.groups("0"))
     total = ((days * 24 + hours) * 60 + minutes) * 60 + seconds
-    return total if 0 < total < _YEAR else math.inf
+    return total if 0 < total < NO_LIMIT else math.inf
 
 
 def _ranges(tasks: list[int]) -> str:

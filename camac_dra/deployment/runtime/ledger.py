@@ -214,23 +214,7 @@ class DecisionLog:
             for labels, *rest in zip(self._cells, *amounts, sources, prices, strict=True)
         )
         with output_errors(self.path):
-            self._append(text.getvalue())
-
-    def _append(self, rows: str) -> None:
-        if self.path.exists() and self.path.stat().st_size >= MAX_FILE_BYTES:
-            files = [self.path, *(self.path.with_suffix(f".{n + 1}.csv") for n in range(MAX_ROTATED_FILES))]
-            for newer, older in reversed(list(zip(files, files[1:], strict=False))):  # noqa: RUF007
-                if newer.exists():
-                    newer.replace(older)
-        with self.path.open("ab", buffering=0) as file:
-            size = file.tell()
-            data = memoryview((rows if size else f"{','.join(COLUMNS)}\n{rows}").encode())
-            try:
-                while data:
-                    data = data[file.write(data) :]
-            except OSError:
-                file.truncate(size)
-                raise
+            append_rows(self.path, COLUMNS, text.getvalue())
 
 
 class DecisionMetrics:
@@ -272,3 +256,21 @@ class DecisionMetrics:
     def close(self) -> None:
         """Stop refreshing the gauges, which Ray then drops."""
         self._gauges.close()
+
+
+def append_rows(path: Path, columns: Sequence[str], rows: str) -> None:
+    """Append CSV text to a rotating log, all or nothing. Each file begins with the ``columns``."""
+    if path.exists() and path.stat().st_size >= MAX_FILE_BYTES:
+        files = [path, *(path.with_suffix(f".{n + 1}.csv") for n in range(MAX_ROTATED_FILES))]
+        for newer, older in reversed(list(zip(files, files[1:], strict=False))):  # noqa: RUF007
+            if newer.exists():
+                newer.replace(older)
+    with path.open("ab", buffering=0) as file:
+        size = file.tell()
+        data = memoryview((rows if size else f"{','.join(columns)}\n{rows}").encode())
+        try:
+            while data:
+                data = data[file.write(data) :]
+        except OSError:
+            file.truncate(size)
+            raise

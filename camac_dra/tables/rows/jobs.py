@@ -45,6 +45,12 @@ class JobLog:
         )
 
 
+def scheduling_limits(requested: np.ndarray, runtime: np.ndarray) -> np.ndarray:
+    """Return finite time limits (J,) of at least the runtime. An unlimited job gets the longest request."""
+    longest = requested.max(where=np.isfinite(requested), initial=0.0)
+    return np.maximum(np.minimum(requested, longest), runtime)
+
+
 def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: float, step: float) -> JobLog:
     """Build a job log from the rows that occupy resources for a positive duration.
 
@@ -56,11 +62,9 @@ def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: fl
         step: the step length, in the same unit as the rows' times.
     """
     durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
-    limits = durations
     requested = np.full(len(durations), np.inf)
     if rows.limits is not None:
         requested = np.where(rows.limits > 0.0, rows.limits, np.inf)
-        limits = np.minimum(requested, np.nanmax(rows.limits, initial=0.0))  # no limit: the longest one
     agent = np.stack([np.broadcast_to(index, durations.shape) for index, _ in cells], axis=1)  # (J, A)
     resource = np.stack([np.broadcast_to(index, durations.shape) for _, index in cells], axis=1)  # (J, A)
     held = (rows.amounts > 0.0) & (durations[:, None] > 0.0) & (agent >= 0) & (resource >= 0)
@@ -68,7 +72,7 @@ def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: fl
     return JobLog(
         submit=unit * rows.times[row],
         runtime=unit * durations[row],
-        limit=unit * np.maximum(limits, durations)[row],
+        limit=unit * scheduling_limits(requested, durations)[row],
         requested=unit * requested[row],
         agent=agent[held],
         resource=resource[held],

@@ -19,6 +19,7 @@ from camac_dra.deployment.holding.controller import NO_ANSWER, STOPPED, Controll
 from camac_dra.deployment.holding.history import History
 from camac_dra.deployment.holding.report import SHADOW_NOTE
 from camac_dra.deployment.plants.scheduler import JobState
+from camac_dra.deployment.runtime import ledger
 from camac_dra.holding.policy import REASONS, WAIT_COST
 from camac_dra.utils.errors import OutputError
 from tests.deployment.holding.fakes import (
@@ -67,7 +68,7 @@ def test_shadow_writes_nothing_even_at_the_stop(ray_cluster, scheduler, capsys):
 
 
 def test_full_log_is_rotated(ray_cluster, scheduler, monkeypatch):
-    monkeypatch.setattr(journal, "MAX_FILE_BYTES", 100)
+    monkeypatch.setattr(ledger, "MAX_FILE_BYTES", 100)
     monkeypatch.setattr(agents.Agents, "decide", staticmethod(decide_here))
     assert run.main([*DEPLOY, "--steps", "1"]) == 0
     assert logged("job") == ["waits"]
