@@ -5,6 +5,7 @@ It trains one of RLlib's algorithms, and writes the same kind of run folder as t
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
@@ -19,6 +20,7 @@ from ray.rllib.algorithms.impala import IMPALAConfig
 from ray.rllib.algorithms.ppo import PPOConfig
 from ray.rllib.algorithms.sac import SACConfig
 from ray.rllib.callbacks.callbacks import RLlibCallback
+from ray.rllib.core.columns import Columns
 from ray.rllib.env.env_context import EnvContext
 
 from camac_dra.coordination.agreement import make_agreement
@@ -31,6 +33,7 @@ from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.conflicts import ConflictResolution
+from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
 from camac_dra.rllib.modules import NETWORK, NetworkSpec
 from camac_dra.rllib.scaling import ObservationScaling
 from camac_dra.rllib.strict import (
@@ -44,6 +47,7 @@ from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.monitors import ExperienceMonitor
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError
@@ -71,6 +75,8 @@ _TRAINING_SETTINGS = (
     "target_update_rate",
 )
 _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linearly
+
+logger = logging.getLogger(__name__)
 
 
 class RunEnvironment(RLlibEnvironment):
@@ -102,6 +108,28 @@ class EpisodeMeasures(RLlibCallback):
         """Add the episode's metrics to the training results."""
         measures = env.envs[env_index].unwrapped.episode_measures
         metrics_logger.log_value("measures", dict(measures), reduce="item_series")
+
+
+class ExperienceChecks(RLlibCallback):
+    """Callback that reports constant signals and clips outlying rewards, in samples stored as arrays."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._monitor: ExperienceMonitor | None = None
+        self._fragments = 0
+
+    def on_sample_end(
+        self, *, env_runner: Any, metrics_logger: Any, samples: list[Any], **kwargs: Any
+    ) -> None:
+        """Add any warnings to the training results."""
+        for episodes in (sample for sample in samples if isinstance(sample, ArrayEpisodes)):
+            if self._monitor is None:
+                run = env_runner.config.env_config["run"]
+                self._monitor = ExperienceMonitor(run, env_runner.env.core.agent_ids, env_runner.worker_index)
+            self._fragments += 1
+            columns = (episodes.columns[name] for name in (Columns.OBS, Columns.REWARDS, ACTIVE))
+            for warning in self._monitor.check(self._fragments, *columns, episodes.done):
+                metrics_logger.log_value("warnings", warning, reduce="item_series")
 
 
 class RLlibTraining:
@@ -158,6 +186,8 @@ class RLlibTraining:
         self._outage.reset()
         raise_learner_failure(self.rllib)
         runner_results = result["env_runners"]
+        for warning in runner_results.get("warnings", []):
+            logger.warning("%s", warning)
         self.episodes = runner_results.get("measures", [])
         agent_returns = runner_results.get("agent_episode_returns_mean", {})
         if agent_returns:
@@ -260,7 +290,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     network = model.model_dump(exclude_defaults=True, exclude=set(_TRAINING_SETTINGS))
     if model.type in ("dqn", "sac"):
         del network["type"]
-    callbacks: list[type[RLlibCallback]] = [EpisodeMeasures]
+    callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
     callbacks += [ConflictResolution] * (run.environment.factory is None)
     callbacks += [ObservationScaling] * training.normalize_observations
     num_envs, steps = sampled(run)

@@ -212,6 +212,8 @@ class ArrayAlgorithm:
         fragments = self._sample(self.counters, last_good)
         if not fragments or self._roll_back_if_interrupted(last_good, sampling):
             return {}
+        for warning in (warning for fragment in fragments for warning in fragment.warnings):
+            logger.warning("%s", warning)
         try:
             metrics = self._learn(fragments, before + sum(fragment.env_steps for fragment in fragments))
         except TrainingDivergedError:

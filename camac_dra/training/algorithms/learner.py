@@ -79,6 +79,7 @@ class Fragment:
     present: np.ndarray | None = None  # (B, N) bool, the agents that act after the last step
     global_states: np.ndarray | None = None  # (T + 1, B, S), if `Learner.uses_global_state` and there is one
     final_global_states: np.ndarray | None = None  # (D, S)
+    warnings: tuple[str, ...] = ()  # about the environment, for the main process to log
 
     @property
     def env_steps(self) -> int:

@@ -51,6 +51,7 @@ class FragmentSummary:
     episodes: list[dict[str, float]]
     returns: np.ndarray | None
     weights_version: int
+    warnings: tuple[str, ...]
     sampling: State  # after the fragment
     log_records: list[logging.LogRecord]
     seconds: float
@@ -108,6 +109,7 @@ class Worker:
             episodes=fragment.episodes,
             returns=fragment.returns,
             weights_version=fragment.weights_version,
+            warnings=fragment.warnings,
             sampling=tensors_to_arrays(self.runner.get_sampling_state()),
             log_records=self._take_log_records(),
             seconds=time.monotonic() - started,

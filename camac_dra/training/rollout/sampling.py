@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import asdict
 from typing import Any
 
 import numpy as np
@@ -20,6 +21,7 @@ from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
 from camac_dra.training.rollout.turns import credit_moves
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
 from camac_dra.utils.machine import keep_freed_memory
@@ -209,6 +211,7 @@ class EnvRunner:
         self.env = factory(num_envs, self.env_seed)
         self._episodes = EpisodeManager(self.env)
         self._timed_out = False
+        self._monitor = ExperienceMonitor(config, team.agent_ids, worker_index)
         self._episodes.begin(self.env_seed)
 
     def _draw_seeds(self, env_steps: int) -> None:
@@ -262,6 +265,9 @@ class EnvRunner:
         self._timed_out = len(fragment.done) < self._steps
         fragment.worker_index = self.worker_index
         fragment.weights_version = self._updates
+        fragment.warnings = self._monitor.check(
+            self._updates + 1, fragment.observations, fragment.rewards, fragment.active, fragment.done
+        )
         fragment.seconds = time.monotonic() - started
         return fragment
 
@@ -280,6 +286,7 @@ class EnvRunner:
                 "earned": self._episodes.earned,
                 "memory": self.policy.memory,
                 "cut": self._timed_out,
+                "reward_scale": asdict(self._monitor.clipper),
                 "generator": self._generator.get_state(),
             }
         )
@@ -301,3 +308,4 @@ class EnvRunner:
             logger.warning("Restarting the running episodes: %s", error)
             self._episodes.begin()
         self._generator.set_state(state["generator"])
+        self._monitor.clipper = RewardClipper(**state.get("reward_scale", {}))  # older checkpoints lack it

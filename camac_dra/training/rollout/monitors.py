@@ -1,0 +1,191 @@
+"""Checks on sampled experience, for faults of an environment that would spoil a run without an error.
+
+Axes: T steps, B environments, N agents.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.utils.schema import Config
+
+EARLY_SHARE = 0.1  # of a run's episodes, after which constant signals are reported
+MIN_EARLY_EPISODES = 2
+MAX_EARLY_EPISODES = 100
+MAX_NAMED_AGENTS = 3
+OUTLIER_FACTOR = 100.0  # minimum ratio of an outlier to the largest ordinary reward
+CLIP_FACTOR = 10.0  # ratio of a clipped outlier to that reward, so that it still ranks first
+
+
+class ExperienceMonitor:
+    """The checks of one env runner. Its ``clipper`` is part of the state needed to resume exactly."""
+
+    def __init__(self, config: Config, agent_ids: Sequence[str], worker_index: int) -> None:
+        """``worker_index`` is 0 in the learner's process, and 1 or more in workers."""
+        self.clipper = RewardClipper()
+        self._constancy = ConstancyMonitor(config, agent_ids)
+        self._agent_ids = agent_ids
+        self._worker_index = worker_index
+
+    def check(
+        self,
+        iteration: int,
+        observations: np.ndarray,
+        rewards: np.ndarray,
+        active: np.ndarray,
+        done: np.ndarray,
+    ) -> tuple[str, ...]:
+        """Clip the outliers among a fragment's rewards in place, and return the warnings that are due.
+
+        Args:
+            iteration: the number of the iteration that the fragment is for, from 1.
+            observations: (T + 1, B, N, ...).
+            rewards: (T, B, N, ...).
+            active: (T, B, N) bool, the rows in which an agent acted.
+            done: (T, B) bool, the steps that ended an episode.
+        """
+        worker = f" of worker {self._worker_index}" if self._worker_index else ""
+        outliers = self.clipper.clip(rewards, self._agent_ids)
+        warnings = [f"Iteration {iteration}{worker}, {warning}" for warning in outliers]
+        if self._worker_index <= 1:  # other workers would repeat its findings
+            warnings += self._constancy.inspect(observations[:-1], rewards, active, done)
+        return tuple(warnings)
+
+
+class ConstancyMonitor:
+    """Reports the agents whose observations or rewards do not change in the first episodes of a run.
+
+    A constant reward counts as changing if the returns differ, as with one point per step of survival.
+    """
+
+    def __init__(self, config: Config, agent_ids: Sequence[str]) -> None:
+        training = config.training
+        early = int(EARLY_SHARE * training.num_episodes / max(1, training.num_workers))
+        self._episodes_due = min(MAX_EARLY_EPISODES, max(MIN_EARLY_EPISODES, early))
+        self._episodes = 0
+        self._agent_ids = agent_ids
+        self._observations = _Constants()
+        self._rewards = _Constants()
+        self._returns = _Constants()
+        self._earned: np.ndarray | float = 0.0  # (B, N) in the running episodes
+
+    def inspect(
+        self, observations: np.ndarray, rewards: np.ndarray, active: np.ndarray, done: np.ndarray
+    ) -> list[str]:
+        """Record T steps, and return the warnings once, when they are due. Later calls cost nothing."""
+        if self._episodes >= self._episodes_due:
+            return []
+        self._observations.add(observations, active)
+        self._rewards.add(rewards, active)
+        if self._rewards.agents():
+            self._add_returns(rewards.reshape(*active.shape, -1).sum(3) * active, done)
+        self._episodes += int(done.sum())
+        return self._warnings() if self._episodes >= self._episodes_due else []
+
+    def _add_returns(self, rewards: np.ndarray, done: np.ndarray) -> None:
+        for step_rewards, ended in zip(rewards, done, strict=True):
+            earned = self._earned + step_rewards
+            self._returns.add(earned, np.broadcast_to(ended[:, None], earned.shape))
+            self._earned = earned * ~ended[:, None]
+
+    def _warnings(self) -> list[str]:
+        warnings = []
+        if blind := self._observations.agents():
+            warnings.append(
+                f"The observations of {self._names(blind)} never changed in {self._episodes} episodes, so "
+                "there is nothing to react to. Unless the game has no state, check what the environment "
+                "returns. Pictures may need render_mode: rgb_array in environment.factory_options"
+            )
+        if unrewarded := self._rewards.agents() & self._returns.agents():
+            warnings.append(
+                f"The rewards of {self._names(unrewarded)} never changed in {self._episodes} episodes, so "
+                "there is nothing to learn from yet. Unless rewards are that rare, check their computation"
+            )
+        return warnings
+
+    def _names(self, agents: set[int]) -> str:
+        named = ", ".join(repr(self._agent_ids[agent]) for agent in sorted(agents)[:MAX_NAMED_AGENTS])
+        others = len(agents) - MAX_NAMED_AGENTS
+        return f"{named} and {others} more" if others > 0 else named
+
+
+class _Constants:
+    """Tracks the agents that have had only one value."""
+
+    def __init__(self) -> None:
+        self._values: dict[int, np.ndarray] = {}
+        self._changed: set[int] = set()
+
+    def add(self, values: np.ndarray, valid: np.ndarray) -> None:
+        """Record the ``values`` (..., N, *shape) where ``valid`` (..., N) is set."""
+        values = values.reshape(-1, *values.shape[valid.ndim - 1 :])
+        valid = valid.reshape(-1, valid.shape[-1])
+        for agent in set(np.flatnonzero(valid.any(0)).tolist()) - self._changed:
+            own = (values[row, agent] for row in np.flatnonzero(valid[:, agent]))
+            if agent not in self._values:
+                self._values[agent] = next(own).copy()
+            if any((value != self._values[agent]).any() for value in own):
+                self._changed.add(agent)
+
+    def agents(self) -> set[int]:
+        """Return their indices."""
+        return self._values.keys() - self._changed
+
+
+@dataclass
+class RewardClipper:
+    """Clips isolated huge rewards, which would dominate the critic and its normaliser for the whole run.
+
+    Outliers exceed all other rewards so far by `OUTLIER_FACTOR`. Once they have occurred in more steps than
+    there are environments, they count as part of the task, and pass unchanged.
+
+    Attributes:
+        largest: the magnitude of the largest ordinary reward so far.
+        outliers: the number of environment steps that have been clipped at this scale.
+    """
+
+    largest: float = 0.0
+    outliers: int = 0
+
+    def clip(self, rewards: np.ndarray, agent_ids: Sequence[str]) -> list[str]:
+        """Clip a fragment's ``rewards`` (T, B, N, ...) in place, and return any warning.
+
+        Rewards that are not finite are left to the learner, which rejects them.
+        """
+        sizes = np.abs(rewards)
+        peak = float(sizes.max())
+        if not math.isfinite(peak):
+            return []
+        if peak <= OUTLIER_FACTOR * self.largest:
+            self.largest = max(self.largest, peak)
+            return []
+        step, env, agent, *component = np.unravel_index(sizes.argmax(), sizes.shape)
+        event = (
+            f"step {step + 1} of environment {env + 1}: {agent_ids[agent]!r} got a reward of "
+            f"{rewards[step, env, agent, *component]:.3g}"
+        )
+        earlier = self.outliers
+        count, self.largest = self._split(sizes.reshape(*sizes.shape[:2], -1).max(2))
+        self.outliers = earlier + count if count else 0
+        if count:
+            np.clip(rewards, -CLIP_FACTOR * self.largest, CLIP_FACTOR * self.largest, out=rewards)
+        if count and not earlier:
+            return [
+                f"{event}, an outlier among rewards of at most {self.largest:.3g}. Unless such rewards "
+                f"recur, training clips them at {CLIP_FACTOR * self.largest:.3g}. Check the environment"
+            ]
+        if earlier and not count:
+            return [f"{event}. Such rewards recur, so they no longer count as outliers, and are not clipped"]
+        return []
+
+    def _split(self, peaks: np.ndarray) -> tuple[int, float]:
+        """Return the number of outliers among the peak rewards (T, B), and the largest ordinary one."""
+        allowed = peaks.shape[1] - self.outliers
+        ranked = np.sort(np.append(peaks, 0.0).clip(min=self.largest))[::-1][: max(0, allowed) + 1]
+        gaps = np.flatnonzero((ranked[:-1] > OUTLIER_FACTOR * ranked[1:]) & (ranked[1:] > 0.0))
+        count = int(gaps[-1]) + 1 if len(gaps) else 0
+        return count, float(ranked[count])

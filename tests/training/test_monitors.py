@@ -1,0 +1,187 @@
+"""Constant signals are reported early, and a run recovers from an isolated huge reward."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+from gymnasium import spaces
+
+from camac_dra.training.algorithm import make_algorithm
+from camac_dra.training.rollout.monitors import RewardClipper
+from tests.environment.other_apis import Parallel
+from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
+from tests.training.test_foreign_training import foreign
+
+AGENTS = ("left", "right")
+
+
+class Echo(Parallel):
+    """Each agent earns 1 for repeating a bit. The options break that for ``agent_1``."""
+
+    def __init__(self, blind=False, pay=None, mortal=False):
+        self.blind, self.pay, self.mortal = blind, pay, mortal
+
+    def observation_space(self, agent):
+        return spaces.Box(0, 1, (2,))
+
+    def begin(self):
+        self.bit = self.rng.integers(2)
+
+    def observe(self, agent):
+        seen = [0, 0] if self.blind and agent == "agent_1" else [self.bit, self.rng.random()]
+        return np.array(seen, np.float32)
+
+    def play(self, actions):
+        rewards = {agent: float(action == self.bit) for agent, action in actions.items()}
+        if self.pay is not None and "agent_1" in rewards:
+            rewards["agent_1"] = self.pay
+        self.begin()
+        return rewards, ["agent_1"] if self.mortal and self.bit else []
+
+
+class Glitch(Echo):
+    """Pays ``agent_1`` a huge reward in the given step of each environment."""
+
+    def __init__(self, step, huge=1e6, **options):
+        super().__init__(**options)
+        self.steps_left, self.huge = step, huge
+
+    def play(self, actions):
+        rewards, leaving = super().play(actions)
+        self.steps_left -= 1
+        return rewards | ({} if self.steps_left else {"agent_1": self.huge}), leaving
+
+
+class Bonus(Echo):
+    """Pays a huge reward in about a third of the episodes, depending only on the seed."""
+
+    def play(self, actions):
+        rewards, leaving = super().play(actions)
+        return rewards | ({"agent_1": 1e3} if self.rng.random() < 0.06 else {}), leaving
+
+
+def warnings_of(config, caplog, iterations=2):
+    algorithm = make_algorithm(config)
+    try:
+        for _ in range(iterations):
+            algorithm.train()
+    finally:
+        algorithm.stop()
+    return [record.getMessage() for record in caplog.records if record.name.startswith("camac_dra")]
+
+
+def game(tmp_path, name, options, **settings):
+    return foreign(tmp_path, f"{__name__}.{name}", environment__factory_options=options, **settings)
+
+
+# Constant signals
+
+
+@pytest.mark.parametrize(
+    ("options", "signal"),
+    [
+        ({"blind": True}, "observations"),
+        ({"blind": True, "mortal": True}, "observations"),
+        ({"pay": 0.0}, "rewards"),
+        ({"pay": -2.5}, "rewards"),
+        ({"pay": 0.0, "mortal": True}, "rewards"),
+    ],
+)
+def test_constant_signal_is_reported_once_with_its_agent(tmp_path, caplog, options, signal):
+    (warning,) = warnings_of(game(tmp_path, "Echo", options), caplog)
+    assert f"{signal} of 'agent_1' never" in warning
+
+
+@pytest.mark.parametrize("options", [{}, {"pay": 1.0, "mortal": True}], ids=["ordinary", "survival"])
+def test_learnable_game_gives_no_warning(tmp_path, caplog, options):
+    assert warnings_of(game(tmp_path, "Echo", options), caplog) == []
+
+
+def test_constant_reward_function_of_a_built_in_problem_is_reported(tmp_path, caplog):
+    config = foreign(tmp_path, None, environment__reward_fn=f"{__name__}.nothing")
+    (warning,) = warnings_of(config, caplog)
+    assert "rewards of 'agent_0', 'agent_1', 'agent_2' and 7 more" in warning
+
+
+def nothing(agent_id, allocation, resources):
+    return 0.0
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"training__num_workers": 2},
+        {"training__num_workers": 1, "model__type": "dqn"},
+        {"training__trainer": "rllib"},
+    ],
+    ids=["learning workers", "sampling workers", "rllib"],
+)
+def test_warnings_reach_the_main_process(tmp_path, caplog, ray_cluster, settings):
+    warnings = warnings_of(game(tmp_path, "Glitch", {"step": 3, "blind": True}, **settings), caplog, 1)
+    assert sum("observations of 'agent_1'" in warning for warning in warnings) == 1
+    assert any("step 3 of environment 1" in warning for warning in warnings)
+
+
+# Huge rewards
+
+
+def fragment(changes=(), ordinary=1.0):
+    """Return the rewards of 5 steps, 2 environments and 2 agents, with ``changes`` by index."""
+    rewards = np.full((5, 2, 2), ordinary, np.float32)
+    for index, reward in dict(changes).items():
+        rewards[index] = reward
+    return rewards
+
+
+def test_outliers_of_any_size_and_sign_are_clipped_in_the_first_fragment():
+    rewards = fragment({(3, 1, 0): -1e9, (0, 0, 1): 1e4})
+    (warning,) = RewardClipper().clip(rewards, AGENTS)
+    np.testing.assert_array_equal(rewards, fragment({(3, 1, 0): -10, (0, 0, 1): 10}))
+    assert "step 4 of environment 2: 'left' got a reward of -1e+09" in warning
+
+
+@pytest.mark.parametrize(
+    "rewards",
+    [
+        fragment({(2, 0, 0): 99.0}),
+        fragment({(2, 0, 0): 1e6}, ordinary=0.0),
+        fragment({(step, 0, 0): 1e6 for step in range(3)}),
+        fragment({(2, 0, 0): 1e-17}),
+        fragment({(2, 0, 0): np.inf}),
+    ],
+    ids=["large", "sparse", "frequent", "residue", "infinite"],
+)
+def test_other_rewards_pass_unchanged(rewards):
+    clipped = rewards.copy()
+    assert RewardClipper().clip(clipped, AGENTS) == []
+    np.testing.assert_array_equal(clipped, rewards)
+
+
+def test_jackpot_that_recurs_becomes_part_of_the_task():
+    clipper = RewardClipper()
+    fragments = [fragment({(4, 0, 0): 1e3}) for _ in range(4)]
+    warnings = [clipper.clip(rewards, AGENTS) for rewards in fragments]
+    assert [rewards.max() for rewards in fragments] == [10, 10, 1e3, 1e3]
+    assert list(map(len, warnings)) == [1, 0, 1, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("algorithm", "huge"), [("actor_critic", 1e6), ("dqn", -1e6), ("vdn", 1e30)])
+def test_agents_learn_despite_a_huge_reward(tmp_path, caplog, algorithm, huge):
+    settings = {"model__type": algorithm, "model__learning_rate": 0.01, "training__num_episodes": 160}
+    trainer = make_algorithm(game(tmp_path, "Glitch", {"step": 13, "huge": huge}, **settings))
+    for _ in range(20):
+        trainer.train()
+    assert trainer.returns.mean() > 4.5  # of 5; chance is 2.5
+    assert "Iteration 2, step 3 of environment 1: 'agent_1'" in caplog.text
+
+
+@pytest.mark.slow
+def test_resumed_run_remembers_its_outliers(tmp_path):
+    def config(name):
+        return foreign(tmp_path / name, f"{__name__}.Bonus")
+
+    _, whole = train(config("whole"))
+    _, stopped = train(config("stopped"), SignalAfter(1))
+    resume(stopped)
+    assert_same_training(whole, stopped)
