@@ -4,5 +4,5 @@
 
 environment:
   factory: pettingzoo.make
-  factory_options: {env_type: parallel, id: butterfly/cooperative_pong-v6}
+  factory_options: {env_type: parallel, id: butterfly/cooperative_pong-v6, render_mode: rgb_array}
   max_episode_length: 125

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import torch
 from torch import nn
 
@@ -28,7 +30,7 @@ class PictureEncoder(nn.Module):
         self.count = count
         self.output_size = input_size + count * (PICTURE_FEATURES - picture.size)
         if min(picture.resolution) >= _MIN_SIDE_FOR_STRIDES:
-            first = nn.Conv2d(picture.channels, 16, 8, stride=4)
+            first = nn.Conv2d(picture.channels, 16, 8, stride=4, padding=_padding(picture))
             second = nn.Conv2d(16, 32, 4, stride=2)
         else:
             first = nn.Conv2d(picture.channels, 16, 3, padding=1)
@@ -51,3 +53,12 @@ class PictureEncoder(nn.Module):
         features = self.convolutions(picture.to_channels_first(pixels, picture.resolution))
         encoded = torch.cat([self.norm(self.projection(features)), rows[:, picture.size :].float()], dim=1)
         return encoded.reshape(*x.shape[:-1], self.output_size)
+
+
+def _padding(picture: Picture) -> tuple[int, int]:
+    """Return the rows and columns of zeros on each side that let the strided filters cover every pixel."""
+    if not picture.padded:
+        return 0, 0
+    # Together, the two filters have a field of 20 pixels and a stride of 8.
+    rows, columns = (math.ceil((20 - side) % 8 / 2) for side in picture.resolution)
+    return rows, columns

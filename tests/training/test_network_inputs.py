@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 
 import numpy as np
 import pytest
 import torch
+from gymnasium import spaces
 from PIL import Image
 
 from camac_dra.environment.foreign import ForeignVectorEnvironment
@@ -14,9 +16,10 @@ from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.models import load_policy
 from camac_dra.models.convolution import PictureEncoder
 from camac_dra.models.policy_loading import saved_config
+from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training.algorithm import build_algorithm, make_algorithm
-from camac_dra.training.environments import check_training_setup
+from camac_dra.training.environments import check_training_setup, vector_factory
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.config.requirements import estimate_training
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -103,6 +106,36 @@ def test_encoder_reads_both_channel_orders_and_dtypes_alike(height):
     torch.testing.assert_close(outputs[0], outputs[2], atol=0.03, rtol=0)  # bytes are rounded when scaled
 
 
+def unseen_lines(picture):
+    """Return the rows and the columns of a picture on which the encoder's features do not depend."""
+    convolutions = PictureEncoder(picture, picture.size, torch.Generator()).convolutions
+    for parameter in convolutions.parameters():
+        torch.nn.init.ones_(parameter)
+    pixels = torch.ones(1, picture.channels, *picture.resolution, requires_grad=True)
+    convolutions(pixels).sum().backward()
+    seen = pixels.grad[0, 0] > 0
+    return [(~seen.any(axis)).nonzero().flatten().tolist() for axis in (1, 0)]
+
+
+@pytest.mark.parametrize("shape", [*((side, 100 - side) for side in range(33, 45)), (64, 64), (280, 480)])
+def test_every_pixel_counts(shape):
+    assert unseen_lines(Picture.of(spaces.Box(0, 255, (*shape, 3), np.uint8))) == [[], []]
+
+
+def test_stored_network_without_padding_keeps_its_filters(tmp_path):
+    team = check_training_setup(foreign(tmp_path, LAMPS, environment__factory_options={"shape": [44, 64]}))
+    description = team.to_description()
+    assert PolicyMapping.from_description(description).picture == team.picture
+    del description["picture"]["padded"]
+    assert unseen_lines(PolicyMapping.from_description(description).picture) == [[], [60, 61, 62, 63]]
+
+
+def test_shipped_pong_shows_the_ball():
+    with closing(vector_factory(build_config("cooperative_pong"))(1, 0)) as env:
+        before = env.reset(0).copy()
+        assert (env.step(np.zeros((1, 2), int)).observations != before).any()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
@@ -179,7 +212,6 @@ def test_impossible_video_is_an_error_and_leaves_no_file(tmp_path, capsys, name,
         "tictactoe",
     ],
 )
-@pytest.mark.filterwarnings("ignore:.*calling render method without")  # by cooperative pong itself
 def test_benchmark_configurations_train_and_evaluate(tmp_path, name):
     short = {"num_episodes": 4, "total_envs": 2, "fragment_length": 6, "evaluation_episodes": 2}
     options = [word for key, value in short.items() for word in (f"--training.{key}", str(value))]

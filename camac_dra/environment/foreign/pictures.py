@@ -19,13 +19,18 @@ MAX_PIXELS = 84 * 84  # larger pictures are scaled down to this area
 
 @dataclass(frozen=True)
 class Picture:
-    """The layout of a picture, whose values are divided by ``scale`` before a network reads them."""
+    """The layout of a picture, whose values are divided by ``scale`` before a network reads them.
+
+    If ``padded`` is false, as in networks that version 0.2.0 stored, strided filters skip up to seven of the
+    last rows and columns.
+    """
 
     height: int
     width: int
     channels: int
     channels_first: bool
     scale: float
+    padded: bool = False
 
     @classmethod
     def of(cls, space: Any) -> Picture | None:
@@ -47,7 +52,7 @@ class Picture:
         scale = max(abs(float(space.low.min())), abs(float(space.high.max())))
         if scale > MAX_VALUE:
             return None
-        return cls(height, width, channels, channels_first, scale or 1.0)
+        return cls(height, width, channels, channels_first, scale or 1.0, padded=True)
 
     @property
     def resolution(self) -> tuple[int, int]:
