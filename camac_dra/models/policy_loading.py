@@ -7,6 +7,7 @@ code referenced by a checkpoint is trusted enough to import.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -121,6 +122,8 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
 
     - It may have different agents, or a different number of agents, if all agents share one policy and
       ``observation_type`` is not ``full``.
+    - It may list the same agents in another order, unless ``observation_type`` is ``full``. Each agent keeps
+      its policy.
     - It may have a different number of neighbours if the network takes one input row per neighbour.
     - It may have different resources if ``observation_type`` is ``field``.
     - It may have a different number of actions if ``model.type`` is ``choice``.
@@ -148,6 +151,10 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     if differing.keys() <= may_differ:
         obstacle = _transfer_obstacle(policy.config, policy.team, problem, new_team.observation_shape)
         if obstacle is None:
+            if len(policy.actors) > 1:
+                by_name = dict(zip(policy.team.agent_ids, policy.team.assignment, strict=True))
+                assignment = tuple(by_name[name] for name in new_team.agent_ids)
+                new_team = replace(new_team, policies=policy.team.policies, assignment=assignment)
             weights = (actor.inference_weights() for actor in policy.actors)
             by_policy = dict(zip(new_team.policies, weights, strict=True))
             return joint_policy(policy.config, new_team, by_policy, policy.action_mode)
@@ -168,7 +175,7 @@ def _transfer_obstacle(
     if trained.environment.factory is not None or problem.factory is not None:
         return "environment.factory must be null, since third-party observations may depend on the agents"
     kinds = (trained.environment.observation_type, problem.observation_type)
-    if len(team.policies) > 1:
+    if len(team.policies) > 1 and {*team.agent_ids} != {*problem.agent_ids}:
         return (
             f"all agents must share one policy (training.policies: shared), got {len(team.policies)} policies"
         )

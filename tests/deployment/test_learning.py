@@ -20,11 +20,17 @@ from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.environment.observations.slack import SlackFeature
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.models.policy_loading import load_policy
+from camac_dra.models.policy_loading import load_policy, load_policy_for
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.online_learning import OnlineLearner, OnlineSettings, Update, agent_networks
+from camac_dra.training.online_learning import (
+    LearnerState,
+    OnlineLearner,
+    OnlineSettings,
+    Update,
+    agent_networks,
+)
 from camac_dra.utils.errors import CheckpointError, OutputError
-from tests.deadlines import HELD_OUT_HOURS, trained_run
+from tests.deadlines import HELD_OUT_HOURS, shifting, trained_run
 
 SETTINGS = OnlineSettings(24, 0.01, 0)
 ALL_AGENTS = np.arange(3)
@@ -151,6 +157,64 @@ def test_saved_learning_state_can_be_loaded_and_resumed(trained: Path, tmp_path:
             np.testing.assert_array_equal(
                 reopened.get_agent_state(ALL_AGENTS)["acting.output_bias"][1], biases[1][0]
             )
+
+
+def open_store_for(agents: list[str], trained: Path, checkpoint: Path, folder: Path | None) -> LearningStore:
+    """Open a store for other agents than those of the run ``trained``, as ``deploy`` does."""
+    (trained.parent / "other").mkdir(exist_ok=True)
+    config = shifting(trained.parent / "other", agents)
+    policy = load_policy_for(checkpoint, config.environment)
+    return LearningStore(policy, config, SETTINGS, find_checkpoint(checkpoint, prefer_best=True), folder)
+
+
+def learn_distinct_states(trained: Path, folder: Path) -> dict[str, LearnerState]:
+    with open_store(trained, folder) as store:
+        state = store.get_agent_state(ALL_AGENTS)
+        for agent in ALL_AGENTS:
+            for name in ("acting.output_bias", "exp_avg.output_bias", "history", "accepted"):
+                state[name][agent] = agent + 1
+        state["steps"][:] = 40
+        store.add(ALL_AGENTS, LearningProgress(state))
+        return {f"agent_{agent}": store.get_agent_state(np.array([agent])) for agent in ALL_AGENTS}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("agents", "warned"),
+    [
+        (["agent_2", "agent_0", "agent_1"], []),
+        (["new", "agent_0", "agent_1", "agent_2"], ["new"]),
+        (["agent_2"], ["agent_0, agent_1"]),
+        (["agent_0", "new", "agent_2"], ["new", "agent_1"]),
+        (["new"], ["new", "agent_0, agent_1, agent_2"]),
+    ],
+)
+def test_agents_get_back_their_own_state_by_name(
+    trained: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture, agents: list[str], warned: list[str]
+) -> None:
+    with open_store(trained, None) as store:
+        fresh = store.get_agent_state(np.array([0]))
+    learned = learn_distinct_states(trained, tmp_path)
+    everyone = np.arange(len(agents))
+    with open_store_for(agents, trained, trained, tmp_path) as store:
+        for index, name in enumerate(agents):
+            np.testing.assert_equal(store.get_agent_state(np.array([index])), learned.get(name, fresh))
+        store.add(np.array([0]), make_progress(store, 0, 41))
+        latest = store.get_agent_state(everyone)["acting.output_bias"]
+    with open_store_for(agents, trained, trained, tmp_path) as store:
+        np.testing.assert_equal(store.get_agent_state(everyone)["acting.output_bias"], latest)
+    assert [record.args[1] for record in caplog.records if record.name.endswith("store")] == warned
+
+
+@pytest.mark.slow
+def test_learned_agents_can_be_deployed_in_another_order(trained: Path, tmp_path: Path) -> None:
+    learned = learn_distinct_states(trained, tmp_path)
+    agents = ["agent_2", "agent_0", "agent_1"]
+    with open_store_for(agents, trained, tmp_path, None) as store:
+        for index, name in enumerate(agents):
+            np.testing.assert_equal(store.get_agent_state(np.array([index])), learned[name])
+    frozen = load_policy_for(tmp_path, shifting(tmp_path, agents).environment)
+    assert [net.output_bias.mean().item() for net in agent_networks(frozen, ALL_AGENTS)] == [3.0, 1.0, 2.0]
 
 
 @pytest.mark.slow

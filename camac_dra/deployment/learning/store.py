@@ -11,6 +11,7 @@ import json
 import logging
 import time
 from collections import Counter
+from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -29,12 +30,7 @@ from camac_dra.models.checkpoints import (
     read_part,
 )
 from camac_dra.models.files import reporting_corruption, tensors_to_arrays
-from camac_dra.training.online_learning import (
-    AgentLearner,
-    LearnerState,
-    OnlineSettings,
-    make_online_learner,
-)
+from camac_dra.training.online_learning import LearnerState, OnlineSettings, make_online_learner
 from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
@@ -90,7 +86,8 @@ class LearningStore:
         """Create the store, and load the state from which online learning starts.
 
         If an earlier deployment saved its progress in ``folder``, learning resumes from the latest save.
-        Otherwise, it starts from ``checkpoint``, the checkpoint from which ``policy`` was loaded.
+        Otherwise, it starts from ``checkpoint``, the checkpoint from which ``policy`` was loaded. Agents are
+        matched by name, and a warning names those that were added or removed.
 
         Raises:
             CheckpointError: the folder is in use or damaged, or the learning saved in it did not start from
@@ -111,13 +108,13 @@ class LearningStore:
         self._origin = weights_digest(checkpoint)
         self._lock = None if folder is None else lock_directory(writable_directory(folder))
         self._checkpoints = None if folder is None else CheckpointStore(folder, _CHECKPOINTS_KEPT)
+        self._iteration_offset = 0  # keeps checkpoint numbers rising when agents are removed
         try:
-            learner = make_online_learner(policy, agents, settings)
-            self._restore(learner, checkpoint)
+            self._state = make_online_learner(policy, agents, settings).get_state()
+            self._restore(policy, checkpoint)
         except BaseException:
             self._unlock()
             raise
-        self._state = learner.get_state()
         self.is_fresh = not self._state["steps"].any()
         self._executor = ThreadPoolExecutor(1, "camac-checkpoints")
         self._saving: Future[None] | None = None
@@ -127,13 +124,8 @@ class LearningStore:
         self.updates = 0  # per-agent updates in this deployment
         self.accepted = 0
 
-    def _restore(self, learner: AgentLearner, checkpoint: Path) -> None:
-        """Load the progress of earlier online learning into ``learner``, if there is any.
-
-        The progress comes from the latest save in this store's folder. That save must belong to the same
-        learning run as ``checkpoint``, the checkpoint being deployed. If the folder has no save, any progress
-        stored in ``checkpoint`` itself is loaded.
-        """
+    def _restore(self, policy: JointPolicy, checkpoint: Path) -> None:
+        """Load any earlier progress, from the folder's latest save or else from ``checkpoint``."""
         latest = None if self._checkpoints is None else self._checkpoints.latest()
         source = latest or checkpoint
         stored = read_checkpoint(source)
@@ -149,7 +141,24 @@ class LearningStore:
             self.resumed_from = latest
         if "online" in stored.state:
             with reporting_corruption(source):
-                learner.set_state(tensors_to_arrays(stored.state["online"]))
+                self._restore_agents(policy, stored)
+            _warn_of_other_agents(source, stored.team.agent_ids, self._team.agent_ids)
+        if latest is not None:
+            self._iteration_offset = stored.iteration - int(self._state["steps"].sum())
+
+    def _restore_agents(self, policy: JointPolicy, stored: Checkpoint) -> None:
+        """Give each agent the state that was saved under its name, if there is one."""
+        saved_rows = {name: row for row, name in enumerate(stored.team.agent_ids)}
+        names = self._team.agent_ids
+        agents = [agent for agent, name in enumerate(names) if name in saved_rows]
+        if not agents:
+            return
+        rows = [saved_rows[names[agent]] for agent in agents]
+        saved = tensors_to_arrays(stored.state["online"])
+        learner = make_online_learner(policy, agents, self.settings)  # checks the shapes
+        learner.set_state({name: values[rows] for name, values in saved.items()})
+        for name, values in learner.get_state().items():
+            self._state[name][agents] = values
 
     def get_agent_state(self, agents: np.ndarray) -> LearnerState:
         """Return a copy of the latest learner state of the given agents.
@@ -252,7 +261,7 @@ class LearningStore:
             config=self._config,
             metrics={_DECISIONS_KEY: int(steps.max())},
             team=self._team,
-            iteration=int(steps.sum()),  # grows whenever any agent's state does
+            iteration=self._iteration_offset + int(steps.sum()),  # grows whenever any agent's state does
             env_steps=int(steps.max()),
         )
         self._checkpoints.save(checkpoint)
@@ -261,3 +270,19 @@ class LearningStore:
         if problem not in self.problems:
             _log.warning("%s", problem)
         self.problems[problem] += 1
+
+
+def _warn_of_other_agents(source: Path, saved: Sequence[str], deployed: Sequence[str]) -> None:
+    if added := sorted({*deployed} - {*saved}):
+        _log.warning(
+            "%s: has no state for the agents %s, which start from the deployed checkpoint",
+            source,
+            ", ".join(added),
+        )
+    if removed := sorted({*saved} - {*deployed}):
+        _log.warning(
+            "%s: the agents %s are no longer deployed, so later saves omit their state. Copy this folder "
+            "to keep it",
+            source,
+            ", ".join(removed),
+        )
