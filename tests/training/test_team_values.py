@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import cycle
+
 import numpy as np
 import pytest
 import torch
 
+from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models import load_policy
 from camac_dra.models.base import load_model
 from camac_dra.training.algorithm import make_algorithm
@@ -14,7 +17,7 @@ from camac_dra.training.algorithms.transitions import team_transitions
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
-from tests.environment.other_apis import HERE
+from tests.environment.other_apis import HERE, TwoStep
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
 from tests.training.test_foreign_training import foreign
 
@@ -200,3 +203,47 @@ def test_subclass_has_the_requirements_of_its_algorithm(tmp_path, small):
 def test_unsuitable_problems_are_rejected(tmp_path, game, settings, error, message):
     with pytest.raises(error, match=message):
         check_training_setup(foreign(tmp_path, f"{HERE}.{game}", 9, model__type="qmix", **settings))
+
+
+class Nested(TwoStep):
+    """Returns the given states in turn."""
+
+    def __init__(self, states):
+        super().__init__()
+        self._states = cycle(states)
+
+    def state(self):
+        return next(self._states)
+
+
+def read_states(*states):
+    env = ForeignFactory(f"{__name__}.Nested", {"states": states}, 2)(1, 0, states=True)
+    env.reset(0)
+    return env.states
+
+
+@pytest.mark.parametrize(
+    "states",
+    [
+        [{"a": np.array([1.0, 2.0]), "b": 3}, {"b": 3, "a": [1, 2]}],
+        [(np.array([[1], [2]]), 3.0)],
+        [{0: (True, {"x": torch.tensor([2.0])}), "none": {}, "z": [np.int8(3)]}],
+        [np.array([1, 2, 3])],
+    ],
+)
+def test_nested_states_are_flattened_in_a_fixed_order(states):
+    assert read_states(*states).tolist() == [[1.0, 2.0, 3.0]]
+
+
+@pytest.mark.parametrize(
+    ("states", "message"),
+    [
+        ([{"a": (1, "high")}], r"state\(\)\['a'\]\[1\] .* 'high'.*vdn"),
+        ([{"a": np.array([np.nan])}], r"\['a'\] .*finite"),
+        ([{"a": 1}, {"b": 1}], r"\['a'\] .* 1 numbers, got 0"),
+        ([{}], "at least one"),
+    ],
+)
+def test_an_unusable_part_of_a_state_is_named(states, message):
+    with pytest.raises(ConfigurationError, match=message):
+        read_states(*states)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,9 +15,14 @@ from camac_dra.utils.errors import ConfigurationError
 
 @dataclass(frozen=True)
 class StateReader:
-    """Converts results of ``state()`` to float32 vectors of length ``size``."""
+    """Converts results of ``state()`` to float32 vectors. They may be nested in dicts, tuples and lists."""
 
-    size: int
+    sizes: dict[str, int]  # of the state's arrays, by path
+
+    @property
+    def size(self) -> int:
+        """The length S of the vectors."""
+        return sum(self.sizes.values())
 
     @classmethod
     def probe(cls, checked: CheckedEnvironment) -> StateReader | None:
@@ -30,20 +36,26 @@ class StateReader:
         checked.reset(0)
         checked.seed = None  # this episode is not to be stepped
         state = _call_state(checked.env)
-        return None if state is None else cls(_as_vector(state).size)
+        if state is None:
+            return None
+        reader = cls(_sizes(_split(state)))
+        if not reader.size:
+            raise _state_error(f"state() must hold at least one number, got {describe_value(state)}")
+        return reader
 
     def read(self, env: Any) -> np.ndarray:
         """Return the environment's current state (S,).
 
         Raises:
-            ConfigurationError: ``state()`` fails, or does not return ``size`` finite numbers.
+            ConfigurationError: ``state()`` fails, is not finite, or has changed its parts or their sizes.
         """
-        vector = _as_vector(_call_state(env))
-        if vector.size != self.size:
-            raise ConfigurationError(
-                f"{SETTING}: state() must always return {self.size} numbers, got {vector.size}"
-            )
-        return vector
+        parts = _split(_call_state(env))
+        sizes = _sizes(parts)
+        for path in self.sizes | sizes:
+            expected, size = self.sizes.get(path, 0), sizes.get(path, 0)
+            if size != expected:
+                raise _state_error(f"{path} must always hold {expected} numbers, got {size}")
+        return np.concatenate([*parts.values()])
 
 
 def _call_state(env: Any) -> Any:
@@ -56,12 +68,24 @@ def _call_state(env: Any) -> Any:
 
 
 @np.errstate(over="ignore")  # a number beyond float32 is rejected
-def _as_vector(state: Any) -> np.ndarray:
-    numbers = to_real_array(state)
+def _split(state: Any, path: str = "state()") -> dict[str, np.ndarray]:
+    """Return the float32 vectors in a nested state by their paths, with the keys of dicts sorted."""
+    numbers = None if isinstance(state, Mapping) else to_real_array(state)
     if numbers is not None:
         vector = numbers.astype(np.float32).ravel()
-        if vector.size and np.isfinite(vector).all():
-            return vector
-    raise ConfigurationError(
-        f"{SETTING}: state() must return an array of finite numbers, got {describe_value(state)}"
-    )
+        if np.isfinite(vector).all():
+            return {path: vector}
+    if not isinstance(state, Mapping | tuple | list):
+        raise _state_error(f"{path} must hold finite numbers, got {describe_value(state)}")
+    parts = {}
+    for key in sorted(state, key=str) if isinstance(state, Mapping) else range(len(state)):
+        parts |= _split(state[key], f"{path}[{key!r}]")
+    return parts
+
+
+def _sizes(parts: Mapping[str, np.ndarray]) -> dict[str, int]:
+    return {path: vector.size for path, vector in parts.items()}
+
+
+def _state_error(problem: str) -> ConfigurationError:
+    return ConfigurationError(f"{SETTING}: {problem}. Fix state(), or use model.type vdn, which needs none")
