@@ -93,6 +93,9 @@ def run_training(experiment: Experiment, display: Display) -> int:
 
 def train_and_evaluate(experiment: Experiment, display: Display, background: BaselineProcess | None) -> int:
     """Train, compare the policy with the baselines, print the result locations, and return the exit code."""
+    if experiment.was_finished and experiment.is_evaluated():
+        print(format_run_summary(experiment))
+        return 0
     if code := run_training(experiment, display):
         return code
     from camac_dra.training.evaluation.baselines import select_heuristics

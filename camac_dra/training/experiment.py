@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -24,6 +25,7 @@ from camac_dra.models.checkpoints import (
 from camac_dra.models.policy_loading import Trust, changed_overrides, load_policy, saved_config
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
+from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines
@@ -41,6 +43,7 @@ from camac_dra.training.persistence.run_directory import (
     RunDirectory,
     find_run_directory,
     has_only_startup_files,
+    recorded_data,
 )
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils import shell
@@ -54,6 +57,12 @@ from camac_dra.utils.shipping import data_digests, data_files
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
+# The statuses of a finished run, and the setting that lets it train further.
+_LIMITS = {
+    Status.COMPLETE: "training.num_episodes",
+    Status.OUT_OF_TIME: "training.time_limit",
+    Status.STOPPED_EARLY: "training.early_stopping_patience",
+}
 
 logger = logging.getLogger(__name__)
 
@@ -81,6 +90,7 @@ class Experiment:
         run: the run directory.
         algorithm: the training algorithm.
         loop: the training loop.
+        was_finished: whether the run had already finished when it was resumed, and has nothing left to train.
     """
 
     def __init__(
@@ -92,6 +102,7 @@ class Experiment:
         """
         self.config = config
         self.run = run
+        self.was_finished = False
         training = config.training
         started = time.monotonic()
         with ExitStack() as stack:
@@ -160,12 +171,12 @@ class Experiment:
         If the checkpoint is not inside a run directory, a new run directory is created.
 
         ``overrides`` maps dotted setting paths to new values. Only the settings in ``CHANGEABLE_ON_RESUME``
-        may be changed.
+        may be changed. A finished run is left unchanged, with a warning, unless they extend its training.
 
         Raises:
             CheckpointError: the checkpoint is missing or damaged, it refers to untrusted code, or another
                 process is using the run.
-            ConfigurationError: a setting is invalid or cannot be changed.
+            ConfigurationError: a setting is invalid or cannot be changed, or a data file has changed.
             OutputError: the folder cannot be written.
         """
         options = options or SessionOptions()
@@ -193,14 +204,44 @@ class Experiment:
             undo.callback(experiment.close)
             with reporting_corruption(source):
                 experiment.loop.restore(checkpoint)
-            if (lost := checkpoint.lost or experiment.algorithm.lost_on_resume()) is not None:
-                options.display.say(lost)
-            if moved := run.checkpoints.set_aside_after(checkpoint.iteration):
-                options.display.say(f"Moved {len(moved)} later checkpoints to {moved[0].parent}")
-            run.write_config(config)
-            run.add_provenance(_provenance(config) | {"resumed_from": str(source)})
+            experiment._check_finished(checkpoint, changed_overrides(checkpoint.config, CONFIG, overrides))
+            if not experiment.was_finished:
+                experiment._begin_session(source, checkpoint, options.display)
             undo.pop_all()
         return experiment
+
+    def _check_finished(self, checkpoint: Checkpoint, changes: Mapping[str, Any]) -> None:
+        """Warn if nothing is left to train after ``checkpoint``, and set ``was_finished``."""
+        later = self.run.checkpoints.later_than(checkpoint.iteration)
+        recorded = None if later else self.run.read_metrics().get("status")
+        seconds = self.loop.history.seconds
+        if recorded == Status.OUT_OF_TIME.value and "training.time_limit" not in changes:
+            seconds = math.inf  # the limit may have passed after the last iteration
+        complete = checkpoint.env_steps >= total_env_steps(self.config)
+        status = Status.COMPLETE if complete else self.loop.stop_reason(seconds)
+        if status is None:
+            return
+        logger.warning(
+            "%s: nothing is left to train (%s after %d episodes). To train further, raise --%s",
+            self.run.path,
+            status.value,
+            checkpoint.env_steps // self.config.environment.max_episode_length,
+            _LIMITS[status],
+        )
+        if recorded in [final.value for final in _LIMITS]:
+            self.was_finished = True
+            self.loop.status = Status(recorded)
+            if unused := [f"--{name}" for name in changes if name in CHANGEABLE_ON_RESUME]:
+                logger.warning("%s: not saved, because a finished run keeps its settings", ", ".join(unused))
+
+    def _begin_session(self, source: Path, checkpoint: Checkpoint, display: Display) -> None:
+        """Record in the run directory that training continues from the checkpoint in ``source``."""
+        if (lost := checkpoint.lost or self.algorithm.lost_on_resume()) is not None:
+            display.say(lost)
+        if moved := self.run.checkpoints.set_aside_after(checkpoint.iteration):
+            display.say(f"Moved {len(moved)} later checkpoints to {moved[0].parent}")
+        self.run.write_config(self.config)
+        self.run.add_provenance(_provenance(self.config) | {"resumed_from": str(source)})
 
     @classmethod
     def begin_or_resume(
@@ -231,7 +272,11 @@ class Experiment:
 
     def train(self) -> Status:
         """Train until the run ends, and return its final status; see `TrainingLoop.run`."""
-        return self.loop.run()
+        return self.loop.status if self.was_finished else self.loop.run()
+
+    def is_evaluated(self) -> bool:
+        """Return whether `evaluate_against_baselines` has run since training last wrote its metrics."""
+        return "checkpoint" in self.run.read_metrics().get("evaluation", {})
 
     def evaluate_against_baselines(
         self,
@@ -337,10 +382,29 @@ def _resumed_config(
                 f"{', '.join(sorted(CHANGEABLE_ON_RESUME))}"
             )
     config = saved_config(checkpoint.config, name, overrides, trust=options.trust)
+    _check_data_unchanged(source, checkpoint, config)
     current = _check_setup(config, options, checkpoint.team)
     if differing := checkpoint.team.differences(current):
         raise CheckpointError(f"{source}: belongs to another environment: {'; '.join(differing.values())}")
     return config, replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
+
+
+def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) -> None:
+    """Reject data files other than those that the checkpoint was trained on. They may have moved."""
+    run_dir = find_run_directory(source)
+    with reporting_corruption(source):  # older checkpoints have no digests, but their runs may
+        before = {**({} if run_dir is None else recorded_data(run_dir)), **checkpoint.state.get("data", {})}
+    changed = [
+        path
+        for path, digest in data_digests(config).items()
+        if before and digest not in ([before[path]] if path in before else before.values())
+    ]
+    if changed:
+        raise ConfigurationError(
+            f"{', '.join(changed)}: has changed since {run_dir or source} was started, so new validation "
+            "scores could not be compared with the saved ones. Restore the data, or start a new run under "
+            "another --training.name"
+        )
 
 
 def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any], trust: Trust) -> None:

@@ -35,6 +35,7 @@ from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeErro
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
+from camac_dra.utils.shipping import data_digests
 from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
@@ -60,6 +61,7 @@ class TrainingLoop:
 
     Attributes:
         history: the metrics recorded so far.
+        status: the status in ``metrics.json``.
         signal_number: the signal that ended ``run``, if any.
         startup_seconds: the time that it took to start Ray and the workers.
         resume_command: the shell command that messages suggest for continuing the run.
@@ -89,7 +91,7 @@ class TrainingLoop:
         self._seconds_before = 0.0
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._remark = ""
-        self._status = Status.TRAINING
+        self.status = Status.TRAINING
 
     @property
     def _run(self) -> RunDirectory:
@@ -99,6 +101,10 @@ class TrainingLoop:
     @cached_property
     def _config_text(self) -> str:
         return as_yaml(self.config)
+
+    @cached_property
+    def _data_digests(self) -> dict[str, str]:
+        return data_digests(self.config)
 
     # State
 
@@ -123,7 +129,7 @@ class TrainingLoop:
         return Checkpoint(
             weights=state["learner"].pop("weights"),
             optimizers=state["learner"].pop("optimizers"),
-            state={"algorithm": state, "global_generators": global_generators()},
+            state={"algorithm": state, "global_generators": global_generators(), "data": self._data_digests},
             config=self._config_text,
             metrics=self.history.to_metrics(),
             team=self.algorithm.team,
@@ -142,7 +148,7 @@ class TrainingLoop:
         return str(last.get("action_mode", MOST_LIKELY))
 
     def _write_metrics(self, status: Status) -> None:
-        self._status = status
+        self.status = status
         self._run.write_metrics({"status": status.value, **self.history.to_metrics()})
 
     def write_final(self, evaluation: dict[str, Any]) -> None:
@@ -150,7 +156,7 @@ class TrainingLoop:
 
         Until this call, the file's ``evaluation`` entry holds the latest validation result from training.
         """
-        metrics = {"status": self._status.value, **self.history.to_metrics(), "evaluation": evaluation}
+        metrics = {"status": self.status.value, **self.history.to_metrics(), "evaluation": evaluation}
         self._run.write_metrics(metrics)
 
     def _current_score(self) -> float | None:
@@ -223,7 +229,7 @@ class TrainingLoop:
         """
         while True:
             self._evaluate_and_save()  # first, in case the previous session stopped mid-evaluation
-            if (status := ended() or self._stop_reason()) is not None:
+            if (status := ended() or self.stop_reason(self._seconds())) is not None:
                 return status
             self.iterate()
 
@@ -251,9 +257,10 @@ class TrainingLoop:
             return Status.COMPLETE
         return Status.INTERRUPTED if stop else None
 
-    def _stop_reason(self) -> Status | None:
+    def stop_reason(self, seconds: float) -> Status | None:
+        """Return the reason to stop before the last episode, after ``seconds`` of training, or None."""
         training = self.config.training
-        if training.time_limit is not None and self._seconds() >= training.time_limit:
+        if training.time_limit is not None and seconds >= training.time_limit:
             return Status.OUT_OF_TIME
         if training.early_stopping and self._episodes_since_best() >= training.early_stopping_patience:
             return Status.STOPPED_EARLY

@@ -23,6 +23,7 @@ from camac_dra.utils.errors import (
     ConfigurationError,
 )
 from camac_dra.utils.schema import Config
+from tests.deadlines import shifting
 from tests.training.small_runs import (
     ITERATIONS,
     SignalAfter,
@@ -280,3 +281,72 @@ def test_one_process_at_a_time(finished: Path) -> None:
     with Experiment.resume(finished), pytest.raises(CheckpointError, match="another process is working in"):
         Experiment.resume(finished)
     Experiment.resume(finished).close()
+
+
+def contents(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "limit"),
+    [
+        ({}, "num_episodes"),
+        ({"training__time_limit": 1e-6}, "time_limit"),
+        (
+            {"training__early_stopping": True, "training__early_stopping_patience": 1},
+            "early_stopping_patience",
+        ),
+    ],
+)
+def test_a_finished_run_is_left_alone_and_names_the_limit_to_raise(
+    small: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, settings: Any, limit: str
+) -> None:
+    monkeypatch.setattr("camac_dra.training.training_loop.validate", lambda *_: {"score": 0.0})
+    status, run = train(small(**settings))
+    before = contents(run)
+    assert resume(run, training__batch_size=7, training__keep_checkpoints=1)[0] is status
+    assert contents(run) == before
+    assert "--training.batch_size" in caplog.text
+    assert f"--training.{limit}" in caplog.text
+    iterations = metrics_of(run)["iterations"]
+    resume(run, **{f"training__{limit}": 28})
+    assert metrics_of(run)["iterations"] > iterations
+
+
+@pytest.mark.slow
+def test_a_finished_run_gets_its_missing_comparison_once(finished: Path) -> None:
+    command = ["resume", str(finished), "--training.batch_size", "7", "--quiet"]
+    assert main(command) == 0
+    assert (finished / "comparison.json").exists()
+    assert metrics_of(finished)["status"] == "complete"
+    assert build_config(finished / "config.yaml").training.batch_size != 7
+    before = contents(finished)
+    assert main(command) == 0
+    assert contents(finished) == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", ["in_place", "moved", "copied_checkpoint", "checkpoint_without_digests"])
+def test_changed_data_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    data = tmp_path / "old" / "data"
+    data.mkdir(parents=True)
+    with Experiment.start(shifting(data).with_value("training.output_dir", str(tmp_path))) as experiment:
+        source = experiment.run.checkpoints.save(experiment.loop.snapshot())
+    monkeypatch.chdir(tmp_path)
+    if case == "moved":
+        data = data.rename(tmp_path / "data")
+    elif case == "copied_checkpoint":
+        source = source.rename(tmp_path / "copy")
+    elif case == "checkpoint_without_digests":
+        checkpoint = read_checkpoint(source)
+        del checkpoint.state["data"]
+        write_checkpoint(source, checkpoint, replace=True)
+    overrides = {"training.name": "second"} if case == "copied_checkpoint" else {}
+    for file in (data / "demand.csv", data / "price.csv"):
+        original = file.read_text()
+        file.write_text(original.replace(".0\n", ".5\n"))
+        with pytest.raises(ConfigurationError, match=f"{file.name}: has changed"):
+            Experiment.resume(source, overrides)
+        file.write_text(original)
+    Experiment.resume(source, overrides).close()

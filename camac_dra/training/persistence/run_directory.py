@@ -88,9 +88,13 @@ class CheckpointStore:
             except OSError as error:
                 raise OutputError(f"{path}: an old checkpoint cannot be removed: {error.strerror}") from error
 
+    def later_than(self, iteration: int) -> list[Path]:
+        """Return the folders of the checkpoints after ``iteration``."""
+        return [path for path in checkpoints_in(self.folder) if int(path.name[len(NAME) :]) > iteration]
+
     def set_aside_after(self, iteration: int) -> list[Path]:
         """Move checkpoints later than ``iteration`` into a separate folder, and return their new paths."""
-        later = [path for path in checkpoints_in(self.folder) if int(path.name[len(NAME) :]) > iteration]
+        later = self.later_than(iteration)
         if not later:
             return []
         aside = self.folder / f"abandoned_{datetime.now():%Y%m%d_%H%M%S_%f}"
@@ -172,11 +176,16 @@ class RunDirectory:
         """Write ``metrics.json``."""
         FileHandler.save(metrics, self.path / METRICS)
 
+    def read_metrics(self) -> dict[str, Any]:
+        """Return the content of ``metrics.json``, or an empty dict if it is missing or damaged."""
+        try:
+            return {**json.loads((self.path / METRICS).read_bytes())}
+        except (OSError, ValueError, TypeError):
+            return {}
+
     def add_provenance(self, record: dict[str, Any]) -> None:
         """Append a record to ``provenance.json``, which has one record per start or resume of the run."""
-        path = self.path / PROVENANCE
-        sessions = parse_sessions(path.read_bytes() if path.exists() else b"")
-        FileHandler.save({"sessions": [*sessions, record]}, path)
+        FileHandler.save({"sessions": [*_read_sessions(self.path), record]}, self.path / PROVENANCE)
 
     def discard(self) -> None:
         """Remove the folder, and any parent folders that were created for it."""
@@ -200,6 +209,17 @@ def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
         return [*json.loads(provenance)["sessions"]]
     except (ValueError, KeyError, TypeError):
         return []
+
+
+def _read_sessions(run_dir: Path) -> list[dict[str, Any]]:
+    path = run_dir / PROVENANCE
+    return parse_sessions(path.read_bytes() if path.exists() else b"")
+
+
+def recorded_data(run_dir: Path) -> dict[str, str]:
+    """Return the SHA-256 digests of a run's data files, by every path that they have had."""
+    sessions = _read_sessions(run_dir)
+    return {path: digest for session in sessions for path, digest in session.get("data", {}).items()}
 
 
 def has_only_startup_files(names: Iterable[str]) -> bool:

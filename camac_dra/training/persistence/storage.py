@@ -20,18 +20,16 @@ from camac_dra.models.checkpoints import (
 from camac_dra.training.persistence.mirror import mirrored
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
-    PROVENANCE,
     check_name,
     check_same_settings,
     comparable_settings,
     lock_directory,
-    parse_sessions,
+    recorded_data,
 )
 from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, replaced
 
@@ -67,8 +65,8 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
     If ``training.name`` is not set, the run's name is derived from a hash of its settings and data files.
 
     Raises:
-        ConfigurationError: ``storage`` already holds a run with the same name but different settings or data.
-            Also raised if the URL contains a password.
+        ConfigurationError: ``storage`` already holds a run with the same name but different settings. Also
+            raised if the URL contains a password.
         OutputError: the remote store cannot be reached or written.
         CheckpointError: another process is using the run, or has taken it over.
     """
@@ -99,16 +97,8 @@ def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
     """Find the input data files that have moved since a run started, and map their old paths to the new ones.
 
     ``data`` maps each file's current path to a hash of its content. A moved file is recognised by its hash.
-
-    Raise `ConfigurationError` if a data file has been modified since the run started.
     """
-    sessions = parse_sessions((run_dir / PROVENANCE).read_bytes() if (run_dir / PROVENANCE).exists() else b"")
-    before = {path: digest for session in sessions for path, digest in session.get("data", {}).items()}
-    if edited := [path for path, digest in data.items() if before.get(path, digest) != digest]:
-        raise ConfigurationError(
-            f"{edited[0]}: has changed since {run_dir} was started. Restore the file, or choose another "
-            "--training.name"
-        )
+    before = recorded_data(run_dir)
     paths = {digest: path for path, digest in data.items()}
     return {path: paths[digest] for path, digest in before.items() if digest in paths and path not in data}
 
