@@ -311,13 +311,8 @@ def _check_storable(model: nn.Module) -> None:
 
 
 def warn_unused_settings(config: Config) -> None:
-    """Warn the user about each setting that they changed but that their custom network ignores.
-
-    These are ``model.hidden_sizes``, ``model.activation``, and the settings of algorithms other than PPO.
-    """
+    """Warn if a custom network ignores a changed ``model.hidden_sizes`` or ``model.activation``."""
     model = config.model
-    for path, reason in config.unused_by_ppo().items():
-        warn_once(f"{path}: {reason}")
     layers = model.with_value("type", model.network)
     if (
         not has_network_class(layers) or config.training.critic == "centralized"

@@ -56,7 +56,7 @@ def to_plain(value: Any, path: str = "state") -> Any:
 def tensors_to_arrays(value: Any) -> Any:
     """Return ``value`` with its tensors copied to NumPy arrays; the inverse of `to_plain` for arrays."""
     if isinstance(value, torch.Tensor):
-        return value.numpy().copy()
+        return value.numpy(force=True).copy()
     if isinstance(value, dict):
         return {key: tensors_to_arrays(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):

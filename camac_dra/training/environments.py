@@ -18,12 +18,15 @@ from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.factory import has_network_class, warn_unused_settings
 from camac_dra.models.team import PolicyMapping
-from camac_dra.training.algorithms.learner import learner_class_for
+from camac_dra.training.algorithms.learner import Learner, learner_class_for
+from camac_dra.training.algorithms.ppo import PPO
+from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.training.evaluation.competition import find_sides
 from camac_dra.utils.config.requirements import check_requirements, estimate_training
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.base import shown
 from camac_dra.utils.schema.model import TEAM_VALUE_MODELS
 
 logger = logging.getLogger(__name__)
@@ -109,6 +112,7 @@ def check_training_setup(
         raise ConfigurationError(
             f"training.trainer: must be 'own', because model.type {config.model.type} is a Learner"
         )
+    _warn_of_other_algorithms_settings(config, learner)
     if team is None:
         warn_unused_settings(configured)
     check_requirements(
@@ -134,6 +138,19 @@ def check_training_setup(
             f"as training, but these differ: {'; '.join(differing.values())}"
         )
     return teams[0]
+
+
+def _warn_of_other_algorithms_settings(config: Config, learner: type[Learner]) -> None:
+    """Warn about changed settings that a user's network or learner does not get through built-in code."""
+    configured = learner.configure(config)
+    unused = configured.unused_by_algorithm()
+    if configured is not config:
+        if not issubclass(learner, PPO | ReplayLearner):  # it gets the settings of neither
+            unused |= configured.with_value("model.type", "dqn").unused_by_algorithm()
+        unless = f"has no effect unless the learner {config.model.type} reads it"
+        unused = {path: f"{shown(config.value_at(path))} {unless}" for path in unused}
+    for path, reason in unused.items():
+        warn_once(f"{path}: {reason}")
 
 
 def _check_game(config: Config, env: TrainingView, fragment_length: int) -> None:

@@ -227,3 +227,14 @@ def test_more_workers_than_cores_cause_a_warning(tmp_path, monkeypatch, caplog):
     config = build_config("test", {"training.num_workers": 2, "training.output_dir": str(tmp_path)})
     with experiment.Experiment.start(config):
         assert "more workers (2) than cores (1)" in caplog.text
+
+
+@pytest.mark.parametrize("policies", ["shared", "per_agent"])
+def test_a_learners_own_state_follows_the_updates_and_resumes_exactly(policies):
+    with running(toy_config(kind="tests.training.stateful_learner.Stateful", policies=policies)) as algorithm:
+        curve(algorithm, 2)
+        extra = algorithm.learner.extra
+        assert (extra["updates"], extra["name"], extra["nothing"]) == (2, "mine", None)
+        assert extra["log"] == [(2 * STEPS, "learned"), (4 * STEPS, "learned")]
+        assert list(extra["by_policy"]["losses"].values()) == optimizer_steps(algorithm)
+        check_resuming_is_exact(algorithm)

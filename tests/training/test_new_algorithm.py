@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import numpy as np
@@ -16,12 +17,14 @@ from camac_dra.models.factory import make_actor
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.dqn import DQN
 from camac_dra.training.algorithms.learner import Fragment, Learner, UpdateMetrics
+from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.environments import check_training_setup
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema import model as schema
 from tests.training.small_algorithms import Make
 from tests.training.small_runs import train
+from tests.training.test_foreign_training import foreign
 
 
 class CrossEntropy(Learner):
@@ -122,3 +125,40 @@ def test_incomplete_learner_is_rejected_with_its_missing_methods(small) -> None:
 def test_network_named_by_its_path_warns_of_replay_settings(small, caplog) -> None:
     check_training_setup(small(model__type=f"{__name__}.Tiny", training__n_step=7))
     assert "training.n_step: 7 has no effect" in caplog.text
+
+
+class Unchanged(PPO):
+    """PPO under another name."""
+
+
+@pytest.mark.parametrize(
+    ("learner", "ignored"),
+    [("Unchanged", {"n_step"}), ("HalfHearted", {"clip_param"}), ("CrossEntropy", {"n_step", "clip_param"})],
+)
+def test_learner_is_told_of_the_settings_of_other_algorithms(small, caplog, learner, ignored) -> None:
+    settings = {"model__options": {"weight": 1.0}, "training__n_step": 5, "training__clip_param": 0.15}
+    check_training_setup(small(model__type=f"{__name__}.{learner}", **settings))
+    warned = set(re.findall(rf"\.(\w+): .* no effect .*{learner}", caplog.text))
+    assert warned & {"options", "n_step", "clip_param"} == ignored
+
+
+@pytest.mark.parametrize("several", [False, True])
+def test_documented_learner_applies_action_masks(root, tmp_path, monkeypatch, several) -> None:
+    """Its loss uses the probabilities with which the actions were sampled."""
+    code = re.search(r"`my_learner.py`:\s+```python\n(.*?)```", (root / "docs/custom.md").read_text(), re.S)
+    example: dict[str, Any] = {"__name__": __name__}
+    exec(code[1], example)
+    monkeypatch.setitem(globals(), "Reinforce", example["Reinforce"])
+    config = foreign(
+        tmp_path,
+        "tests.training.foreign_environments.Forbidding",
+        model__type=f"{__name__}.Reinforce",
+        environment__factory_options={"in_infos": several, "several": several},
+    )
+    algorithm = make_algorithm(config)
+    fragment = algorithm.env_runner.sample()
+    batch = algorithm.learner.rows(fragment, slice(None))
+    advantages = (batch["returns"] - batch["returns"].mean()).numpy()
+    expected = -(advantages * fragment.log_probs[fragment.active]).mean()
+    assert algorithm.learner.loss("shared", batch)[0].item() == pytest.approx(expected, abs=1e-5)
+    assert algorithm.train()["learners"]

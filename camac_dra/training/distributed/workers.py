@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -107,7 +107,8 @@ class LearningWorkers(WorkerPool):
         owners = has_owners(self._learner)
         if owners and self._current_learners != set(available):
             self._membership = None  # a new group hands out the optimisers
-        lacking = set(available) if owners else set(available) - self._current_learners
+        has_extra_state = type(self._learner).get_state is not Learner.get_state  # which no checksum covers
+        lacking = set(available) if owners or has_extra_state else set(available) - self._current_learners
         if owners:
             learner_state = {**learner_state, "optimizers": None}
         state = tensors_to_arrays(learner_state) if lacking else None
@@ -181,11 +182,8 @@ class LearningWorkers(WorkerPool):
         statistics. The first replica's state then replaces the others.
         """
         states = [result.state for result in results.values() if result.state is not None]
-        merged = {
-            part: {name: value for state in states for name, value in state[part].items()}
-            for part in states[0].keys() - {"generator"}
-        }
-        self._learner.set_state(to_plain({**merged, "generator": states[0]["generator"]}), env_steps)
+        merged = merge_states(dict(enumerate(states)), assign_owners(self._learner.policies, len(states)))
+        self._learner.set_state(to_plain(merged), env_steps)
         for index, summary in self._sampled.items():
             self._sampling[index] = summary.sampling
         self._current_runners = set(results)
@@ -259,6 +257,25 @@ class LearningWorkers(WorkerPool):
             self._record(method, ray.get(ref, timeout=seconds))
         except RayError:
             logger.debug("The overdue call of worker %d has no result", index + 1)
+
+
+def merge_states(by_rank: Mapping[int, Any], owners: Mapping[str, int]) -> Any:
+    """Combine the workers' learner states, given the rank of each policy's owner.
+
+    In a dict that is keyed by policy names, at any depth, each entry comes from the policy's owner. Any other
+    value comes from the first worker that has it.
+    """
+    states = list(by_rank.values())
+    if len(states) == 1 or not all(isinstance(state, dict) for state in states):
+        return states[0]
+    keys = dict.fromkeys(key for state in states for key in state)
+    by_policy = keys.keys() <= owners.keys()
+    merged = {}
+    for key in keys:
+        values = {rank: state[key] for rank, state in by_rank.items() if key in state}
+        from_owner = by_policy and owners[key] in values
+        merged[key] = values[owners[key]] if from_owner else merge_states(values, owners)
+    return merged
 
 
 def _mean_metrics(by_worker: Sequence[dict[str, UpdateMetrics]]) -> dict[str, UpdateMetrics]:
