@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
@@ -12,11 +12,11 @@ import pyarrow as pa
 
 from camac_dra.tables import Kind
 from camac_dra.tables.cells.headings import has_topic
-from camac_dra.tables.cells.numbers import decimal_sign
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, parse_columns
 from camac_dra.tables.io.files import Cells
 from camac_dra.utils.errors import TraceError
+from camac_dra.utils.tabular.decimals import REMEDY, Clues, DecimalRule
 
 Fields = list[tuple[str, list[str]]]  # the heading and the cells (J,) of each column
 
@@ -29,14 +29,14 @@ class QuotaSheet:
     names: list[str]  # (J,) spelt as in the demand table, if they occur there
     fields: Fields
     place_of: Callable[[int], str]  # describes a row's location in the file
-    separator: str
-    decimal: str  # the file's decimal separator; empty if ambiguous
+    decimal: DecimalRule
     axis: str = "column"  # whether a field is a "column" or a "row" of the file
+    notes: list[str] = field(default_factory=list)  # on the numbers parsed so far
 
     def parse(self, heading: str, texts: Sequence[str]) -> Column:
         """Parse ``texts`` as one column, using the same parser as for demand tables."""
         cells = pa.chunked_array([pa.array(texts, pa.string()).dictionary_encode()])
-        return parse_columns(Cells([heading], [cells], self.separator), self.decimal or None)[0]
+        return parse_columns(Cells([heading], [cells]), self.decimal)[0]
 
     def numbers(self, heading: str, texts: Sequence[str], rows: Sequence[int]) -> np.ndarray:
         """Parse the cells of the given ``rows`` as numbers; empty cells become NaN.
@@ -56,6 +56,9 @@ class QuotaSheet:
                 rows[texts.index(column.unclear)],
                 f"has the ambiguous quota {column.unclear!r}: its separator could mark thousands or decimals",
             )
+        if column.decimal.doubtful:
+            where = f"{self.path.name}, {self.axis} {heading}"
+            self.notes.append(f"{column.decimal.describe(where)} To settle it, {REMEDY}.")
         return values
 
     def error(self, row: int, text: str) -> TraceError:
@@ -76,13 +79,11 @@ def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaShee
     headings = [heading for heading, _ in fields]
     has_headings = headings[0] != "column 1" or headings[-1] != f"column {len(fields)}"
     top = headings if has_headings else [texts[0] for _, texts in fields]
-    decimal = decimal_sign(
-        [parsed.texts for parsed in columns if parsed.kind is Kind.NUMBER], cells.separator
-    )
-    sheet = QuotaSheet(path, [], fields, cells.place_of, cells.separator, decimal)
+    clues = [Clues().add(column.texts) for column in columns if column.kind is Kind.NUMBER]
+    sheet = QuotaSheet(path, [], fields, cells.place_of, DecimalRule(cells.separator, clues))
     if team_names.count(top) > max(team_names.count([heading, *texts]) for heading, texts in fields):
         return _transposed(sheet, [team_names.canonical(name) for name in top], teams, skip=not has_headings)
-    best = max(fields, key=lambda field: (team_names.count(field[1]), has_topic(field[0], "who")))
+    best = max(fields, key=lambda one: (team_names.count(one[1]), has_topic(one[0], "who")))
     if team_names.count(best[:1]) and team_names.count([best[0], *best[1]]) > team_names.count(best[1]):
         # The first team has no number, so the table reader took its row for the headings.
         got = ", ".join(repr(heading) for heading in headings if heading != best[0])
@@ -91,7 +92,7 @@ def arrange_by_team(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaShee
         raise TraceError(
             f"{path}: has no column with team names such as {teams[0]!r}. The columns are {abridge(headings)}"
         )
-    others = [field for field in fields if field is not best]
+    others = [one for one in fields if one is not best]
     return replace(sheet, names=[team_names.canonical(name) for name in best[1]], fields=others)
 
 

@@ -85,7 +85,7 @@ def _from_file(path: Path, cells: Cells, demand: Demand, teams: list[str]) -> Qu
         raise TraceError(f"{error} ({' '.join(cells.notes)})") from None  # a dropped line may be the cause
     origins = [f"{path.name}, {sheet.axis} {heading}" for heading in headings]
     dropped = [f"{path.name}: {note}" for note in cells.notes]
-    return _with_notes(rows, origins, [*dropped, *totals, *remarks], demand, teams)
+    return _with_notes(rows, origins, [*dropped, *sheet.notes, *totals, *remarks], demand, teams)
 
 
 def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:

@@ -20,6 +20,7 @@ from camac_dra.migrations.names import keep_old_names
 from camac_dra.tables.cells import headings, numbers, timestamps
 from camac_dra.tables.cells.texts import sample_texts, share
 from camac_dra.tables.io.files import Cells
+from camac_dra.utils.tabular.decimals import Choice, Clues, DecimalRule
 
 _MAJORITY = 0.8  # share of the cells that determines a column's type
 _PAIRS = r"^[^=,\s]+=[^=,\s]+(,[^=,\s]+=[^=,\s]+)+$"
@@ -74,6 +75,7 @@ class Column:
     unit: float | None = None  # the factor of the numbers' unit: 1024 for Ki, 1 for kWh
     unclear: str = ""  # an example of an ambiguous cell
     utc_offset: float = 0.0  # seconds by which times are ahead of UTC, unless they are local
+    decimal: Choice = field(default_factory=Choice)  # of numbers
 
     @property
     def distinct(self) -> int:
@@ -152,20 +154,22 @@ def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str
     return Column(f"{one.name} and {other.name}", codes, texts.dictionary), pair_by_name
 
 
-def parse_columns(cells: Cells, decimal: str | None = None, *, day_first: bool | None = None) -> list[Column]:
+def parse_columns(
+    cells: Cells, decimal: str | DecimalRule | None = None, *, day_first: bool | None = None
+) -> list[Column]:
     """Detect the type of each column in a table, and parse its cells.
 
-    ``decimal`` is the decimal separator. ``day_first`` says whether 01/02/2024 means 1 February. If either
-    argument is None, its value is inferred from the cells.
+    ``decimal`` is the decimal separator, or the rule of the file from which the cells were taken.
+    ``day_first`` says whether 01/02/2024 means 1 February. If either is None, it is inferred from the cells.
     """
     named = _blank_repeated_headers([_make_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_blank_out(column, _NO_VALUE) for column in named]
     numeric = [one for one in columns if numbers.numeric_share(_typical(one, one.texts)) > _MAJORITY]
-    usual = decimal or numbers.decimal_sign([one.texts for one in numeric], cells.separator)
+    choices = _choose_decimals(numeric, decimal, cells.separator)
     for column, as_names in zip(columns, named, strict=True):
         if not column.distinct:
             column.kind = Kind.NOTHING
-        elif column not in numeric or not _read_numbers(column, decimal, usual):
+        elif column not in choices or not _read_numbers(column, choices[column]):
             _read_times(column, day_first=day_first)  # only now: 12,94 and 1513.1 are not dates
         if column.kind is Kind.NAME:
             column.codes = as_names.codes
@@ -236,20 +240,26 @@ def _blank_out(column: Column, texts: Sequence[str]) -> Column:
     return replace(column, codes=place[column.codes], texts=column.texts.filter(pa.array(~empty)))
 
 
-def _read_numbers(column: Column, override: str | None, usual: str) -> bool:
-    """Parse a column as numbers in place, and return whether that succeeded.
+def _choose_decimals(
+    columns: Sequence[Column], decimal: str | DecimalRule | None, separator: str
+) -> dict[Column, Choice]:
+    """Return the decimal separator of each numeric column; ``decimal`` is as in `parse_columns`."""
+    if decimal and isinstance(decimal, str):
+        return dict.fromkeys(columns, Choice(decimal))
+    clues = {column: Clues().add(column.texts) for column in columns}
+    rule = decimal or DecimalRule(separator, clues.values())
+    return {column: rule.choose(clues[column]) for column in columns}
 
-    The decimal separator is the user's ``override``, if given. Otherwise it is inferred from the column's
-    cells. If the cells do not determine the separator, the file's ``usual`` separator is used.
-    """
-    unclear = numbers.may_be_thousands(column.texts)
-    decimal = override or (unclear and numbers.own_decimal_sign(column.texts)) or usual
-    found = numbers.read_numbers(numbers.normalize_notation(column.name, column.texts), decimal)
+
+def _read_numbers(column: Column, decimal: Choice) -> bool:
+    """Parse a column as numbers in place, and return whether that succeeded."""
+    found = numbers.read_numbers(numbers.normalize_notation(column.name, column.texts), decimal.sign)
     if found is None:
         return False
     column.kind = Kind.NUMBER
     column.values, column.unit = found
-    column.unclear = "" if decimal else unclear
+    column.decimal = decimal
+    column.unclear = decimal.doubtful if decimal.unfounded else ""
     return True
 
 

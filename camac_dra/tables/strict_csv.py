@@ -15,6 +15,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError, check_one_of, did_you_mean, find_case_duplicates
@@ -27,6 +28,8 @@ from camac_dra.utils.tabular.rows import read_rows
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
 
 _SIMILAR = 0.75  # difflib ratio above which a heading may be a misspelling
+_SAMPLE = 500  # cells
+_MAJORITY = 0.8  # share of the sampled cells
 _DATA = Path(__file__).parents[1] / "environment" / "data"
 _OFFSET = re.compile(r"(?:Z|([+-])(\d\d):?(\d\d)?)$")
 
@@ -61,7 +64,7 @@ class Trace:
         self._check_unused(required, optional)
         self._size = 0
         self._first: list[str] = []  # the cells of the first row
-        self._decimal_signs = self._scan_rows()
+        self._decimals = self._scan_rows()
         if not self._size:
             raise TraceError(f"{path}: has no rows below its header")
 
@@ -236,28 +239,28 @@ class Trace:
             elif near := difflib.get_close_matches(folded(heading), missing, 1, _SIMILAR):
                 self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
 
-    def _scan_rows(self) -> list[str]:
-        """Count the rows, store the first row, and return the decimal separator of each column.
-
-        The separator is an empty string if it cannot be determined.
-        """
-        separator = self._header.separator
-        signs = [set[str]() for _ in self.columns]
+    def _scan_rows(self) -> list[decimals.Choice]:
+        """Count the rows, store the first row, and return the decimal separator of each column."""
+        clues = [decimals.Clues() for _ in self.columns]
         for cells in self._read_chunks(range(len(self.columns))):
             self._first = self._first or cells.iloc[0].tolist()
             self._size += len(cells)
-            for index, found in enumerate(signs):
-                if not found:
-                    found |= decimals.detect_decimal_signs(cells[index], separator)
-        return decimals.decimal_signs(signs, separator)
+            for index, column in enumerate(clues):
+                if _is_numeric(cells[index]):
+                    column.add(pa.array(cells[index]))
+        rule = decimals.DecimalRule(self._header.separator, clues)
+        return [rule.choose(column) for column in clues]
 
     def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:
         """Parse a column's cells as numbers. A cell that is non-numeric or includes a unit becomes NaN."""
-        sign = self._decimal_signs[self.columns.index(column)]
-        if not sign:
-            self._reject_cells(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, decimals.AMBIGUITY)
+        choice = self._decimals[self.columns.index(column)]
+        if choice.unfounded:
+            rule = f"must be unambiguous ({decimals.REMEDY})"
+            self._reject_cells(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, rule)
+        elif choice.doubtful:
+            self.warn(f"{choice.describe(column)} To settle it, {decimals.REMEDY}.")
         codes, different = pd.factorize(cells)
-        texts = decimals.with_decimal_point(pd.Series(different), sign or ".")
+        texts = decimals.with_decimal_point(pd.Series(different), choice.sign)
         return pd.to_numeric(texts, errors="coerce").to_numpy(np.float64)[codes]
 
     def _convert_column(self, column: str, convert: Callable[[pd.Series], Any], kind: Any) -> np.ndarray:
@@ -308,6 +311,11 @@ def parse_utc_offsets(times: pd.Series) -> np.ndarray:
             sign, hours, minutes = found.groups(default="0")
             ahead[number] = (int(hours) * 3600 + int(minutes) * 60) * (-1.0 if sign == "-" else 1.0)
     return ahead[codes]
+
+
+def _is_numeric(cells: pd.Series) -> bool:
+    """Return whether the filled cells are mostly numbers, judging by the first of them."""
+    return bool(cells[cells != ""].iloc[:_SAMPLE].str.fullmatch(decimals.NUMBER).mean() > _MAJORITY)
 
 
 def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> list[str]:

@@ -19,6 +19,7 @@ from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.slurm import drop_truncated_amounts, is_sacct, memory_of_jobs
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of
+from camac_dra.utils.tabular.decimals import OTHER
 from camac_dra.utils.tabular.layout import plain_heading
 
 _MAX_UNUSABLE_SHARE = 0.2  # of the rows
@@ -54,6 +55,7 @@ class Table:
         notes = list(cells.notes)
         columns = [memory_of_jobs(column, columns, notes) for column in columns]
         table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names, cut)
+        table._note_doubtful_decimals()
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
         if (parts := find_job_steps(name, table.columns)).any():
             table.notes.append(
@@ -129,6 +131,17 @@ class Table:
     # Aliases kept for backward compatibility.
     refuse_unclear = check_unambiguous
     refuse_mixed = check_date_order
+
+    def _note_doubtful_decimals(self) -> None:
+        """Add a note on the columns whose decimal separator may be wrong, one for each separator."""
+        for sign, other in OTHER.items():
+            if columns := [one for one in self.columns if one.decimal.doubtful and one.decimal.sign == sign]:
+                first = columns[0]
+                where = f"{first.name!r} ({self._locate_text(first, first.decimal.doubtful)})"
+                note = f"{first.decimal.describe(where)} If it does, pass --decimal {other!r}."
+                if columns[1:]:
+                    note += f" The same applies to {abridge(repr(one.name) for one in columns[1:])}."
+                self.notes.append(note)
 
     def _locate_text(self, column: Column, text: str) -> str:
         """Return the file location of the first row in which a column has the given text."""

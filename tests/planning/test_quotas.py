@@ -106,6 +106,12 @@ def test_ambiguous_quotas_are_rejected(text: str, message: str) -> None:
         read(text)
 
 
+def test_each_column_of_quotas_has_its_own_decimal_separator() -> None:
+    quotas = read('team,gpus,cost|maps,1.125,"2,5"|ads,8,"3,5"')
+    assert first_resource(quotas) == {"maps": 1.125, "ads": 8}
+    assert "is read as 1.125, but could mean 1125" in " ".join(quotas.notes)
+
+
 @pytest.mark.parametrize(("rest", "idle"), [("idle,8", 8), ("idle,20|Total,40", 20), ("idle,8|Kokku,28", 8)])
 def test_idle_team_is_not_mistaken_for_a_total(rest: str, idle: float) -> None:
     quotas = read(f"team,gpus|maps,12|ads,8|{rest}")

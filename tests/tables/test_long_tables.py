@@ -41,7 +41,7 @@ def test_rows_map_to_their_line_numbers(tmp_path: Path, above: str, between: str
     assert [cells.place_of(row) for row in range(28)] == [f"line {lines.index(row) + 1}" for row in rows]
 
 
-def test_row_is_identified_by_its_row_number_if_its_line_number_is_unknown(tmp_path: Path) -> None:
+def test_line_numbers_are_known_after_a_very_long_cell(tmp_path: Path) -> None:
     rows = [f"2025-01-{day:02},{day},{'x' * 200_000 * (day == 20)}\n\n" for day in range(1, 29)]
     (tmp_path / "demand.csv").write_text("time,gpus,note\n" + "".join(rows))
-    assert read_cells(tmp_path / "demand.csv").place_of(27) == "row 28"
+    assert read_cells(tmp_path / "demand.csv").place_of(27) == "line 56"

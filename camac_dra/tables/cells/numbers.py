@@ -7,15 +7,14 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells.texts import floats, parts, sample_texts, share
-from camac_dra.utils.tabular.decimals import DIGITS, OTHER, detect_decimal_sign, without_thousands
+from camac_dra.tables.cells.texts import floats, parts, share
+from camac_dra.utils.tabular.decimals import DIGITS, without_thousands
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"
 _NUMBER = (
@@ -29,60 +28,11 @@ _PREFIXES = {"n": 1e-9, "u": 1e-6, "µ": 1e-6, "m": 1e-3, "": 1.0, "k": 1e3, "K"
 _PREFIXES |= {"T": 1e12, "P": 1e15} | {f"{letter}i": 1024.0**n for n, letter in enumerate("KMGTP", 1)}
 SLURM_MEMORY = re.compile(r"(?i)req_?mem|min_memory|(max|ave)(rss|vmsize)|tres\w* v?mem$")  # headings
 SLURM_SIZE = re.compile(r"(Alloc|Req|N)(CPUS|Nodes)|(?i:(Alloc|Req)TRES)")  # other schedulers have ncpus
-_SAMPLED_COLUMNS = 100  # columns sampled to detect the decimal separator
-_MIN_VOTES = 3  # texts needed as evidence for a decimal or thousands separator
 
 
 def numeric_share(texts: pa.Array) -> float:
     """Return the fraction of ``texts`` that are numbers, with or without a unit."""
     return share(texts, _NUMBER)
-
-
-def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
-    """Return the decimal separator that most numbers in a file use.
-
-    Returns "" if the file's points or commas could equally be thousands separators.
-
-    Args:
-        columns: the texts of each numeric column, (D,) each.
-        separator: the file's cell delimiter.
-    """
-    votes = Counter[str]()
-    unclear = False
-    for texts in columns[:: 1 + len(columns) // _SAMPLED_COLUMNS]:
-        low = 0  # texts below 1000
-        high = Counter[str]()  # by separator: texts whose only separator could mark thousands
-        for text in sample_texts(texts).to_pylist():
-            if shown := detect_decimal_sign(text):
-                votes[shown] += 1
-            elif found := re.search(r"[.,]", text):
-                high[found[0]] += 1
-            else:
-                low += len(re.sub(r"\D", "", text)) < 4
-        for sign, number in high.items():
-            unclear = True
-            votes[OTHER[sign]] += min(low, number) >= _MIN_VOTES  # decimals would also occur below 1000
-    if votes.total():
-        return votes.most_common(1)[0][0]
-    return "." if separator == "," or not unclear else ""
-
-
-def own_decimal_sign(texts: pa.Array) -> str:
-    """Infer the decimal separator of one column, without looking at the rest of the file.
-
-    Return "" if too few of the column's cells show unambiguously which separator is used.
-    """
-    votes = Counter(filter(None, map(detect_decimal_sign, sample_texts(texts).to_pylist())))
-    return next((sign for sign, number in votes.most_common(1) if number >= _MIN_VOTES), "")
-
-
-def may_be_thousands(texts: pa.Array) -> str:
-    """Return the first text whose point or comma could be either a thousands or a decimal separator.
-
-    For example, "1,234" could mean 1234 or 1.234. Return "" if no text is ambiguous in this way.
-    """
-    found = texts.filter(pc.match_substring_regex(texts, r"^\D*[1-9]\d{0,2}[.,]\d{3}\D*$"))
-    return str(found[0]) if len(found) else ""
 
 
 def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
@@ -108,7 +58,7 @@ def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | Non
     Return None instead of a pair if the numbers are followed by units of time. Also return None if they are
     followed by suffixes that are not units, as in "12a" and "12b".
     """
-    plain = pc.match_substring_regex(texts, _PLAIN.format(decimal or "."))
+    plain = pc.match_substring_regex(texts, _PLAIN.format(decimal))
     is_plain = plain.to_numpy(zero_copy_only=False)
     values = np.full(len(texts), np.nan)
     values[is_plain] = pc.cast(pc.replace_substring(texts.filter(plain), ",", "."), "double").to_numpy()
@@ -128,7 +78,7 @@ def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | Non
             alike = factor[known].min() >= 1.0 and base[known].nunique() <= 1
             unit = Counter(factor[known].tolist()).most_common(1)[0][0] if alike else 1.0
         sign = np.where(fields["minus"] == "", 1.0, -1.0)
-        digits = without_thousands(fields["digits"], decimal or ".") + fields["power"]
+        digits = without_thousands(fields["digits"], decimal) + fields["power"]
         values[~is_plain] = floats(digits) * sign * factor / (unit or 1.0)
     values[np.isinf(values)] = np.nan
     return values, unit

@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import re
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from itertools import islice
 from pathlib import Path
 
+import numpy as np
 import pyarrow as pa
-from pyarrow import csv as pa_csv
 
 from camac_dra.tables.io import formats
 from camac_dra.tables.io.sacct import quote_free_text
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular.layout import TextLayout, find_layout
 from camac_dra.utils.tabular.limits import MAX_BYTES, check_size
+from camac_dra.utils.tabular.rows import split_rows
 from camac_dra.utils.tabular.text import TextFile, head_of, unpacked, with_line_feeds
 from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 
@@ -26,6 +23,9 @@ from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 _HEAD_BYTES = 2**24
 _HEAD_LINES = 20
 _MAX_RAGGED_SHARE = 0.2  # of the lines, with the wrong number of cells
+_MAX_STRAY_LINES = 2  # with more, the file probably omits or adds empty cells at the ends of its lines
+_CHUNK = 2**20  # bytes
+_ENCODED_TEXT = pa.dictionary(pa.int32(), pa.string())
 
 
 @dataclass
@@ -84,7 +84,7 @@ def read_cells(path: Path, sheet: str | None = None, *, flatten: bool = False) -
         expected = "Expected a header such as timestamp,team,amount, followed by rows of data"
         raise TraceError(f"{path}, line 1: {problem}. {expected}")
     check_size(name, text.count(b"\n"), len(layout.names))
-    return _parse_delimited(path, text, layout, notes)
+    return _parse_delimited(name, text, layout, notes)
 
 
 def sheets_of(path: Path) -> list[str]:
@@ -115,79 +115,43 @@ def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
     return text[:last] + text[last + 1 :]
 
 
-def _pad_lines(text: bytes, layout: TextLayout) -> bytes:
-    """Add or remove trailing empty cells, so that each line has one cell per heading."""
-    sign = layout.separator.encode()
-    width = len(layout.names)
-
-    def even(line: bytes) -> bytes:
-        bare = line.rstrip(sign)
-        cells = 1 + (re.sub(rb'"[^"]*"', b"", bare) if b'"' in bare else bare).count(sign)
-        return bare + sign * (width - cells) if width / 2 < cells <= width else line
-
-    return b"\n".join(map(even, text.split(b"\n")))
-
-
-def _parse_delimited(
-    path: Path, text: bytes, layout: TextLayout, notes: list[str], *, padded: bool = False
-) -> Cells:
+def _parse_delimited(name: str, text: bytes, layout: TextLayout, notes: list[str]) -> Cells:
     """Parse delimited text into cells, skipping lines with the wrong number of cells."""
-    begin = 0
     width = len(layout.names)
-    ragged = list[None]()
-    for _ in range(layout.line - 1):
-        begin = text.index(b"\n", begin) + 1
-
-    def skip(row: pa_csv.InvalidRow) -> str:
-        ragged.append(None)
-        return "skip"
-
-    try:
-        table = pa_csv.read_csv(
-            pa.BufferReader(pa.py_buffer(text).slice(begin)),
-            # Each thread would reserve address space of its own, which may be limited.
-            pa_csv.ReadOptions(column_names=layout.names, block_size=2**22, use_threads=False),
-            pa_csv.ParseOptions(
-                delimiter=layout.separator,
-                newlines_in_values=layout.multiline_cells,
-                invalid_row_handler=skip,
-            ),
-            pa_csv.ConvertOptions(
-                column_types=dict.fromkeys(layout.names, pa.dictionary(pa.int32(), pa.string()))
-            ),
-        )
-    except pa.ArrowInvalid as error:
-        raise TraceError(f"{path}: cannot be read as a table: {error}") from None
-
-    def lines(*, whole: bool) -> Iterator[int]:
-        """Yield the line numbers of either the well-formed or the malformed lines.
-
-        A line is well-formed if it has one cell per heading. ``whole=True`` selects the well-formed lines,
-        and ``whole=False`` selects the malformed lines.
-        """
-        stream = io.BytesIO(text)
-        stream.seek(begin)
-        reader = csv.reader(map(bytes.decode, stream), delimiter=layout.separator)
-        with suppress(csv.Error):  # a cell is too long for Python's reader, but not for PyArrow's
-            yield from (
-                reader.line_num + layout.line - 1 for row in reader if row and (len(row) == width) == whole
-            )
-
-    def place_of(row: int) -> str:
-        return next((f"line {line}" for line in islice(lines(whole=True), row, None)), f"row {row + 1}")
-
-    if len(ragged) > 2 and not padded and not layout.multiline_cells:
-        return _parse_delimited(
-            path, text[:begin] + _pad_lines(text[begin:], layout), layout, notes, padded=True
-        )
+    columns, lines, ragged = _parse_rows(name, text, layout, pad=False)
+    if len(ragged) > _MAX_STRAY_LINES:
+        columns, lines, ragged = _parse_rows(name, text, layout, pad=True)
     if ragged:
         problem = f"{len(ragged):,} {'line does' if len(ragged) == 1 else 'lines do'} not have {width} cells"
-        problem += next((f", such as line {line}" for line in lines(whole=False)), "")
-        if len(ragged) > _MAX_RAGGED_SHARE * (len(table) + len(ragged)):
-            raise TraceError(f"{path}: {problem}. Each line must have one cell per heading")
+        problem += f", such as line {ragged[0]}"
+        if len(ragged) > _MAX_RAGGED_SHARE * (len(lines) + len(ragged)):
+            raise TraceError(f"{name}: {problem}. Each line must have one cell per heading")
         notes.append(f"{problem}: left out.")
-    cells = Cells(layout.names, table.columns, layout.separator, [*notes, *layout.notes], place_of=place_of)
-    # With one row per line, locations can be computed, so the text need not stay in memory.
-    if len(table) == text.count(b"\n", begin) + (not text.endswith(b"\n")):
-        cells.place_of = lambda row: f"line {layout.line + row}"
-    return cells
+    notes += layout.notes
+    return Cells(layout.names, columns, layout.separator, notes, place_of=lambda row: f"line {lines[row]}")
+
+
+def _parse_rows(
+    name: str, text: bytes, layout: TextLayout, *, pad: bool
+) -> tuple[list[pa.ChunkedArray], np.ndarray, list[int]]:
+    """Return the columns of the usable rows, their line numbers (J,), and those of all other rows.
+
+    With ``pad``, a row may have too few or too many empty cells at its end.
+    """
+    width = len(layout.names)
+    chunks = (text[start : start + _CHUNK] for start in range(0, len(text), _CHUNK))
+    pieces: list[list[pa.Array]] = [[] for _ in layout.names]
+    lines = [np.zeros(0, np.int32)]
+    ragged: list[int] = []
+    for rows in split_rows(name, chunks, layout.separator, layout.line):
+        usable = rows.widths == width
+        if pad:
+            rows = rows.trimmed()
+            usable |= (width / 2 < rows.widths) & (rows.widths <= width)
+        ragged += rows.lines[~usable].tolist()
+        if usable.any():
+            lines.append(rows.lines[usable].astype(np.int32))
+            parsed = rows.select(usable).parse(width, range(width), _ENCODED_TEXT)
+            for column, cells in zip(pieces, parsed, strict=True):
+                column.extend(cells.chunks)
+    return [pa.chunked_array(column, _ENCODED_TEXT) for column in pieces], np.concatenate(lines), ragged

@@ -129,7 +129,7 @@ def _long_table(cells: Cells, options: PriceOptions) -> Table:
     """Return the table in long form, unpivoting it if its headings are times or weekdays."""
     order = day_first(Columns(time=options.time))
     table = Table.of(options.file, cells, day_first=order)
-    if options.decimal and any(one.unclear for one in table.columns if one.kind is Kind.NUMBER):
+    if options.decimal and any(one.decimal.doubtful for one in table.columns):
         table = Table.of(options.file, cells, options.decimal, day_first=order)
     long = with_times_in_rows(table, day_first=order)
     if long is not table and long.columns[-2].name == "time":  # times of day, as seconds

@@ -1,58 +1,131 @@
-"""Handle decimal points, decimal commas and thousands separators."""
+"""Choose each column's decimal separator, and rewrite numbers in Python's notation.
+
+Only ambiguous numbers, such as 1.125 and 1,125, depend on the choice. All readers collect `Clues` from each
+numeric column and pass them to `DecimalRule`.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
 
 import pandas as pd
+import pyarrow as pa
+import pyarrow.compute as pc
 
 DIGITS = r"\d{1,3}(?:[.,'’\s]\d{3})+(?:[.,]\d+)?|\d+(?:[.,]\d*)?|[.,]\d+"
 NUMBER = rf"[+−-]?(?:{DIGITS})(?:[eE][+-]?\d+)?".replace(r"\s", " \u00a0\u202f")  # without a unit
 AMBIGUOUS = r"[+−-]?[1-9]\d{0,2}[.,]\d{3}"  # 1,234
-AMBIGUITY = "must be unambiguous (remove the thousands separator, or add a fourth decimal place)"
+IP_ADDRESS = r"(?:(?:25[0-5]|2[0-4]\d|1?\d?\d)\.){3}(?:25[0-5]|2[0-4]\d|1?\d?\d)"  # no thousands
+REMEDY = "remove the thousands separator, or add a fourth decimal place"
 OTHER = {",": ".", ".": ","}
-_SAMPLE = 20  # numbers sampled to detect a column's decimal separator
+_WITH_UNIT = r"^[^\dA-Za-z.,]*(?:{})[^\d.,]{{0,10}}$"  # as in $1,234 and 1.5 kWh
+_SAMPLE = 100  # distinct numbers of each kind that are kept per column
+_MIN_THOUSANDS = 3  # ambiguous numbers needed to judge them by their size
 
 
-def detect_decimal_sign(text: str) -> str:
-    """Return a number's decimal separator, or ``""`` if the separator cannot be determined.
+@dataclass
+class Clues:
+    """What a column's numbers reveal about its decimal separator."""
 
-    For example, ``12`` has no separator, and the comma in ``1,234`` is ambiguous.
+    clear: list[str] = field(default_factory=list)  # the first numbers that show it, such as 2,5 or 1.125.000
+    ambiguous: list[str] = field(default_factory=list)  # the first numbers such as 1.125
+    has_hundreds: bool = False  # whether there is a whole number from 100 to 999
+
+    def add(self, texts: pa.Array) -> Clues:
+        """Take more of the column's cells into account, and return ``self``."""
+        self.has_hundreds = self.has_hundreds or pc.any(_match(texts, r"[1-9]\d\d"), min_count=0).as_py()
+        marked = texts.filter(pc.match_substring_regex(texts, "[.,]"))
+        if len(marked):
+            is_ambiguous = _match(marked, AMBIGUOUS)
+            self.ambiguous = _sample(self.ambiguous, marked.filter(is_ambiguous))
+            if len(self.clear) < _SAMPLE:
+                others = marked.filter(pc.invert(is_ambiguous))
+                self.clear = _sample(self.clear, others.filter(_match(others, NUMBER)))
+        return self
+
+    @property
+    def votes(self) -> Counter[str]:
+        """The number of clear numbers that have each decimal separator."""
+        return Counter(_shown_sign(text) for text in self.clear if not re.fullmatch(IP_ADDRESS, text))
+
+    @property
+    def marks(self) -> Counter[str]:
+        """The number of ambiguous numbers that have a point, and that have a comma."""
+        return Counter("." if "." in text else "," for text in self.ambiguous)
+
+    @property
+    def signs_by_size(self) -> list[str]:
+        """The decimal separator that would make 1.020 the thousand that follows 980, if there are both."""
+        frequent = [mark for mark, count in self.marks.items() if count >= _MIN_THOUSANDS]
+        return [OTHER[mark] for mark in frequent if self.has_hundreds]
+
+
+@dataclass(frozen=True)
+class Choice:
+    """A column's decimal separator. The default is that of a column without ambiguous numbers."""
+
+    sign: str = "."
+    doubtful: str = ""  # an ambiguous number that may be misread, so the user must be told
+    unfounded: bool = False  # whether no clue supports `sign`, so the column must not be used
+
+    def describe(self, where: str) -> str:
+        """Return a sentence with both readings of the doubtful number, which is found in ``where``."""
+        thousands = re.sub("[.,]", "", self.doubtful)
+        decimal = self.doubtful.replace(",", ".")
+        chosen, other = (decimal, thousands) if self.sign in self.doubtful else (thousands, decimal)
+        return f"{self.doubtful!r} in {where} is read as {chosen}, but could mean {other}."
+
+
+class DecimalRule:
+    """Chooses the decimal separator of any column of one file.
+
+    The strongest clue decides. The choice is doubtful if another clue contradicts it, or if a single clue
+    turns a number into thousands.
     """
-    signs: list[str] = re.findall(r"[.,]", text)
-    if len(signs) > 1:
-        return OTHER[signs[0]] if signs[0] == signs[-1] else signs[-1]  # 1,234,567 and 1,234.5
-    return signs[0] if signs and not re.search(r"(?<!\d)[1-9]\d{0,2}[.,]\d{3}(?!\d)", text) else ""
+
+    def __init__(self, separator: str, columns: Iterable[Clues]) -> None:
+        """Weigh the clues of the numeric ``columns`` of a file whose cells are delimited by ``separator``."""
+        votes = Counter[str]()
+        by_size = set[str]()
+        for column in columns:
+            votes += column.votes
+            by_size.update(column.signs_by_size)
+        self._by_format = ["."] if separator == "," else []
+        self._of_file = [*(sign for sign, _ in votes.most_common()), *sorted(by_size), *self._by_format]
+
+    def choose(self, column: Clues) -> Choice:
+        """Return the decimal separator of a column."""
+        own = [sign for sign, count in column.votes.most_common() for _ in range(count)]
+        by_format = self._by_format if "." in column.marks else []
+        signs = [*own, *by_format] if own else [*by_format, *self._of_file]  # the strongest clue first
+        if not column.ambiguous:
+            return Choice(own[0]) if own else Choice()
+        if not signs:
+            return Choice(doubtful=column.ambiguous[0], unfounded=True)
+        sign = signs[0]
+        if OTHER[sign] in signs or (len(signs) == 1 and OTHER[sign] in column.marks):
+            return Choice(sign, column.ambiguous[0])
+        return Choice(sign)
 
 
-def detect_decimal_signs(cells: pd.Series, separator: str) -> set[str]:
-    """Return the set of decimal separators that appear in the unambiguous numbers in ``cells``."""
-    signs = set()
-    for sign in OTHER:
-        marked = cells[cells.str.contains(sign, regex=False)]
-        numbers = marked[marked.str.fullmatch(NUMBER)] if len(marked) else marked
-        if len(numbers):
-            clear = numbers[~numbers.str.fullmatch(AMBIGUOUS)]
-            signs |= set(map(detect_decimal_sign, clear.iloc[:_SAMPLE]))
-            if sign == "." and separator == "," and len(clear) < len(numbers):
-                signs.add(".")  # in a comma-separated file, 1.234 is always a decimal
-    return signs - {""}
+def _match(texts: pa.Array, number: str) -> pa.Array:
+    return pc.match_substring_regex(texts, _WITH_UNIT.format(number))
 
 
-def decimal_signs(shown: Sequence[set[str]], separator: str) -> list[str]:
-    """Return the decimal separator of each column, with ``""`` where it cannot be determined.
+def _sample(kept: list[str], texts: pa.Array) -> list[str]:
+    """Return the first distinct texts, continuing from those that were ``kept`` so far."""
+    if len(kept) == _SAMPLE:
+        return kept
+    return list(dict.fromkeys([*kept, *pc.unique(texts)[:_SAMPLE].to_pylist()]))[:_SAMPLE]
 
-    ``shown`` holds one set per column: the decimal separators found in that column's numbers. A column with
-    an empty set takes its candidates from all the other columns. If a column's candidates include both a
-    point and a comma, its result is ``""``.
 
-    ``separator`` is the delimiter between cells. If the delimiter is a comma and all the sets are empty, a
-    decimal point is assumed.
-    """
-    usual = set[str]().union(*shown) or ({"."} if separator == "," else set())
-    candidates = [own or usual for own in shown]
-    return [min(signs) if len(signs) == 1 else "" for signs in candidates]
+def _shown_sign(number: str) -> str:
+    """Return the decimal separator of a number that has a point or a comma, and is not ambiguous."""
+    marks: list[str] = re.findall("[.,]", number)
+    return OTHER[marks[0]] if len(marks) > 1 and marks[0] == marks[-1] else marks[-1]  # 1,234,567 and 1,234.5
 
 
 def with_decimal_point(cells: pd.Series, decimal: str) -> pd.Series:

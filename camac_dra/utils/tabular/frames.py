@@ -20,8 +20,6 @@ from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
 
 logger = logging.getLogger(__name__)
 
-_IP_ADDRESS = r"(?:(?:25[0-5]|2[0-4]\d|1?\d?\d)\.){3}(?:25[0-5]|2[0-4]\d|1?\d?\d)"  # no thousands
-
 
 def read_frame(path: Path) -> pd.DataFrame:
     """Read a table. For a plain comma-separated file, the result equals that of ``pandas.read_csv``.
@@ -49,21 +47,25 @@ def read_frame(path: Path) -> pd.DataFrame:
 def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
     """Rewrite the numeric columns in place so that they use a point as the decimal separator."""
     numeric = [column for column in range(len(header.names)) if _has_numbers(cells[column])]
-    shown = [decimals.detect_decimal_signs(cells[column], header.separator) for column in numeric]
-    for column, sign in zip(numeric, decimals.decimal_signs(shown, header.separator), strict=True):
-        unclear = cells[column][cells[column].str.fullmatch(decimals.AMBIGUOUS)]
-        if len(unclear) and not sign:
-            place = f"{name}, line {unclear.index[0]}: the number in column {header.names[column]}"
-            raise TraceError(
-                f"{place} is ambiguous: {unclear.iloc[0]!r} could contain a thousands separator or a decimal "
-                "separator. Remove the thousands separator, or add a fourth decimal place"
-            )
-        cells[column] = decimals.with_decimal_point(cells[column], sign or ".")
+    clues = {column: decimals.Clues().add(pa.array(cells[column])) for column in numeric}
+    rule = decimals.DecimalRule(header.separator, clues.values())
+    for column in numeric:
+        choice = rule.choose(clues[column])
+        if choice.doubtful:
+            place = f"{name}, line {(cells[column] == choice.doubtful).idxmax()}"
+            heading = f"column {header.names[column]}"
+            if choice.unfounded:
+                raise TraceError(
+                    f"{place}: the number in {heading} is ambiguous: {choice.doubtful!r} could contain a "
+                    f"thousands separator or a decimal separator. To settle it, {decimals.REMEDY}"
+                )
+            logger.warning("%s: %s To settle it, %s.", place, choice.describe(heading), decimals.REMEDY)
+        cells[column] = decimals.with_decimal_point(cells[column], choice.sign)
 
 
 def _has_numbers(cells: pd.Series) -> bool:
     """Whether every cell is either a number or one of pandas's markers for a missing or infinite value."""
-    if cells[cells != ""].str.fullmatch(_IP_ADDRESS).all():
+    if cells[cells != ""].str.fullmatch(decimals.IP_ADDRESS).all():
         return False
     others = cells[~cells.str.fullmatch(decimals.NUMBER)].drop_duplicates()
     parsed = pd.read_csv(io.StringIO(others.to_csv(index=False))).iloc[:, 0]

@@ -29,7 +29,6 @@ class TextLayout:
     names: list[str]
     header: int  # the line of the names, from 1; 0: there is none
     line: int  # of the first row, from 1
-    multiline_cells: bool  # whether cells have line breaks
     notes: list[str]
     fit: int  # 0: there are no headings, 1: their number is off by one, 2: each column has one
 
@@ -81,11 +80,10 @@ def _layout_for(separator: str, head: str) -> TextLayout | None:
         kind == "date" != kind_of(cell) for cell, kind in zip(rows[first], usual, strict=False)
     ):
         above = [first] * (first + 1 < len(rows))  # numeric headings next to the date column's heading
-    several = any(after - before > 1 for before, after in pairwise(begins))
     if not above:
         note = "The table has no header, so its columns are numbered."
         names = [f"column {n}" for n in range(1, width + 1)]
-        return TextLayout(separator, names, 0, begins[first], several, [note], 0)
+        return TextLayout(separator, names, 0, begins[first], [note], 0)
     header_row = max(above, key=lambda number: (_header_score(rows[number], usual), number))
     names = _fit_to_width(
         rows[header_row], width, last_is_empty=not any(row[-1] for row in rows[first:] if len(row) == width)
@@ -96,9 +94,7 @@ def _layout_for(separator: str, head: str) -> TextLayout | None:
         begins[header_row] > 1
     )
     fit = 1 + (len(rows[header_row]) == width or len(rows[header_row]) > 2)
-    return TextLayout(
-        separator, _unique_names(names), begins[header_row], begins[header_row + 1], several, notes, fit
-    )
+    return TextLayout(separator, _unique_names(names), begins[header_row], begins[header_row + 1], notes, fit)
 
 
 def kind_of(cell: str) -> str:

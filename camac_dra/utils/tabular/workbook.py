@@ -19,6 +19,7 @@ import numpy as np
 from python_calamine import CalamineError, CalamineWorkbook
 
 from camac_dra.utils.errors import TraceError, check_one_of
+from camac_dra.utils.tabular.decimals import AMBIGUOUS
 from camac_dra.utils.tabular.limits import check_size
 
 _ZIP = b"PK\x03\x04"  # signature of .xlsx
@@ -157,7 +158,8 @@ def _check_sheet(name: str, xml: bytes, lengths: np.ndarray, max_bytes: int) -> 
 def _format_cell(value: object) -> str:
     """Format a cell's value as text. Whole floats lose their ``.0``, and durations become days-hh:mm:ss."""
     if isinstance(value, float):
-        return f"{value:.15g}" if abs(value) < 1e15 else f"{value:.0f}"
+        text = f"{value:.15g}" if abs(value) < 1e15 else f"{value:.0f}"
+        return f"{text}0" if re.fullmatch(AMBIGUOUS, text) else text  # unlike a text cell, it has one meaning
     if isinstance(value, timedelta):
         minutes, seconds = divmod(value.seconds, 60)
         return f"{value.days}-{minutes // 60:02d}:{minutes % 60:02d}:{seconds:02d}"
