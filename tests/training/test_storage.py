@@ -127,6 +127,7 @@ def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
 
     assert "Resuming" not in on("a.csv", 1)
     (run,) = (tmp_path / "kept").iterdir()
+    assert "Resuming" in on("c.csv", 1)
     assert "Resuming" in on("b.csv", 1)
     assert "Resuming" not in on("a.csv", 2)
     assert "b.csv: has changed since" in on("b.csv", 2, "--training.name", run.name, code=2)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -20,16 +20,18 @@ from camac_dra.models.checkpoints import (
 from camac_dra.training.persistence.mirror import mirrored
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
+    RunDirectory,
     check_name,
     check_same_settings,
     comparable_settings,
-    lock_directory,
     recorded_data,
 )
 from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, replaced
 
@@ -89,7 +91,7 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
         if checkpoints_in(parent / name / FOLDER):
             moved = _find_moved_data(data, parent / name)
             changes = _changed_settings(config, parent / name, moved)
-            _relocate(parent / name, moved)
+            _relocate(parent / name, moved, data)
         yield StoredRun(config, changes, url)
 
 
@@ -103,17 +105,26 @@ def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
     return {path: paths[digest] for path, digest in before.items() if digest in paths and path not in data}
 
 
-def _relocate(run_dir: Path, moved: Mapping[str, str]) -> None:
-    """Update a run's checkpoints to refer to the new locations of data files that have moved.
+def _relocate(run_dir: Path, moved: Mapping[str, str], data: Mapping[str, str]) -> None:
+    """Update a run and its checkpoints to refer to the new locations of data files that have moved.
 
-    ``moved`` maps each old path to the new one.
+    ``moved`` maps each old path to the new one, and ``data`` maps each new path to the file's digest.
     """
-    with lock_directory(run_dir):
+    with closing(RunDirectory(run_dir)) as run:
         for path in checkpoints_in(run_dir / FOLDER) if moved else ():
             checkpoint = read_checkpoint(path)
             before = parse_saved_settings(checkpoint.config, str(path))
             if (now := replaced(before, moved)) != before:
                 write_checkpoint(path, replace(checkpoint, config=dump_yaml(now)), replace=True)
+        before = _saved_settings(run_dir)
+        if (now := replaced(before, moved)) != before:
+            run.add_provenance({**provenance(), "data": {path: data[path] for path in moved.values()}})
+            atomic_write_text(run_dir / CONFIG, dump_yaml(now))
+
+
+def _saved_settings(run_dir: Path) -> dict[str, Any]:
+    path = run_dir / CONFIG
+    return parse_saved_settings(path.read_text("utf-8"), str(path))
 
 
 def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -> dict[str, Any]:
@@ -121,10 +132,7 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
 
     Raise `ConfigurationError` if one of these settings cannot be changed when a run is resumed.
     """
-    path = run_dir / CONFIG
-    saved = build_config(
-        replaced(parse_saved_settings(path.read_text("utf-8"), str(path)), moved) if moved else path
-    )
+    saved = build_config(replaced(_saved_settings(run_dir), moved) if moved else run_dir / CONFIG)
     before = comparable_settings(saved, LOCATION_SETTINGS)
     now = comparable_settings(config, LOCATION_SETTINGS)
     for section, name in (("training", "agent_ids"), ("model", "convolution")):
