@@ -25,7 +25,7 @@ class StepResult:
     """
 
     observations: np.ndarray  # (B, N, *observation_shape) float32, for the next decision
-    rewards: np.ndarray  # (B, N) float64, zero where not active, unless waiting for a turn
+    rewards: np.ndarray  # (B, N) float64, zero where not active, except in third-party environments
     terminated: np.ndarray  # (B, N) bool, the agent reached a terminal state in this step
     truncated: np.ndarray  # (B,) bool, the environment's episode was cut off in this step
     active: np.ndarray  # (B, N) bool, the agent took part in this step, so its row is a valid sample

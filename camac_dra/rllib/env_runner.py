@@ -31,7 +31,7 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module, get_agent_modules
 from camac_dra.rllib.failures import ReportingEnvRunner
-from camac_dra.training.rollout.turns import credit_moves
+from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -106,6 +106,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
         seed = np.random.SeedSequence(entropy if self._seed is None else self._seed).generate_state(1)[0]
         core = self.config.env.vectorized(dict(settings), self.num_envs, int(seed))
         self.env = ArrayEnv(core)
+        self._credit = RewardCredit.of(core, self.config.gamma)
         self._needs_initial_reset = True
         self._modules = get_agent_modules(self.config, core.agent_ids)  # (N,)
         context = EnvContext(settings, worker_index=self.worker_index, num_workers=runners)
@@ -183,9 +184,10 @@ class ArrayEnvRunner(ReportingEnvRunner):
             return []
         stacked = {name: np.stack([step[name] for step in columns]) for name in columns[0]}
         stacked[Columns.OBS] = np.stack(observation_steps)
-        if getattr(core, "turn_based", False):
-            terminated = stacked[Columns.TERMINATEDS]
-            credit_moves(stacked[Columns.REWARDS], terminated, stacked[ACTIVE], np.stack(done), core.present)
+        if self._credit is not None:
+            decisions = {name: column for name, column in stacked.items() if name not in outcomes}
+            rewards, terminated, active = (stacked[name] for name in outcomes)
+            self._credit.assign(decisions, rewards, terminated, active, np.stack(done), core.present)
         episodes = ArrayEpisodes(stacked, np.stack(done), np.concatenate(finals), self._modules)
         self._log_step_counts(episodes)
         return [episodes]
@@ -205,6 +207,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
     def _reset_all(self) -> None:
         """Reset all environments and the episode statistics."""
         self._observations = self.env.core.reset().copy()  # (B, N, ...)
+        if self._credit is not None:
+            self._credit.reset()
         batch_shape = self._observations.shape[:2]
         self._episode_returns = np.zeros(batch_shape)  # (B, N) in the running episodes
         self._active_steps = np.zeros(batch_shape, int)  # (B, N)

@@ -129,7 +129,7 @@ def check_training_setup(
         teams.append(PolicyMapping.of(env, config.training.policies))
         learner(config, team or teams[-1])  # raises if the learner does not support the problem
         if isinstance(env, TrainingView):
-            _check_game(configured, env, learner.sampled(configured)[1])
+            _check_game(configured, env, learner.sums_rewards)
             env.reset(config.training.seed)  # only third-party environments can fail here
         env.close()
     if differing := teams[0].differences(teams[-1]):
@@ -153,11 +153,9 @@ def _warn_of_other_algorithms_settings(config: Config, learner: type[Learner]) -
         warn_once(f"{path}: {reason}")
 
 
-def _check_game(config: Config, env: TrainingView, fragment_length: int) -> None:
+def _check_game(config: Config, env: TrainingView, sums_rewards: bool) -> None:
     """Reject settings with which the agents could not learn in a turn-based or competitive game."""
     model = config.model
-    team_value = model.type in TEAM_VALUE_MODELS
-    sums_rewards = team_value or model.type == "evolution"
     if (sums_rewards or config.training.team_reward) and find_sides(config.environment):
         setting = f"model.type: {model.type!r}" if sums_rewards else "training.team_reward: true"
         raise ConfigurationError(
@@ -166,15 +164,10 @@ def _check_game(config: Config, env: TrainingView, fragment_length: int) -> None
         )
     if not env.turn_based:
         return
-    if team_value:
+    if model.type in TEAM_VALUE_MODELS:
         raise ConfigurationError(
             f"model.type: {model.type!r} needs agents that act at the same time, but this game is "
             "turn-based. Use dqn or actor_critic with training.team_reward"
-        )
-    if fragment_length < len(env.agent_ids):
-        raise ConfigurationError(
-            f"training.fragment_length: must cover a round of {len(env.agent_ids)} moves in this turn-based "
-            f"game, got {fragment_length}"
         )
     if model.recurrent_size is not None:
         warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")

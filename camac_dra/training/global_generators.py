@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import numpy as np
@@ -28,3 +30,13 @@ def set_global_generators(state: dict[str, Any]) -> None:
     random.setstate(state["python"])
     np.random.set_state(state["numpy"])  # noqa: NPY002
     torch.set_rng_state(state["torch"])
+
+
+@contextmanager
+def preserved_global_generators() -> Iterator[None]:
+    """Restore the global random generators at the end of the block."""
+    state = global_generators()
+    try:
+        yield
+    finally:
+        set_global_generators(state)

@@ -209,8 +209,7 @@ B_LEAVES = {"terminations": {"b": True}, "agents": ["a"]}
 @pytest.mark.parametrize(
     ("script", "total", "message"),
     [
-        ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": 5.0}}}, 4.0, "'b' gets a reward .* not counted"),
-        ({0: {"agents": ["a"]}, 1: {"rewards": {"a": 1.0, "b": 5.0}}}, 3.0, "'b' gets a reward"),
+        ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": np.nan}}}, 4.0, "reward of 'b' .* counts as 0"),
         ({1: {"rewards": {"a": 1.0}}, 2: {"rewards": {"b": 1.0}}}, 4.0, "'b' acted but has no entry"),
         ({1: {"rewards": {"a": 1.0, "b": 1.0, "team": 2.0}}}, 6.0, "'team' in the rewards is ignored"),
         ({1: {"rewards": {"a": 1.0, "b": "1.0"}}}, 6.0, "reward of 'b' is a string"),
@@ -244,6 +243,8 @@ def test_recoverable_api_violations_produce_a_single_warning(
         ),
         ({1: {"observations": {"a": np.zeros((1, 2)), "b": (0, 1), "common": "any"}, "infos": None}}, 6.0),
         ({1: B_LEAVES | {"observations": {"a": [0, 0]}}, 2: {"rewards": {"a": 1.0, "b": 0}}}, 4.0),
+        ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": 5.0}}}, 9.0),
+        ({0: {"agents": ["a"]}, 1: {"rewards": {"a": 1.0, "b": 5.0}}}, 8.0),
         ({1: {"terminations": {"__all__": False}, "truncations": {}, "agents": ("b", "a")}}, 6.0),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from functools import partial
 
@@ -108,13 +109,28 @@ def test_unsuitable_gymnasium_id_is_rejected(path, message):
         (FORAGING, "lbforaging"),
         ("rware:rware-tiny-2ag-v2", "rware"),
         ("vmas.make_env", "vmas"),
-        ("pettingzoo.make", "pettingzoo"),
+        ("pettingzoo.make", "'pettingzoo>=1.27,<1.28'"),
     ],
 )
 def test_missing_library_is_named_with_its_pip_command(monkeypatch, path, library):
-    monkeypatch.setitem(sys.modules, library, None)
+    monkeypatch.setitem(sys.modules, re.search(r"\w+", library)[0], None)
     with pytest.raises(ConfigurationError, match=f"pip install {library}$"):
         ForeignFactory(path)(1, 0)
+
+
+@pytest.mark.parametrize(
+    ("path", "options", "version"),
+    [
+        ("mpe2.simple_spread_v0.parallel_env", {}, "1.2.0"),
+        ("pettingzoo.make", {"env_type": "aec", "id": "classic/tictactoe-v0"}, "1.28.0"),
+    ],
+)
+def test_failure_with_an_unsupported_library_version_gives_the_pip_command(
+    monkeypatch, path, options, version
+):
+    monkeypatch.setattr("importlib.metadata.version", lambda name: version)
+    with pytest.raises(ConfigurationError, match=rf"{version}: .*pip install '\w+>=.*,<.*'$"):
+        ForeignFactory(path, options)(1, 0)
 
 
 # Turn-based games
@@ -204,7 +220,7 @@ def test_view_appends_ids_and_shares_rewards_but_reports_the_true_return():
     assert view.reset().tolist() == [[[1, 0, 0, 1, 0], [1, 0, 0, 0, 1]]]
     assert view.step(np.array([[1, 0]])).rewards.tolist() == [[2.0, 2.0]]
     last = view.step(np.array([[0, 0]]))
-    assert last.rewards.tolist() == [[0.0, 1.0]]
+    assert last.rewards.tolist() == [[1.0, 1.0]]
     assert last.episodes[0]["reward"] == 3.0
     assert last.final_observations.shape == (1, 2, 5)
 

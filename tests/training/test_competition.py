@@ -17,7 +17,6 @@ from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.competition import Champion, competitive_metrics, find_sides
 from camac_dra.training.experiment import Experiment, SessionOptions
-from camac_dra.training.rollout.turns import credit_moves
 from camac_dra.training.studies import benchmark, search
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.utils.config.config_loader import as_yaml, build_config
@@ -30,18 +29,6 @@ from tests.training.test_foreign_training import foreign
 
 def nim(folder, **settings):
     return foreign(folder, f"{HERE}.Nim", 5, **settings)
-
-
-def test_outcomes_go_to_the_latest_move_and_open_moves_are_left_out():
-    # One game of three moves, and then two moves of the next.
-    active = np.array([[1, 0], [0, 1], [1, 0], [1, 0], [0, 1]], bool)[:, None]
-    rewards = np.array([[0, 9], [2, 0], [1, -1], [0, 0], [3, 4]], np.float32)[:, None]
-    terminated = np.array([[0, 0], [0, 0], [1, 1], [0, 0], [0, 0]], bool)[:, None]
-    done = terminated.all(2)
-    credit_moves(rewards, terminated, active, done, np.array([[True, False]]))
-    assert rewards[:, 0].tolist() == [[2, 0], [0, -1], [1, 0], [3, 0], [0, 0]]
-    assert terminated[:, 0].astype(int).tolist() == [[0, 0], [0, 1], [1, 0], [0, 0], [0, 0]]
-    assert active[:, 0].astype(int).tolist() == [[1, 0], [0, 1], [1, 0], [1, 0], [0, 0]]
 
 
 @pytest.mark.parametrize(
@@ -171,7 +158,7 @@ def test_search_ranks_trials_by_their_return_against_random_play(tmp_path, monke
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("training__team_reward", True), ("training__fragment_length", 1), ("model__type", "evolution")],
+    [("training__team_reward", True), ("model__type", "evolution")],
 )
 def test_settings_that_would_hide_the_outcome_are_rejected(tmp_path, name, value):
     with pytest.raises(ConfigurationError, match=name.replace("__", ".")):

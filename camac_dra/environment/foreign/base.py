@@ -33,7 +33,7 @@ class ThirdPartyEnvironment(ABC):
         shows_rows: whether a two-dimensional observation is a list of rows (true) or a grid (false). In a
             list, the last number in each row says whether that row is valid, as in the built-in `graph` and
             `field` observations.
-        turn_based: whether agents move one at a time. Waiting agents can then be rewarded or terminated.
+        turn_based: whether agents move one at a time.
         state_size: the length S of the global state in `states`; 0 if states are not read.
     """
 

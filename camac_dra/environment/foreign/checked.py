@@ -10,17 +10,19 @@ from __future__ import annotations
 
 import math
 import traceback
-from collections.abc import Hashable, Mapping, Set
+from collections.abc import Callable, Hashable, Mapping, Set
 from dataclasses import dataclass
 from functools import partial
+from itertools import compress
 from typing import Any
 
 import numpy as np
 
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.foreign.conversions import TupleEnvironment, TurnBasedGame
+from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
-from camac_dra.environment.foreign.values import describe_value, non_finite_error, to_real_array
+from camac_dra.environment.foreign.values import copy_data, describe_value, non_finite_error, to_real_array
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
@@ -74,19 +76,25 @@ def remove_redundant_wrappers(env: Any) -> None:
 
     PettingZoo's validation wrappers are removed, because this module makes the same checks. PettingZoo's
     AEC-to-parallel wrapper is also stopped from computing an unused observation on every turn. Together,
-    these changes reduce the time per step by 40 %.
+    these changes reduce the time per step by 40 %. That wrapper collects all agents' observations before it
+    returns them, so they are copied, in case ``observe()`` reuses one array.
     """
     if type(env).__name__ == "aec_to_parallel_wrapper":
         while type(env.aec_env).__name__ in _CHECKING_WRAPPERS:
             env.aec_env = env.aec_env.env
         env.aec_env.last = partial(env.aec_env.last, observe=False)
+        env.aec_env.observe = partial(_observe_copy, env.aec_env.observe)
+
+
+def _observe_copy(observe: Callable[[Hashable], Any], agent: Hashable) -> Any:
+    return copy_data(observe(agent))
 
 
 @dataclass(slots=True)
 class Transition:
     """The validated rewards, terminations and truncation flag from one step of a third-party environment."""
 
-    rewards: list[float]  # (N,) 0 for agents that took no part
+    rewards: list[float]  # (N,)
     terminated: list[int]  # indices of agents
     truncated: bool  # whether any agent was truncated
 
@@ -108,6 +116,7 @@ class CheckedEnvironment:
         seed: seed of the running episode; None before the first reset.
         steps: number of steps in the running episode.
         reward: total reward of all agents in the running episode.
+        participants: names of the agents that have acted or been paid in the running episode.
         observations: the latest raw observations.
         infos: the latest raw infos.
         rows: (N, *observation_shape), each agent's latest observation in the common space.
@@ -121,16 +130,19 @@ class CheckedEnvironment:
         self.seed: int | None = None
         self.steps = 0
         self.reward = 0.0
+        self.participants: set[Hashable] = set()
         self.observations: ByAgent = {}
         self.infos: ByAgent = {}
         self.rows = np.zeros((len(spaces.names), *spaces.observation.shape), spaces.observation.dtype)
         self.masks = None if spaces.masks is None else spaces.masks.copy()
+        self._generators = OwnGenerators(env)
         self._spaces = spaces
         self._max_steps = max_steps
         self._index = {name: index for index, name in enumerate(spaces.names)}
         self._has_masks = False  # `masks` needs no update until the first mask appears
         self._warned: set[str] = set()
         self._ended: set[Hashable] = set()  # agents that are done, but still in ``env.agents``
+        self._unfinished: set[Hashable] = set()  # agents that have played, and are not done
 
     def reset(self, seed: int) -> None:
         """Start an episode.
@@ -142,11 +154,14 @@ class CheckedEnvironment:
         self.steps = 0
         self.reward = 0.0
         self.present = []
+        self.participants = set()
         self._ended = set()
+        self._unfinished = set()
         self.rows[...] = 0.0
         if self.masks is not None:
             self.masks[...] = self._spaces.masks
         try:
+            self._generators.seed(seed)
             self.observations, self.infos = self._call("reset", seed=seed)
             present = self._listed_agents()
             if not present:
@@ -165,6 +180,7 @@ class CheckedEnvironment:
         self.steps += 1
         waiting = self.env.waiting if isinstance(self.env, TurnBasedGame) else []
         playing = self.present + waiting
+        self._unfinished.update(playing)
         try:
             self.observations, rewards, terminations, truncations, self.infos = self._call("step", actions)
             earned = self._read_rewards(rewards, playing)
@@ -181,7 +197,10 @@ class CheckedEnvironment:
             self._read_observations(staying, cut)
         except ConfigurationError as error:
             raise self._add_step_and_seed(error) from error.__cause__
-        ended = [self._index[name] for name in playing if name in terminated] if terminated else []
+        ended = [self._index[name] for name in self._unfinished & terminated] if terminated else []
+        self._unfinished.difference_update(terminated, truncated)
+        if len(self.participants) < len(earned):
+            self.participants.update(self.present, compress(self._index, earned))
         self.present = staying
         self.reward += sum(earned)
         return Transition(earned, ended, bool(cut))
@@ -229,7 +248,7 @@ class CheckedEnvironment:
     # Rewards
 
     def _read_rewards(self, rewards: ByAgent, playing: list[Hashable]) -> list[float]:
-        """Return the rewards (N,) of the agents in ``playing``, which acted or waited for their turn."""
+        """Return the rewards (N,) of all agents. Those in ``playing`` acted or waited for their turn."""
         earned = [0.0] * len(self._index)
         num_rewarded = 0
         for name in playing:
@@ -240,7 +259,7 @@ class CheckedEnvironment:
                 earned[self._index[name]] = float(reward)
                 num_rewarded += 1
         if num_rewarded < len(rewards):
-            self._check_other_rewards(rewards, set(playing))
+            self._add_other_rewards(earned, rewards, set(playing))
         if num_rewarded < len(playing) and not rewards.keys() >= set(self.present):
             name = self._first_missing(rewards)
             self._warn("no reward", f"{name!r} acted but has no entry in the rewards; its reward is set to 0")
@@ -260,24 +279,18 @@ class CheckedEnvironment:
             self._warn("text", f"the reward of {name!r} is a string; it is converted to a number")
         return number
 
-    def _check_other_rewards(self, rewards: ByAgent, playing: Set[Hashable]) -> None:
-        """Report nonzero rewards that the environment gave to agents that did not act in this step.
-
-        The recipient may have left, may not have joined yet, or may not be a known agent at all. These
-        rewards are ignored.
-        """
+    def _add_other_rewards(self, earned: list[float], rewards: ByAgent, playing: Set[Hashable]) -> None:
+        """Enter into ``earned`` (N,) the rewards of agents that have left or have not joined yet."""
         for name, reward in rewards.items():
             if name in playing or _is_zero(reward):
                 continue
             if name not in self._index:
                 self._report_unknown("rewards", name, rewards)
                 continue
-            self._warn(
-                "absent",
-                f"{name!r} gets a reward while it is absent (after leaving or before joining). Such rewards "
-                "are not counted in training or evaluation. Keep the agent in env.agents until it has "
-                "received its reward",
-            )
+            try:
+                earned[self._index[name]] = self._parse_reward(name, reward)
+            except ConfigurationError as error:  # such as NaN, as a placeholder
+                self._warn("absent", f"{error}. It counts as 0, because the agent is absent")
 
     # Terminations and truncations
 

@@ -10,7 +10,7 @@ import numpy as np
 from gymnasium import spaces
 from gymnasium.wrappers import PassiveEnvChecker
 
-from camac_dra.environment.foreign.values import describe_value
+from camac_dra.environment.foreign.values import copy_data, describe_value
 from camac_dra.utils.errors import ConfigurationError
 
 ByAgent = dict[Hashable, Any]
@@ -144,7 +144,7 @@ def _repeated(flags: Any, count: int) -> Any:
 def _placeholder(space: Any) -> Any:
     if isinstance(space, spaces.Box):
         return np.clip(np.zeros(space.shape, space.dtype), space.low, space.high)
-    return space.start
+    return copy_data(space.start)
 
 
 def _disable_single_agent_checks(env: Any) -> None:
@@ -194,7 +194,7 @@ class TurnBasedGame:
         cut_off = self._steps == self._max_steps
         truncations = {agent: game.truncations[agent] or cut_off for agent in game.agents}
         observations = {
-            agent: game.observe(agent)
+            agent: copy_data(game.observe(agent))  # observe() may reuse one array
             for agent in game.agents
             if truncations[agent] and not terminations[agent]
         }

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import numpy as np
@@ -21,8 +22,10 @@ from camac_dra.environment.foreign.base import (
 )
 from camac_dra.environment.foreign.checked import CheckedEnvironment, Transition, possible_agents
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
+from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.environment.foreign.states import StateReader
+from camac_dra.environment.foreign.values import copy_data
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError, check_integer
@@ -35,12 +38,13 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
     spaces, and `CheckedEnvironment` validates all results. An episode ends when no agent is left, or is
     truncated after ``max_steps``.
 
-    An agent is absent if it has terminated, has left or has not yet joined. Its actions are ignored, and its
-    rewards are dropped with a warning. An absent agent keeps its last observation, or zeros if it never had
-    one. A learner can use that observation to bootstrap the value of an agent that was truncated early.
-    In a turn-based game, only the player to move is present, but the rewards of waiting players count.
+    An agent is absent if it has terminated, has left or has not yet joined. Its actions are ignored, but its
+    rewards count. An absent agent keeps its last observation, or zeros if it never had one. A learner can use
+    that observation to bootstrap the value of an agent that was truncated early. In a turn-based game, only
+    the player to move is present.
 
-    Each episode gets its own seed, drawn from this object's random generator. `get_state` saves the seeds and
+    Each episode gets its own seed, drawn from this object's random generator. It goes to ``reset``, to a
+    ``seed()`` method and to the generators that the constructor has created. `get_state` saves the seeds and
     actions of the running episodes, and `set_state` replays those episodes. The replay is exact if the
     environment is deterministic given its seed. If the replay diverges, `set_state` raises an error.
 
@@ -57,6 +61,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         max_steps: int | None = None,
         autoreset: bool = True,
         states: bool = False,
+        isolated: bool = False,
     ) -> None:
         """Create `num_envs` environments.
 
@@ -69,14 +74,22 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             autoreset: if true, an environment starts a new episode as soon as its current episode ends.
                 If false, the environment stays idle until `reset`.
             states: whether to read the environment's ``state()``, if it has one.
+            isolated: if true, each episode runs in a new instance, and the global random generators are
+                seeded for each of its steps. This is slower, but also makes an environment reproducible that
+                uses those generators or remembers earlier episodes.
 
         Raises:
-            ConfigurationError: the factory returns another kind of object, a space is unsupported, or the
-                seed is not a non-negative integer.
+            ConfigurationError: the factory returns another kind of object or the same object twice, a space
+                is unsupported, or the seed is not a non-negative integer.
         """
         seed = check_integer("seed", seed, 0, ConfigurationError)
-        self.envs = [as_parallel(factory(), max_steps) for _ in range(num_envs)]
-        env = self.envs[0]
+        self._factory = factory
+        self._max_steps = max_steps
+        self._isolated = isolated
+        env = self._create()
+        # Isolated episodes create their own instances; until then, the first one stands in for them.
+        self.envs = [env, *(env if isolated else self._create(env) for _ in range(num_envs - 1))]
+        self._shared_generators = shared_generators(env) if isolated else []
         self._names = possible_agents(env)
         agent_spaces = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
         super().__init__(CommonSpaces(self._names, *agent_spaces), num_envs)
@@ -84,7 +97,6 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         self.turn_based = isinstance(env, TurnBasedGame)
         self._index = {name: index for index, name in enumerate(self._names)}
         self._autoreset = autoreset
-        self._participated = np.zeros_like(self._present)  # (B, N) in the running episodes
         self._action_history: list[list[np.ndarray]] = [
             [] for _ in range(num_envs)
         ]  # actions (N, ...) per step
@@ -151,8 +163,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         )
 
     def own_views(self) -> list[tuple[Any, Mapping[Hashable, Any], Mapping[Hashable, Any]]]:
-        """Return each environment with its latest observations and infos by agent, as it gave them."""
-        return [(copy.env, copy.observations, copy.infos) for copy in self.copies]
+        """Return each environment with copies of its latest observations and infos by agent."""
+        return [(copy.env, copy_data(copy.observations), copy_data(copy.infos)) for copy in self.copies]
 
     def step_own(self, actions: Sequence[Mapping[Hashable, Any]]) -> StepResult:
         """Step all environments with actions in the format that the third-party environment defines.
@@ -272,10 +284,34 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
 
     def _begin_episode(self, env_index: int, seed: int | None = None) -> None:
         """Start an episode in one environment, drawing a seed if none is given."""
-        self.copies[env_index].reset(draw_seed(self._rng) if seed is None else seed)
+        seed = draw_seed(self._rng) if seed is None else seed
+        with self._randomness(seed, 0):
+            if self._isolated:
+                self._replace(env_index)
+            self.copies[env_index].reset(seed)
         self._action_history[env_index] = []
-        self._participated[env_index] = False
         self._update_present(env_index)
+
+    def _create(self, other: Any = None) -> Any:
+        """Return a new instance, which must be distinct from ``other``."""
+        env = as_parallel(self._factory(), self._max_steps)
+        if other is not None and getattr(env, "unwrapped", env) is getattr(other, "unwrapped", other):
+            raise ConfigurationError(
+                "the factory must create a new environment in every call, but returned the same object twice"
+            )
+        return env
+
+    def _replace(self, env_index: int) -> None:
+        """Put a new instance in the place of an environment."""
+        old = self.envs[env_index]
+        if sum(env is old for env in self.envs) == 1:
+            old.close()
+        self.envs[env_index] = self._create()
+        self.copies[env_index] = CheckedEnvironment(self.envs[env_index], self.spaces, self._max_steps)
+
+    def _randomness(self, seed: int, step: int) -> AbstractContextManager[None]:
+        """Return the context in which an environment runs a step of the episode with ``seed``."""
+        return seeded_process(seed, step, self._shared_generators) if self._isolated else nullcontext()
 
     def _replay(self, env_index: int, history: np.ndarray) -> None:
         """Replay an episode's actions (T, N, ...) in one environment."""
@@ -291,7 +327,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """Step one environment with actions in the agents' own spaces."""
         env = self.copies[env_index]
         before = env.present
-        transition = env.step(actions)
+        with self._randomness(env.seed or 0, env.steps + 1):
+            transition = env.step(actions)
         if env.present != before:
             self._update_present(env_index)
         return transition
@@ -300,14 +337,13 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """Record which agents take part in the next step of an environment."""
         present = set(self.copies[env_index].present)
         self._present[env_index] = [name in present for name in self._names]
-        self._participated[env_index] |= self._present[env_index]
 
     def _episode_metrics(self, env_index: int) -> dict[str, float]:
         """Return the metrics of the episode that has just ended in an environment."""
         reward = self.copies[env_index].reward
         return {
             "reward": reward,
-            "return_per_agent": reward / int(self._participated[env_index].sum()),
+            "return_per_agent": reward / len(self.copies[env_index].participants),
             "steps": float(self.copies[env_index].steps),
         }
 

@@ -2,37 +2,43 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import inspect
 import re
+import shlex
 from collections.abc import Callable, Hashable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 import gymnasium
+from packaging.requirements import Requirement
 
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.checked import SETTING
 from camac_dra.environment.foreign.environment import ForeignVectorEnvironment
+from camac_dra.environment.foreign.values import copy_data
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
 
-# The optional libraries of environments: the argument of ``pip install``, by the module that is missing.
+# The optional libraries of environments: the requirement to install, by the module that is missing.
+_PETTINGZOO = ">=1.27,<1.28"  # as in setup.py
 LIBRARIES = {
     "lbforaging": "lbforaging",
     "rware": "rware",
     "vmas": "vmas",
-    "mpe2": "mpe2",
-    "pettingzoo": "pettingzoo",
+    "mpe2": "mpe2>=1.1,<1.2",
+    "pettingzoo": f"pettingzoo{_PETTINGZOO}",
     "pygame": "pygame-ce",
-    "pymunk": "'pettingzoo[butterfly]'",
-    "Box2D": "'pettingzoo[sisl]'",
-    "chess": "'pettingzoo[classic]'",
-    "rlcard": "'pettingzoo[classic]'",
-    "shimmy": "'pettingzoo[classic]'",
-    "multi_agent_ale_py": "'pettingzoo[atari]'",
+    "pymunk": f"pettingzoo[butterfly]{_PETTINGZOO}",
+    "Box2D": f"pettingzoo[sisl]{_PETTINGZOO}",
+    "chess": f"pettingzoo[classic]{_PETTINGZOO}",
+    "rlcard": f"pettingzoo[classic]{_PETTINGZOO}",
+    "shimmy": f"pettingzoo[classic]{_PETTINGZOO}",
+    "multi_agent_ale_py": f"pettingzoo[atari]{_PETTINGZOO}",
 }
 _REGISTERED_BY = {"Foraging": "lbforaging", "rware": "rware"}  # the module to import, by an id's first word
 
@@ -67,7 +73,13 @@ class ForeignFactory:
         return cls(config.factory, dict(config.factory_options), config.max_episode_length)
 
     def __call__(
-        self, num_envs: int, seed: int, *, autoreset: bool = True, states: bool = False
+        self,
+        num_envs: int,
+        seed: int,
+        *,
+        autoreset: bool = True,
+        states: bool = False,
+        isolated: bool = False,
     ) -> ThirdPartyEnvironment:
         """Create ``num_envs`` environments; the arguments are those of `ForeignVectorEnvironment`.
 
@@ -78,7 +90,9 @@ class ForeignFactory:
         limits: dict[str, Any] = {"max_steps": self.max_episode_length, "autoreset": autoreset}
         try:
             if not self.batched:
-                return ForeignVectorEnvironment(self.make, num_envs, seed, states=states, **limits)
+                return ForeignVectorEnvironment(
+                    self.make, num_envs, seed, states=states, isolated=isolated, **limits
+                )
             from camac_dra.environment.foreign.vmas import VmasVectorEnvironment  # loads torch
 
             return VmasVectorEnvironment(self.make(num_envs=num_envs), seed, **limits)
@@ -109,14 +123,14 @@ class ForeignFactory:
         return required and "num_envs" not in self.options
 
     def make(self, **arguments: Any) -> Any:
-        """Create one unwrapped third-party environment, from the options and any further ``arguments``.
+        """Create one unwrapped third-party environment, from a copy of the options and any ``arguments``.
 
         Raises:
             ConfigurationError: the path cannot be imported, or the factory rejects the options.
         """
         factory = self._load()
         try:
-            return factory(**self.options, **arguments)
+            return factory(**copy_data(dict(self.options)), **arguments)
         except Exception as error:  # third-party code may raise anything
             _check_installed(self.path, error)
             listed = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
@@ -138,12 +152,23 @@ class ForeignFactory:
 
 
 def _check_installed(path: str, error: BaseException) -> None:
-    """Raise ``ConfigurationError`` with the command to run, if a missing library has caused ``error``."""
+    """Raise ``ConfigurationError`` with the command to run, if a library is missing or unsupported."""
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ModuleNotFoundError) and cause.name in LIBRARIES:
             raise ConfigurationError(
                 f"{SETTING}: {path} needs {cause.name}, which is not installed. Run: "
-                f"pip install {LIBRARIES[cause.name]}"
+                f"pip install {shlex.quote(LIBRARIES[cause.name])}"
             ) from error
         cause = cause.__cause__ or cause.__context__
+    if (library := LIBRARIES.get(path.partition(".")[0])) is None:
+        return
+    needed = Requirement(library)
+    with suppress(importlib.metadata.PackageNotFoundError):
+        version = importlib.metadata.version(needed.name)
+        if not needed.specifier.contains(version, prereleases=True):
+            reason = str(error).removeprefix(f"{SETTING}: ").rstrip(".")
+            raise ConfigurationError(
+                f"{SETTING}: {path} fails with {needed.name} {version}: {reason}. For a supported "
+                f"version, run: pip install {shlex.quote(library)}"
+            ) from error

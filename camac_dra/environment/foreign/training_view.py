@@ -25,17 +25,17 @@ class TrainingView:
     Attributes:
         env: the wrapped environment.
         num_ids: the length of the one-hot agent id at the end of each observation; N or 0.
+        team_reward: whether every agent, even an absent one, receives the sum of all rewards.
         picture: the layout of the picture that a convolutional network will read, if any.
     """
 
     def __init__(
         self, env: ThirdPartyEnvironment, *, agent_ids: bool, team_reward: bool, picture: Picture | None
     ) -> None:
-        """With ``team_reward``, every agent that is in the episode receives the sum of all rewards."""
         self.env = env
         self.num_ids = len(env.agent_ids) if agent_ids else 0
         self.picture = picture
-        self._team_reward = team_reward
+        self.team_reward = team_reward
         self._flat = agent_ids or picture is not None
         space = env.single_observation_space
         self._dtype = np.uint8 if picture is not None and space.dtype == np.uint8 else np.float32
@@ -67,8 +67,8 @@ class TrainingView:
         result.observations = self._convert(result.observations)
         if result.final_observations is not None:
             result.final_observations = self._convert(result.final_observations)
-        if self._team_reward:
-            result.rewards = result.rewards.sum(1, keepdims=True) * (result.active | self.env.turn_based)
+        if self.team_reward:
+            result.rewards = result.rewards.sum(1, keepdims=True).repeat(len(self.env.agent_ids), axis=1)
         return result
 
     def _convert(self, observations: np.ndarray) -> np.ndarray:

@@ -5,6 +5,7 @@ Arrays are never broadcast and out-of-range indices never wrap around, because e
 
 from __future__ import annotations
 
+import copy
 import reprlib
 from collections.abc import Hashable
 from typing import Any
@@ -28,6 +29,17 @@ def to_real_array(value: Any) -> np.ndarray | None:
     except (TypeError, ValueError, OverflowError, RuntimeError):  # the last from a tensor with a gradient
         return None
     return array if array.dtype.kind in "biuf" else None
+
+
+def copy_data(value: Any) -> Any:
+    """Return a copy of nested dicts, lists, tuples, sets and arrays. Any other object in them is shared."""
+    if isinstance(value, dict):
+        result = copy.copy(value)
+        result.update((key, copy_data(item)) for key, item in value.items())
+        return result
+    if type(value) in (list, tuple):
+        return type(value)(map(copy_data, value))
+    return value.copy() if isinstance(value, np.ndarray | set) else value
 
 
 def is_valid_discrete(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np.ndarray) -> bool:

@@ -21,6 +21,7 @@ from camac_dra.environment.foreign.base import (
     render_picture,
 )
 from camac_dra.environment.foreign.checked import SETTING, call_failed
+from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError, check_integer
@@ -51,6 +52,7 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         env.terminated_truncated = True
         self.env = env
         self._random_state = list(env.vmas_random_state)
+        self._generators = OwnGenerators(env.scenario)
         self._seed = NO_SEED  # of the running episodes
         self._steps = 0
         self._raw = self._call("reset", seed=0)  # the latest observations, one batch per agent
@@ -150,6 +152,7 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         self._history = []
         self._returns[:] = 0.0
         self._present[:] = True
+        self._generators.seed(seed)
         self._read_observations(self._call("reset", seed=seed))
 
     def _own_batch(self, index: int, actions: np.ndarray) -> torch.Tensor:

@@ -92,6 +92,7 @@ class Evolution(Learner[Population]):
 
     sharing = "scores"
     whole_episodes = True
+    sums_rewards = True
     on_gpu = False
 
     def __init__(

@@ -295,6 +295,12 @@ def compute_targets(
     """
     active = fragment.active[:, :, agents]  # (T, B, n)
     x, joint = _scaled_inputs(policy, fragment.observations, agents, team_scaler)  # (T + 1, B, n, ...)
+    if joint is not None and fragment.team_observations is not None:
+        teams = fragment.team_observations[:, :, agents]  # (2, B, n, N, *shape)
+        _, edges = _scaled_inputs(policy, teams.reshape(2, -1, *teams.shape[3:]), slice(1), team_scaler)
+        assert edges is not None
+        joint = joint.clone()
+        joint[0], joint[-1] = edges.reshape(2, *joint.shape[1:])
     finals, final_joint = _scaled_inputs(
         policy, fragment.final_observations[None], agents, team_scaler
     )  # (1, D, n, ...)
@@ -312,7 +318,7 @@ def compute_targets(
         fragment.terminated[:, :, agents],
         fragment.done,
         active,
-        gamma=gamma,
+        gamma=gamma if fragment.discounts is None else fragment.discounts[:, :, agents],
         gae_lambda=gae_lambda,
     )
     if not np.isfinite(advantages[active]).all():
@@ -412,7 +418,7 @@ def generalized_advantages(
     done: np.ndarray,
     active: np.ndarray,
     *,
-    gamma: float,
+    gamma: float | np.ndarray,
     gae_lambda: float,
 ) -> np.ndarray:
     """Return generalised advantage estimates (T, B, N) float32 (Schulman et al. 2016).
@@ -421,7 +427,7 @@ def generalized_advantages(
 
     ``rewards``, ``terminated`` and ``active`` are (T, B, N), and ``done`` is (T, B). ``values`` is
     (T + 1, B, N); its last row holds the bootstrap values. ``final_values`` (D, N) holds the values of the
-    final observations of the D finished episodes, ordered by (t, env).
+    final observations of the D finished episodes, ordered by (t, env). ``gamma`` may be (T, B, N) too.
 
     If an agent terminates, its return is not bootstrapped. If its episode is truncated, the return is
     bootstrapped from the episode's final observation. Advantages never carry over between episodes.
@@ -442,7 +448,8 @@ def generalized_advantages(
         value[done[t]] = final_values[first[t] : first[t + 1]]
         advantage[done[t]] = 0.0
         nonterminal = ~terminated[t]
-        estimate = rewards[t] + gamma * nonterminal * (value + gae_lambda * advantage) - values[t]
+        discount = gamma[t] if isinstance(gamma, np.ndarray) else gamma
+        estimate = rewards[t] + discount * nonterminal * (value + gae_lambda * advantage) - values[t]
         advantages[t] = estimate
         value = np.where(active[t], values[t], value)
         advantage = np.where(active[t], estimate, advantage)

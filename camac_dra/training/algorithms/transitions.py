@@ -38,12 +38,14 @@ def n_step_transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, g
     """Return an ``n``-step transition for each step in which one of ``agents`` acted.
 
     If the episode or fragment ends within ``n`` steps, the transition stops at that point and bootstraps from
-    its last observation. Steps in which the agent is inactive are skipped, and add no discounting.
+    its last observation. Steps in which the agent is inactive are skipped. `Fragment.discounts` takes
+    precedence over ``gamma``.
     """
     rewards, terminated, active = (
         column[:, :, agents] for column in (fragment.rewards, fragment.terminated, fragment.active)
     )
-    links = _link(rewards, terminated, active, fragment.done, n, gamma)
+    discounts = gamma if fragment.discounts is None else fragment.discounts[:, :, agents]
+    links = _link(rewards, terminated, active, fragment.done, n, discounts)
     observations = fragment.observations[:, :, agents]  # (T + 1, B, m, *shape)
     masks = None
     if fragment.masks is not None:
@@ -67,10 +69,10 @@ def team_transitions(fragment: Fragment, n: int, gamma: float, team_reward: bool
     assert fragment.present is not None
     active = np.concatenate([fragment.active, fragment.present[None]])  # (T + 1, B, N)
     remaining = fragment.active & ~fragment.terminated  # (T, B, N)
-    acting = fragment.active.sum(2)  # (T, B)
-    rewards = fragment.rewards.sum(2, where=fragment.active) / (acting.clip(min=1) if team_reward else 1)
+    acting = fragment.active.any(2, keepdims=True)  # (T, B, 1)
+    rewards = fragment.rewards[:, :, 0] if team_reward else fragment.rewards.sum(2)
     terminated = fragment.done & ~remaining.any(2)
-    links = _link(rewards[..., None], terminated[..., None], acting[..., None] > 0, fragment.done, n, gamma)
+    links = _link(rewards[..., None], terminated[..., None], acting, fragment.done, n, gamma)
 
     def at_start(column: np.ndarray) -> np.ndarray:
         return links.at_start(column[:, :, None])
@@ -102,7 +104,12 @@ def _final_masks(fragment: Fragment) -> np.ndarray:
 
 
 def _link(
-    rewards: np.ndarray, terminated: np.ndarray, active: np.ndarray, done: np.ndarray, n: int, gamma: float
+    rewards: np.ndarray,
+    terminated: np.ndarray,
+    active: np.ndarray,
+    done: np.ndarray,
+    n: int,
+    gamma: float | np.ndarray,
 ) -> _Links:
     """Follow each active row of the columns (T, B, m) for up to ``n`` steps."""
     next_index, successors = _successors(terminated, active, done)
@@ -110,12 +117,13 @@ def _link(
     step_rewards = rewards.reshape(-1, *rewards.shape[3:])  # (rows,) or (rows, C)
     last = rows
     returns = step_rewards[rows].astype(np.float64)
-    discounts = np.full(len(rows), gamma)
+    step_discounts = np.broadcast_to(gamma, active.shape).reshape(-1)
+    discounts = step_discounts[rows]
     for _ in range(n - 1):
         follows = successors[last] >= 0
         last = np.where(follows, successors[last], last)
         returns += (np.where(follows, discounts, 0.0) * step_rewards[last].T).T
-        discounts = np.where(follows, discounts * gamma, discounts)
+        discounts = np.where(follows, discounts * step_discounts[last], discounts)
     discounts = np.where(terminated.reshape(-1)[last], 0.0, discounts)
     return _Links(rows, next_index[last], returns.astype(np.float32), discounts.astype(np.float32))
 

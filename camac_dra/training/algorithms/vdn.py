@@ -20,6 +20,8 @@ class VDN(DQN):
     rewards are divided by N, so that they keep the scale of one agent's.
     """
 
+    sums_rewards = True
+
     @property
     def agents_per_transition(self) -> int:
         """The number of agents in the team."""

@@ -287,7 +287,8 @@ def evaluate_and_score(
         result = evaluate(policy, config, num_episodes, seed)
         return result.means(), score_of(result, config)
     assert isinstance(policy, JointPolicy)  # heuristics support only the allocation problem
-    metrics = run_policy(policy, ForeignFactory.of(config.environment), num_episodes, seed).means()
+    factory = ForeignFactory.of(config.environment)
+    metrics = run_policy(policy, factory, num_episodes, seed, isolated=False).means()
     if not find_sides(config.environment):
         return metrics, metrics["return_per_agent"]
     metrics |= competitive_metrics(policy, champion, config.environment, num_episodes, seed)

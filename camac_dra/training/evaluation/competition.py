@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -123,13 +124,24 @@ class SideResult:
 
 
 def play_sides(
-    policy: BatchPolicy, opponent: BatchPolicy, problem: EnvironmentConfig, num_episodes: int, seed: int
+    policy: BatchPolicy,
+    opponent: BatchPolicy,
+    problem: EnvironmentConfig,
+    num_episodes: int,
+    seed: int,
+    *,
+    isolated: bool = True,
 ) -> list[SideResult]:
-    """Let ``policy`` take each side in turn for ``num_episodes`` episodes, against ``opponent``."""
+    """Let ``policy`` take each side in turn for ``num_episodes`` episodes, against ``opponent``.
+
+    ``isolated`` is that of `run_policy`.
+    """
     factory = ForeignFactory.of(problem)
     results = []
     for side, agents in find_sides(problem).items():
-        episodes = run_policy(Match(side, policy, opponent, agents), factory, num_episodes, seed)
+        episodes = run_policy(
+            Match(side, policy, opponent, agents), factory, num_episodes, seed, isolated=isolated
+        )
         results.append(SideResult.of(side, agents, episodes))
     return results
 
@@ -155,13 +167,14 @@ def competitive_metrics(
     In the games against the champion, both policies sample their actions if they can. Their most likely
     actions would repeat one game, unless the environment itself is random.
     """
-    metrics = side_metrics(play_sides(policy, RandomPolicy(), problem, num_episodes, seed))
+    play = partial(play_sides, problem=problem, num_episodes=num_episodes, seed=seed, isolated=False)
+    metrics = side_metrics(play(policy, RandomPolicy()))
     lead = 0.0
     if champion is not None:
         best = _sampling(champion.policy)
-        against_best = _means(play_sides(_sampling(policy), best, problem, num_episodes, seed))
+        against_best = _means(play(_sampling(policy), best))
         metrics |= {f"against_best/{side}": value for side, value in against_best.items()}
-        self_play = run_policy(best, ForeignFactory.of(problem), num_episodes, seed)
+        self_play = run_policy(best, ForeignFactory.of(problem), num_episodes, seed, isolated=False)
         own = _means([SideResult.of(side, agents, self_play) for side, agents in find_sides(problem).items()])
         lead = champion.lead + float(np.mean([against_best[side] - own[side] for side in own]))
     return {**metrics, "lead": lead, "score": lead + metrics["against_random"]}

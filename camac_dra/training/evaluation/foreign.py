@@ -5,8 +5,10 @@ Axes: E episodes, N agents.
 
 from __future__ import annotations
 
+import copy
 import inspect
 import math
+import zlib
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
@@ -22,8 +24,10 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_integer
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import EnvironmentConfig
@@ -89,8 +93,9 @@ class EpisodeReturns:
 
     name: str
     agent_ids: list[str]  # N
-    returns: np.ndarray  # (E, N) undiscounted, NaN if the agent was never active
+    returns: np.ndarray  # (E, N) undiscounted, NaN if the agent neither acted nor was paid
     steps: np.ndarray  # (E,)
+    starts: tuple[int, ...] = ()  # (E,) checksums of the first observations
 
     @property
     def per_agent(self) -> np.ndarray:
@@ -127,17 +132,21 @@ class EpisodeReturns:
         }
 
 
-def run_policy(policy: BatchPolicy, factory: ForeignFactory, num_episodes: int, seed: int) -> EpisodeReturns:
+@preserved_global_generators()
+def run_policy(
+    policy: BatchPolicy, factory: ForeignFactory, num_episodes: int, seed: int, *, isolated: bool = True
+) -> EpisodeReturns:
     """Run a policy for ``num_episodes`` episodes; a trained one acts in its ``action_mode``.
 
     ``seed`` determines both the episodes and any sampled actions. Given the same ``seed``, `run_baseline`
     runs the same episodes, because both functions draw the episode seeds in order from the same sequence.
+    Without ``isolated``, which is faster, that holds only if the episode's seed reaches all its randomness.
 
     Raises:
         ConfigurationError: the environment cannot be created, or ``num_episodes`` is below 1.
     """
     check_integer("num_episodes", num_episodes, 1, ConfigurationError)
-    env = factory(_batch_size(factory, num_episodes), seed, autoreset=False)
+    env = factory(_batch_size(factory, num_episodes), seed, autoreset=False, isolated=isolated)
     policy.seed(seed)
     return _run_episodes(
         policy.name, env, num_episodes, lambda: env.step(policy.actions_in(env)), policy.begin
@@ -149,6 +158,7 @@ def _batch_size(factory: ForeignFactory, num_episodes: int) -> int:
     return math.ceil(num_episodes / math.ceil(num_episodes / limit))
 
 
+@preserved_global_generators()
 def run_baseline(
     name: str,
     baseline: Baseline,
@@ -167,7 +177,8 @@ def run_baseline(
         ActionError: the function returns invalid actions.
     """
     check_integer("num_episodes", num_episodes, 1, ConfigurationError)
-    env = factory(_batch_size(factory, num_episodes) if factory.batched else 1, seed, autoreset=False)
+    num_envs = _batch_size(factory, num_episodes) if factory.batched else 1
+    env = factory(num_envs, seed, autoreset=False, isolated=True)
     opponent = RandomPolicy()
     opponent.seed(seed)
     wants_infos = "infos" in inspect.signature(baseline).parameters
@@ -210,9 +221,10 @@ def _run_episodes(
     """
     returns = []
     steps = []
+    starts: list[int] = []
     with closing(env):
         for _ in range(math.ceil(num_episodes / env.num_envs)):
-            env.reset()
+            starts += [zlib.crc32(observations.tobytes()) for observations in env.reset()]
             if begin is not None:
                 begin(env)
             batch_returns = np.zeros(env.present.shape)  # (B, N)
@@ -230,6 +242,7 @@ def _run_episodes(
         list(env.agent_ids),
         np.concatenate(returns)[:num_episodes],
         np.concatenate(steps)[:num_episodes],
+        tuple(starts[:num_episodes]),
     )
 
 
@@ -239,14 +252,15 @@ class RandomActions:
     def __init__(self, seed: int) -> None:
         self._seeds = np.random.default_rng(seed)
         self._spaces: dict[Hashable, Any] = {}
+        self._copied: dict[int, Any] = {}  # agents that share a space share its copy
 
     def __call__(
         self, env: Any, observations: Mapping[Hashable, Any], infos: Mapping[Hashable, Any] | None = None
     ) -> dict[Hashable, Any]:
         """Return a random action for each live agent, respecting its action mask if it has one."""
         for agent in env.agents:
-            if agent not in self._spaces:
-                self._spaces[agent] = env.action_space(agent)
+            if agent not in self._spaces:  # a copy, since the environment may sample from its space too
+                self._spaces[agent] = copy.deepcopy(env.action_space(agent), self._copied)
                 self._spaces[agent].seed(draw_seed(self._seeds))
         return {
             agent: self._draw(agent, observations.get(agent), (infos or {}).get(agent))
@@ -362,6 +376,11 @@ def compare_foreign(
     """
     others = run_foreign_baselines(problem, episodes, seed)
     trained = run_policy(policy, ForeignFactory.of(problem), episodes, seed)
+    if any(row.starts != trained.starts for row in others):
+        warn_once(
+            f"environment.factory: {problem.factory} starts different episodes from the same seed, so the "
+            "rows of the comparison play different episodes. Derive its randomness from reset()'s seed"
+        )
     return ForeignComparison([trained, *others], episodes, seed, policy.action_mode)
 
 

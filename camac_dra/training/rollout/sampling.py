@@ -21,8 +21,8 @@ from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
-from camac_dra.training.rollout.turns import credit_moves
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config
@@ -41,11 +41,20 @@ class EpisodeManager:
         observations: (B, N, *shape), the current observations.
         earned: (B, N) each agent's return so far in the running episodes.
         returns: (D, N) per-agent returns of the episodes that ended in the last step.
+        credit: moves the rewards of absent agents to their actions; None if rewards stay in their steps.
     """
 
-    def __init__(self, env: VectorMultiAgentEnvironment) -> None:
-        """Wrap ``env``. Call `begin` to start the first episodes."""
+    def __init__(
+        self, env: VectorMultiAgentEnvironment, *, gamma: float | None = 1.0, centralized_critic: bool = False
+    ) -> None:
+        """Wrap ``env``. Call `begin` to start the first episodes.
+
+        `play` credits an absent agent's rewards to its latest action, discounted by ``gamma``. With None, it
+        leaves them in the steps that paid them. A ``centralized_critic`` needs `Fragment.team_observations`.
+        """
         self.env = env
+        self.credit = None if gamma is None else RewardCredit.of(env, gamma)
+        self._centralized_critic = centralized_critic
         self.observations: np.ndarray | None = None
         self.earned: np.ndarray = np.zeros((env.num_envs, len(env.agent_ids)))
         self.returns = self.earned[:0]
@@ -54,6 +63,8 @@ class EpisodeManager:
         """Reset all environments, and return their observations (B, N, *shape)."""
         self.observations = self.env.reset(seed=seed)
         self.earned[:] = 0.0
+        if self.credit is not None:
+            self.credit.reset()
         return self.observations
 
     def step(self, actions: np.ndarray) -> StepResult:
@@ -85,7 +96,7 @@ class EpisodeManager:
         """
         head = policy.actors[0].head
         recurrent = policy.actors[0].memory_size > 0
-        memory = policy.hidden_state(self.env.num_envs).cpu().numpy().copy() if recurrent else None
+        memories = []  # (B, N, M) before the first step, and before each step if actions can be held back
         current = self._copy_observations()
         observations = current.new_empty(steps + 1, *current.shape)
         observations[0] = current
@@ -97,6 +108,8 @@ class EpisodeManager:
         returns = [self.earned[:0]]
         hidden_resets: list[np.ndarray] = []
         while len(results) < steps and (not results or seconds_left() > 0.0):
+            if recurrent and (not memories or self.credit is not None):
+                memories.append(policy.hidden_state(self.env.num_envs).cpu().numpy().copy())
             samples.append(policy.sample(current, generator, masks[-1]))
             seen.append(watch(self.env))
             results.append(self.step(head.to_environment(samples[-1][0])))
@@ -125,17 +138,15 @@ class EpisodeManager:
             returns=np.concatenate(returns),
             masks=None if masks[0] is None else torch.stack(masks).numpy(),
             final_masks=np.concatenate(final_masks) if final_masks else None,
-            memory=memory,
+            memory=memories[0] if recurrent else None,
             hidden_resets=np.stack(hidden_resets) if recurrent else None,
             seen=tuple(seen),
             present=results[-1].present,
             global_states=None if states[0] is None else np.array(states),
             final_global_states=np.concatenate(final_states) if final_states else None,
         )
-        if getattr(self.env, "turn_based", False):
-            credit_moves(
-                fragment.rewards, fragment.terminated, fragment.active, fragment.done, results[-1].present
-            )
+        if self.credit is not None:
+            _assign_rewards(self.credit, fragment, memories, self._centralized_critic)
         return fragment
 
     def _copy_observations(self) -> torch.Tensor:
@@ -151,6 +162,27 @@ class EpisodeManager:
         """Return the masks of valid actions (B, N, O), or None if all actions are valid."""
         masks = getattr(self.env, "action_masks", None)
         return None if masks is None else torch.tensor(masks)
+
+
+def _assign_rewards(
+    credit: RewardCredit, fragment: Fragment, memories: list[np.ndarray], centralized_critic: bool
+) -> None:
+    """Apply `RewardCredit.assign` to a fragment. ``memories`` holds any hidden states before each step."""
+    assert fragment.present is not None
+    columns = {name: getattr(fragment, name) for name in ("observations", "actions", "log_probs")}
+    if fragment.masks is not None:
+        columns["masks"] = fragment.masks
+    if memories:
+        columns["memory"] = np.stack(memories)
+    if centralized_critic and not (fragment.active.all() and fragment.present.all()):
+        columns["team"] = fragment.observations[:, :, None].repeat(fragment.active.shape[2], axis=2)
+    fragment.discounts = credit.assign(
+        columns, fragment.rewards, fragment.terminated, fragment.active, fragment.done, fragment.present
+    )
+    if memories:
+        fragment.memory = columns["memory"][0].copy()
+    if "team" in columns:
+        fragment.team_observations = columns["team"][[0, -1]]
 
 
 def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:
@@ -209,7 +241,11 @@ class EnvRunner:
         num_envs, self._steps = learner.sampled(config)
         self._draw_seeds(0)
         self.env = factory(num_envs, self.env_seed)
-        self._episodes = EpisodeManager(self.env)
+        self._episodes = EpisodeManager(
+            self.env,
+            gamma=None if learner.sums_rewards else config.model.gamma,
+            centralized_critic=config.training.critic == "centralized",
+        )
         self._timed_out = False
         self._monitor = ExperienceMonitor(config, team.agent_ids, worker_index)
         self._episodes.begin(self.env_seed)
@@ -279,6 +315,7 @@ class EnvRunner:
 
     def get_sampling_state(self) -> dict[str, Any]:
         """Return the state needed to resume sampling exactly, as plain data and without weights."""
+        credit = self._episodes.credit
         return to_plain(
             {
                 "environment": self.env.get_state(),
@@ -288,6 +325,7 @@ class EnvRunner:
                 "cut": self._timed_out,
                 "reward_scale": asdict(self._monitor.clipper),
                 "generator": self._generator.get_state(),
+                **({} if credit is None else {"credit": credit.get_state()}),
             }
         )
 
@@ -304,6 +342,8 @@ class EnvRunner:
             self._episodes.earned = tensors_to_arrays(state.get("earned", unknown))
             self.policy.memory = to_plain(state["memory"])
             self._timed_out = bool(state["cut"])
+            if self._episodes.credit is not None and "credit" in state:  # older checkpoints lack it
+                self._episodes.credit.set_state(tensors_to_arrays(state["credit"]))
         except EpisodesLostError as error:
             logger.warning("Restarting the running episodes: %s", error)
             self._episodes.begin()

@@ -1,0 +1,112 @@
+"""Makes an episode follow from its seed, also if the environment ignores the seed passed to ``reset``."""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from types import FunctionType, ModuleType
+from typing import Any
+
+import numpy as np
+from numpy.random import bit_generator
+
+_MAX_SEARCHED = 500  # objects in one environment; generators are near the top, and data can be huge
+_MAX_SEARCHED_LENGTH = 100  # a longer list or dict holds data
+_NOT_SEARCHED = (type, ModuleType, FunctionType, str, int, float, np.ndarray, np.generic, type(None))
+
+
+class OwnGenerators:
+    """The random generators that an environment has created in its constructor, and its ``seed()`` method."""
+
+    def __init__(self, env: Any) -> None:
+        self._core = getattr(env, "unwrapped", env)
+        self._generators = list(_find_generators([self._core, env]))
+
+    def seed(self, seed: int) -> None:
+        """Seed all of them for the next episode. Whatever ``reset`` seeds afterwards takes precedence."""
+        if self._generators:
+            _reseed(self._generators, random.Random(seed))
+        if callable(method := getattr(self._core, "seed", None)):
+            with suppress(Exception):  # no API requires this method, so it may be a stub or take no seed
+                method(seed)
+
+
+def shared_generators(env: Any) -> list[Any]:
+    """Return the generators that an environment's classes and their modules hold for all instances."""
+    classes = type(getattr(env, "unwrapped", env)).__mro__
+    owners = [*classes, *(sys.modules.get(cls.__module__, cls) for cls in classes)]
+    kinds = _generator_classes()
+    values = (value for owner in owners for value in vars(owner).values())
+    return list({id(value): value for value in values if issubclass(type(value), kinds)}.values())
+
+
+@contextmanager
+def seeded_process(seed: int, step: int, shared: Iterable[Any] = ()) -> Iterator[None]:
+    """Derive the process's randomness from an episode's ``seed`` and ``step``.
+
+    This seeds the global generators, which are not restored, and the ``shared`` ones. Within the block, it
+    also replaces the entropy of NumPy's and Python's generators that are created without a seed.
+    """
+    source = random.Random((step + 1) << 64 | seed)  # never the stream of `OwnGenerators.seed`
+    torch = sys.modules.get("torch")
+    _reseed([random, np.random, *([] if torch is None else [torch.default_generator]), *shared], source)
+    python_seed = random.Random.seed
+
+    def seed_from_source(self: random.Random, a: Any = None, version: int = 2) -> None:
+        python_seed(self, source.getrandbits(64) if a is None else a, version)
+
+    # NumPy's SeedSequence(None) calls its module's ``randbits``.
+    with (
+        _replaced(bit_generator, "randbits", source.getrandbits),
+        _replaced(random.Random, "seed", seed_from_source),
+    ):
+        yield
+
+
+@contextmanager
+def _replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
+    original = getattr(owner, name)
+    setattr(owner, name, value)
+    try:
+        yield
+    finally:
+        setattr(owner, name, original)
+
+
+def _reseed(generators: Iterable[Any], source: random.Random) -> None:
+    """Give each generator its own seed from ``source``, in place."""
+    for generator in generators:
+        seed = source.getrandbits(32)
+        if isinstance(generator, np.random.Generator):
+            generator.bit_generator.state = type(generator.bit_generator)(seed).state
+        elif hasattr(generator, "manual_seed"):
+            generator.manual_seed(seed)
+        else:
+            generator.seed(seed)
+
+
+def _generator_classes() -> tuple[type, ...]:
+    torch = sys.modules.get("torch")  # slow to load, and unused if it is not loaded
+    classes = (np.random.Generator, np.random.RandomState, random.Random)
+    return classes if torch is None else (*classes, torch.Generator)
+
+
+def _find_generators(roots: list[Any]) -> Iterator[Any]:
+    """Search the attributes, lists and dicts of ``roots`` breadth-first."""
+    kinds = _generator_classes()
+    queue = deque(roots)
+    seen: set[int] = set()
+    while queue and len(seen) < _MAX_SEARCHED:
+        value = queue.popleft()
+        if isinstance(value, _NOT_SEARCHED) or id(value) in seen:
+            continue
+        seen.add(id(value))
+        if isinstance(value, kinds):
+            yield value
+        elif not isinstance(value, list | tuple | dict):
+            queue.extend(getattr(value, "__dict__", {}).values())
+        elif len(value) <= _MAX_SEARCHED_LENGTH:
+            queue.extend(value.values() if isinstance(value, dict) else value)
