@@ -1,8 +1,8 @@
 """Install the build of torch that suits this machine. Run this before ``pip install -r requirements.txt``.
 
-On Linux, PyPI's torch includes CUDA. If there is no NVIDIA driver, this script installs a CPU build instead,
-from pip's configured sources or else from PyTorch's index. pip then keeps that build, and installs its
-dependencies.
+On Linux, PyPI's torch needs an NVIDIA driver for CUDA 13. With an older driver or none, this script installs
+a CUDA 12 or CPU build instead, from pip's configured sources or else from PyTorch's index. pip then keeps
+that build, and installs its dependencies.
 """
 
 # Only the standard library: nothing else is installed yet.
@@ -10,16 +10,20 @@ import argparse
 import ctypes
 import importlib.metadata
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")
 CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 FAIL_FAST = ("--retries", "0", "--timeout", "10")  # a firewall may drop packets silently
 CUDA_SIZE = "about 4 GB more disk space than a CPU build"
+# These go with the locked version of torch. A build runs under any driver for its major version of CUDA.
+DEFAULT_CUDA = 13
+OLDER_BUILDS = {12: "cu126"}
+FIRST_DRIVERS = {13: 580, 12: 525}  # by major version of CUDA
 
 
 def locked_version() -> str:
@@ -35,15 +39,20 @@ def installed_version() -> str | None:
         return None
 
 
-def has_nvidia_driver() -> bool:
-    """Return whether nvidia-smi or libcuda is present; a container may have only one of them."""
-    if shutil.which("nvidia-smi"):
-        return True
-    try:
-        ctypes.CDLL("libcuda.so.1")
-    except OSError:
-        return False
-    return True
+def driver_cuda_version() -> int | None:
+    """Return the major version of CUDA that the NVIDIA driver supports, or None if none is working.
+
+    A container may have only libcuda or only nvidia-smi. From the latter, drivers before CUDA 12 count as 11.
+    """
+    with suppress(OSError):
+        version = ctypes.c_int()  # 12040 for CUDA 12.4
+        if ctypes.CDLL("libcuda.so.1").cuDriverGetVersion(ctypes.byref(version)) == 0 and version.value:
+            return version.value // 1000
+    with suppress(OSError, subprocess.SubprocessError):
+        command = ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"]
+        if found := re.search(rb"(\d{3,})\.\d", subprocess.check_output(command, timeout=60)):
+            return max((cuda for cuda, first in FIRST_DRIVERS.items() if int(found[1]) >= first), default=11)
+    return None
 
 
 def pip(command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -67,13 +76,16 @@ def install(requirement: str, *source: str) -> str | None:
     return None
 
 
+def install_from_any(requirement: str, index: str) -> str | None:
+    """Install a wheel from pip's configured sources or else from ``index``, or return pip's error."""
+    return install(requirement) and install(requirement, "--index-url", index, *FAIL_FAST)
+
+
 def install_cpu_build(version: str, index: str) -> None:
     """Install the CPU build from the first source that has it, or warn about the default build's size."""
     requirement = f"torch=={version}+cpu"
     print(f"Installing the CPU build of torch {version}", flush=True)
-    if install(requirement) is None:
-        return
-    error = install(requirement, "--index-url", index, *FAIL_FAST)
+    error = install_from_any(requirement, index)
     if error is None:
         return
     print(
@@ -93,6 +105,36 @@ def install_gpu_build(version: str) -> None:
             "Check your connection and `pip config list`, or install the CPU build with --build cpu "
             "(TORCH_BUILD=cpu with make)"
         )
+
+
+def install_older_gpu_build(version: str, cuda: int, cpu_index: str) -> str | None:
+    """Install the build for a driver that is too old for the default one, or return why that failed."""
+    if cuda not in OLDER_BUILDS:
+        return f"torch {version} has no build for it"
+    requirement = f"torch=={version}+{OLDER_BUILDS[cuda]}"
+    index = f"{cpu_index.rstrip('/').removesuffix('/cpu')}/{OLDER_BUILDS[cuda]}"
+    print(f"Installing {requirement} for this machine's NVIDIA driver; it needs {CUDA_SIZE}", flush=True)
+    error = install_from_any(requirement, index)
+    return error and f"{requirement} could not be downloaded from {index} ({error})"
+
+
+def install_linux_build(version: str, build: str, cpu_index: str) -> None:
+    """Install the ``build`` that fits the driver. Without a driver, ``gpu`` means the default build."""
+    cuda = None if build == "cpu" else driver_cuda_version()
+    if cuda is None and build != "gpu":
+        install_cpu_build(version, cpu_index)
+    elif cuda is None or cuda >= DEFAULT_CUDA:
+        install_gpu_build(version)
+    elif problem := install_older_gpu_build(version, cuda, cpu_index):
+        note = (
+            f"The NVIDIA driver is too old for CUDA {DEFAULT_CUDA}, and {problem}. To use the GPU, update "
+            f"the driver to version {FIRST_DRIVERS[DEFAULT_CUDA]} or later, and install with --build gpu "
+            "(TORCH_BUILD=gpu with make)"
+        )
+        if build == "gpu":
+            sys.exit(note)
+        print(note, file=sys.stderr)
+        install_cpu_build(version, cpu_index)
 
 
 def should_keep(installed: str, version: str, build: str) -> bool:
@@ -121,7 +163,10 @@ def parse_arguments(arguments: list[str] | None) -> argparse.Namespace:
         help="Install this build. The default, auto, selects gpu if this machine has an NVIDIA driver.",
     )
     parser.add_argument(
-        "--cpu-index", default=CPU_INDEX, metavar="URL", help=f"Use this mirror instead of {CPU_INDEX}."
+        "--cpu-index",
+        default=CPU_INDEX,
+        metavar="URL",
+        help=f"Use this mirror instead of {CPU_INDEX}. Other builds are looked for beside it.",
     )
     return parser.parse_args(arguments)
 
@@ -139,10 +184,8 @@ def main(arguments: list[str] | None = None) -> None:
                 "--build gpu: PyPI has a CUDA build only for Linux; for other systems, see https://pytorch.org"
             )
         print("Nothing to do: pip will install the default build of torch, which has no CUDA on this system")
-    elif options.build == "gpu" or (options.build == "auto" and has_nvidia_driver()):
-        install_gpu_build(version)
     else:
-        install_cpu_build(version, options.cpu_index)
+        install_linux_build(version, options.build, options.cpu_index)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ import venv
 import zipfile
 from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -82,8 +83,8 @@ class Machine:
         monkeypatch.setenv("PIP_NO_CACHE_DIR", "1")
         monkeypatch.setattr(sys, "executable", str(self.python))
         monkeypatch.setattr(install_torch, "installed_version", lambda: self.installed().get("torch"))
-        self.has_driver = False
-        monkeypatch.setattr(install_torch, "has_nvidia_driver", lambda: self.has_driver)
+        self.cuda = None
+        monkeypatch.setattr(install_torch, "driver_cuda_version", lambda: self.cuda)
 
     def installed(self):
         found = map(importlib.metadata.PathDistribution, self.packages.glob("*.dist-info"))
@@ -109,21 +110,19 @@ def machine(tmp_path, index, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("has_driver", "build", "before", "expected"),
+    ("cuda", "build", "before", "expected"),
     [
-        (False, "auto", None, CPU),
-        (True, "auto", None, DEFAULT),
-        (True, "cpu", "2.9.0+cpu", CPU),
-        (False, "gpu", CPU, DEFAULT),
+        (None, "auto", None, CPU),
+        (13, "auto", None, DEFAULT),
+        (13, "cpu", "2.9.0+cpu", CPU),
+        (None, "gpu", CPU, DEFAULT),
     ],
 )
-def test_configured_pip_sources_are_preferred_to_the_cpu_index(
-    machine, index, has_driver, build, before, expected
-):
+def test_configured_pip_sources_are_preferred_to_the_cpu_index(machine, index, cuda, build, before, expected):
     write_wheel(machine.sources / "torch", "torch", CPU)
     if before:
         machine.preinstall(before)
-    machine.has_driver = has_driver
+    machine.cuda = cuda
     machine.install_torch("--build", build)
     assert machine.installed() == {"torch": expected}
     assert index.requests == []
@@ -177,7 +176,7 @@ def test_an_installed_gpu_build_is_never_replaced(machine, version, build, capsy
 @pytest.mark.slow
 def test_installed_cpu_build_is_kept_even_with_an_nvidia_driver(machine):
     machine.preinstall(CPU)
-    machine.has_driver = True
+    machine.cuda = 13
     machine.install_torch()
     assert machine.installed() == {"torch": CPU}
 
@@ -194,16 +193,58 @@ def test_nothing_is_installed_on_macos_and_windows(machine, index, platform, mon
     assert index.requests == []
 
 
-@pytest.mark.parametrize("present", ["nvidia-smi", "libcuda.so.1", None])
-def test_nvidia_driver_is_detected_by_nvidia_smi_or_libcuda(present, tmp_path, monkeypatch):
-    def load(name):
-        if name != present:
-            raise OSError(name)
+@pytest.mark.parametrize(
+    ("libcuda", "nvidia_smi", "expected"),
+    [
+        (12040, "exit 9", 12),
+        (13000, "echo 535.216.01", 13),  # a container with NVIDIA's forward compatibility package
+        (None, "echo 580.65.06", 13),
+        (None, "echo 575.57.08", 12),
+        (None, "echo 470.256.02", 11),
+        (None, "exit 9", None),
+        (None, None, None),
+    ],
+)
+def test_the_driver_is_read_from_libcuda_or_nvidia_smi(libcuda, nvidia_smi, expected, tmp_path, monkeypatch):
+    def get_version(reference):
+        reference._obj.value = libcuda
+        return 0
 
-    (tmp_path / str(present)).touch(0o755)
+    def load(name):
+        if libcuda is None:
+            raise OSError(name)
+        return SimpleNamespace(cuDriverGetVersion=get_version)
+
+    if nvidia_smi:
+        (tmp_path / "nvidia-smi").write_text(f"#!/bin/sh\n{nvidia_smi}\n")
+        (tmp_path / "nvidia-smi").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(install_torch.ctypes, "CDLL", load)
-    assert install_torch.has_nvidia_driver() == (present is not None)
+    assert install_torch.driver_cuda_version() == expected
+
+
+@pytest.mark.parametrize(
+    ("cuda", "offered", "expected"),
+    [(12, ["cpu", "cu126"], "cu126"), (12, ["cpu"], "cpu"), (11, ["cpu", "cu126"], "cpu")],
+)
+def test_an_older_driver_gets_its_build_or_the_cpu_with_a_note(cuda, offered, expected, monkeypatch, capsys):
+    wheels = {(f"torch=={DEFAULT}+{tag}", f"https://download.pytorch.org/whl/{tag}"): tag for tag in offered}
+    installed = []
+
+    def install(requirement, option=None, index=None, *others):
+        if (requirement, index) not in wheels:
+            return "no such wheel"
+        return installed.append(wheels[requirement, index])
+
+    monkeypatch.setattr(install_torch, "install", install)
+    monkeypatch.setattr(install_torch, "installed_version", lambda: None)
+    monkeypatch.setattr(install_torch, "driver_cuda_version", lambda: cuda)
+    install_torch.main([])
+    assert installed == [expected]
+    assert ("580" in capsys.readouterr().err) == (expected == "cpu")
+    if expected == "cpu":
+        with pytest.raises(SystemExit, match="580"):
+            install_torch.main(["--build", "gpu"])
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import writable_directory
-from camac_dra.utils.machine import available_cores, gib, gpu_names, memory_bytes
+from camac_dra.utils.machine import NO_GPU, available_cores, gib, gpu_names, gpu_problem, memory_bytes
 from camac_dra.utils.schema import Config
 
 RECOMMENDED_MEMORY = 4 * 2**30
@@ -138,15 +138,17 @@ def check_memory() -> Check:
 
 
 def check_gpu(needed: float) -> Check:
-    """Check that a GPU is available if the learner needs one."""
-    names = gpu_names()
-    if len(names) < needed:
-        found = f"{', '.join(names) or 'torch finds no GPU'}; training.num_gpus requires {needed:g}"
-        remedy = (
-            "install an NVIDIA driver and run `make install TORCH_BUILD=gpu`, or pass --training.num_gpus 0"
-        )
-        return Check("gpu", Severity.FAILURE, found, remedy)
-    return Check("gpu", Severity.OK, ", ".join(names) or "none; runs use the CPU")
+    """Check that torch can use this machine's GPU, and that there is one if the learner needs it."""
+    problem = gpu_problem()
+    if problem is None:
+        return Check("gpu", Severity.OK, ", ".join(gpu_names()))
+    remedy = "install or update the NVIDIA driver, and run `make distclean && make install TORCH_BUILD=gpu`"
+    if needed:
+        found = f"{problem}; training.num_gpus requires {needed:g}"
+        return Check("gpu", Severity.FAILURE, found, f"{remedy}, or pass --training.num_gpus 0")
+    if problem == NO_GPU:
+        return Check("gpu", Severity.OK, "none; runs use the CPU")
+    return Check("gpu", Severity.WARNING, f"{problem}; runs use the CPU", remedy)
 
 
 def check_shared_memory() -> Check:
@@ -231,7 +233,7 @@ def check_ray() -> Check:
             command, capture_output=True, text=True, timeout=RAY_START_TIMEOUT, check=False, env=environment
         )
     except subprocess.TimeoutExpired:
-        remedy = f"{logs}. The usual cause is a firewall that blocks connections to localhost"
+        remedy = f"{logs}. The usual causes are a busy machine and a firewall that blocks localhost"
         return Check("ray", Severity.FAILURE, f"did not start within {RAY_START_TIMEOUT:g} s", remedy)
     if result.returncode == 0 and "answer 42" in result.stdout:
         return Check("ray", Severity.OK, "starts and runs a task")

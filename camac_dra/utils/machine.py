@@ -20,6 +20,7 @@ from typing import Any
 from camac_dra import __version__
 
 COMMIT = "commit.txt"  # beside an installed package's metadata, see setup.py
+NO_GPU = "torch finds no GPU"
 CGROUPS = Path("/sys/fs/cgroup")
 OWN_CGROUPS = Path("/proc/self/cgroup")  # lines of ID:CONTROLLERS:PATH; version 2 names no controllers
 MMAP_THRESHOLD = -3  # glibc's names for mallopt are not exported
@@ -60,10 +61,30 @@ def gib(size: float) -> str:
 
 
 def gpu_names() -> list[str]:
-    """Return the names of the GPUs that torch sees."""
+    """Return the names of the GPUs, or none if CUDA does not start."""
     import torch
 
-    return [torch.cuda.get_device_name(i) for i in range(torch.cuda.device_count())]
+    try:
+        return [torch.cuda.get_device_name(i) for i in range(torch.cuda.device_count())]
+    except Exception:  # noqa: BLE001 (`gpu_problem` reports it)
+        return []
+
+
+def gpu_problem() -> str | None:
+    """Return why torch cannot compute on a GPU, or None if it can.
+
+    Torch also counts GPUs whose driver is too old, or for which its build has no code, so one is tried.
+    """
+    import torch
+
+    if not torch.cuda.device_count():
+        return NO_GPU
+    try:
+        torch.ones(1, device="cuda")
+    except Exception as error:  # noqa: BLE001 (torch raises several unrelated classes)
+        reason = str(error).strip().partition("\n")[0].partition(". ")[0]
+        return f"torch {torch.__version__} cannot use the GPU: {reason}"
+    return None
 
 
 def keep_freed_memory() -> None:

@@ -86,8 +86,9 @@ def test_doctor_requires_a_gpu_only_if_the_configuration_requests_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(doctor, "gpu_names", lambda: ["Card"])
+    monkeypatch.setattr(doctor, "gpu_problem", lambda: None)
     assert doctor.check_gpu(0.5) == Check("gpu", Severity.OK, "Card")
-    monkeypatch.setattr(doctor, "gpu_names", list)
+    monkeypatch.setattr(doctor, "gpu_problem", lambda: doctor.NO_GPU)
     assert doctor.check_gpu(0.0) == Check("gpu", Severity.OK, "none; runs use the CPU")
     check = doctor.check_gpu(1.0)
     assert (check.status, check.found) == (
