@@ -1,12 +1,13 @@
 """Learners that exchange gradients, rows or scores. They run in threads, and are connected by real groups."""
 
-import os
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
 import numpy as np
+import psutil
 import pytest
 import torch
 
@@ -46,7 +47,8 @@ FULL_BATCH = {
 
 @pytest.fixture(autouse=True)
 def _loopback(monkeypatch):
-    monkeypatch.setenv(INTERFACE_VARIABLE, "")
+    monkeypatch.delenv(INTERFACE_VARIABLE, raising=False)
+    yield
     listen_on("127.0.0.1")
 
 
@@ -197,16 +199,38 @@ def test_members_fail_when_a_peer_leaves_or_stays_silent():
         Group(Membership((1, 2), store.host, store.port, timeout=0.5), 1)
 
 
-def test_the_chosen_interface_applies_only_on_a_cluster(monkeypatch):
-    loopback = os.environ[INTERFACE_VARIABLE]
-    monkeypatch.setenv(INTERFACE_VARIABLE, "chosen")
-    listen_on("192.0.2.1")
-    assert os.environ[INTERFACE_VARIABLE] == "chosen"
+def listening():
+    return {one.laddr for one in psutil.Process().net_connections("tcp") if one.status == psutil.CONN_LISTEN}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a second loopback address")
+def test_ports_open_on_the_ray_address_and_not_on_the_first_of_its_interface():
+    before = listening()
     listen_on("127.0.0.2")
-    assert os.environ[INTERFACE_VARIABLE] == loopback
+    store = open_rendezvous("127.0.0.2")
+    membership = Membership((1, 2), store.host, store.port, 60.0)
+    with ThreadPoolExecutor(2) as pool:
+        groups = list(pool.map(partial(Group, membership), membership.workers))
+    assert [address.ip for address in listening() - before] == ["127.0.0.2"] * (len(groups) + 1)
 
 
-def test_an_address_without_an_interface_is_reported(monkeypatch):
-    monkeypatch.delenv(INTERFACE_VARIABLE)
+def test_groups_work_with_a_torch_that_lacks_libuv(monkeypatch):
+    def store_on_windows(*arguments, use_libuv=True, **options):
+        assert not use_libuv
+        return real_store(*arguments, use_libuv=False, **options)
+
+    real_store = torch.distributed.TCPStore
+    monkeypatch.setattr(torch.distributed, "TCPStore", store_on_windows)
+    assert in_group(2, lambda group: group.all_gather(torch.tensor(group.rank)).tolist()) == [[0, 1]] * 2
+
+
+def test_the_chosen_interface_applies_only_on_a_cluster(monkeypatch):
+    monkeypatch.setenv(INTERFACE_VARIABLE, "chosen")
+    listen_on("127.0.0.1")
+    with pytest.raises(ConfigurationError, match="interface chosen"):
+        listen_on("192.0.2.1")
+
+
+def test_an_address_without_an_interface_is_reported():
     with pytest.raises(ConfigurationError, match=rf"Ray address 203\.0\.113\.77\. Set {INTERFACE_VARIABLE}"):
         listen_on("203.0.113.77")

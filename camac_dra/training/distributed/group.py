@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-import psutil
 import torch
 from torch import distributed
 
@@ -25,6 +24,10 @@ from camac_dra.training.distributed.messages import Message, decode, encode
 from camac_dra.utils.errors import ConfigurationError, PeerLostError
 
 INTERFACE_VARIABLE = "GLOO_SOCKET_IFNAME"
+THREADS_PER_DEVICE = 2  # as in torch's default groups
+USE_LIBUV = False  # torch for Windows lacks it, and it pays off only with thousands of members
+
+_device_arguments = [{"hostname": "127.0.0.1"}]  # where this process listens; see `listen_on`
 
 
 @dataclass(frozen=True)
@@ -43,30 +46,50 @@ def open_rendezvous(host: str) -> distributed.TCPStore:
     listener = socket.create_server((host, 0), family=family)  # torch would listen on all interfaces
     port = listener.getsockname()[1]
     return distributed.TCPStore(
-        host, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
+        host,
+        port,
+        is_master=True,
+        wait_for_workers=False,
+        master_listen_fd=listener.detach(),
+        use_libuv=USE_LIBUV,
     )
 
 
 def listen_on(host: str) -> None:
-    """Make Gloo use the network interface that has the address ``host``.
+    """Make this process's groups listen on the address ``host`` only.
 
-    On a cluster, an interface that the user has chosen with ``GLOO_SOCKET_IFNAME`` takes precedence.
+    On a cluster, interfaces that the user has chosen with ``GLOO_SOCKET_IFNAME`` take precedence.
 
     Raises:
-        ConfigurationError: no interface has this address.
+        ConfigurationError: this machine does not have that address or interface.
     """
     is_loopback = ipaddress.ip_address(socket.getaddrinfo(host, None)[0][4][0]).is_loopback
-    if not is_loopback and os.environ.get(INTERFACE_VARIABLE):
-        return
-    wanted = {"127.0.0.1"} if is_loopback else {info[4][0] for info in socket.getaddrinfo(host, None)}
-    for interface, addresses in psutil.net_if_addrs().items():
-        if wanted & {address.address for address in addresses}:
-            os.environ[INTERFACE_VARIABLE] = interface
-            return
-    raise ConfigurationError(
-        f"no network interface of {socket.gethostname()} has its Ray address {host}. Set "
-        f"{INTERFACE_VARIABLE} to the interface that reaches the other nodes before you run `ray start`"
-    )
+    interfaces = "" if is_loopback else os.environ.get(INTERFACE_VARIABLE, "")
+    # Given an interface, Gloo takes its first address, which may be a public one.
+    arguments = [{"interface": name} for name in interfaces.split(",") if name] or [{"hostname": host}]
+    try:
+        _create_devices(arguments)
+    except RuntimeError as error:
+        wanted = f"the interface {interfaces}" if interfaces else f"its Ray address {host}"
+        raise ConfigurationError(
+            f"{socket.gethostname()} cannot listen on {wanted}. Set {INTERFACE_VARIABLE} to the interface "
+            "that reaches the other nodes before you run `ray start`"
+        ) from error
+    _device_arguments[:] = arguments
+
+
+def _create_devices(arguments: list[dict[str, str]]) -> list[distributed.ProcessGroupGloo.Device]:
+    return [distributed.ProcessGroupGloo.create_device(**each) for each in arguments]
+
+
+def _connect(store: distributed.Store, rank: int, size: int, timeout: timedelta) -> Any:
+    """Return a Gloo group. Only torch's private options can bind it to an address."""
+    gloo: Any = distributed.ProcessGroupGloo
+    options = gloo._Options()
+    options._devices = _create_devices(_device_arguments)
+    options._threads = THREADS_PER_DEVICE * len(_device_arguments)
+    options._timeout = timeout
+    return gloo(store, rank, size, options)
 
 
 class Group:
@@ -89,8 +112,10 @@ class Group:
             return
         timeout = timedelta(seconds=membership.timeout)
         try:
-            store = distributed.TCPStore(membership.host, membership.port, timeout=timeout)
-            self._backend = distributed.ProcessGroupGloo(store, self.rank, self.size, timeout)
+            store = distributed.TCPStore(
+                membership.host, membership.port, timeout=timeout, use_libuv=USE_LIBUV
+            )
+            self._backend = _connect(store, self.rank, self.size, timeout)
         except RuntimeError as error:
             raise PeerLostError(_first_line(error)) from None
 
