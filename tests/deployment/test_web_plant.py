@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import gzip
 import os
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from email.utils import formatdate
 from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
+from urllib3 import Timeout
 
 from camac_dra.deployment.plants import WebPlant, http_client
 from camac_dra.deployment.plants.http_client import HttpClient, find_proxy
@@ -143,6 +145,48 @@ def test_slowly_streamed_response_times_out(monkeypatch: pytest.MonkeyPatch, sta
     monkeypatch.setattr(http_client, "TIMEOUT", 0.3)
     with serving(trickle) as url, pytest.raises(PlantError, match=r"no complete response within 0\.3 s"):
         WebPlant(url, problem(cpu=8.0), 0.0)
+
+
+@pytest.mark.parametrize(
+    "start",
+    [b"HTTP/1.1 200 OK\r\nSlow:", b"HTTP/1.1 200 OK\r\n\r\n"],
+    ids=["tunnel", "TLS handshake"],
+)
+def test_deadline_covers_connecting_through_a_proxy(monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
+    def stall(listener: socket.socket) -> bool:
+        """Return whether the client hangs up first."""
+        with listener.accept()[0] as connection, suppress(TimeoutError):
+            connection.settimeout(20)
+            connection.recv(4096)
+            connection.sendall(start)
+            while connection.recv(4096):
+                pass
+            return True
+        return False
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        client = HttpClient(f"https://{address}", proxy=address)
+        client._get_pool().timeout = Timeout(60)  # as if every single read were answered in time
+        monkeypatch.setattr(http_client, "TIMEOUT", 0.3)
+        hung_up = pool.submit(stall, listener)
+        with pytest.raises(PlantError, match=r"within 0\.3 s"):
+            client.request("GET", "/state")
+        assert hung_up.result()
+
+
+def test_deadline_covers_the_name_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
+    released = threading.Event()
+
+    def look_up(*arguments: Any) -> None:
+        released.wait(20)
+        raise socket.gaierror("no answer")
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(http_client, "TIMEOUT", 0.05)
+    with pytest.raises(PlantError, match=r"within 0\.05 s"):
+        HttpClient("http://localhost").request("GET", "/state")
+    released.set()
 
 
 @pytest.mark.slow

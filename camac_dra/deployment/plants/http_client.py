@@ -1,7 +1,7 @@
 """A JSON client for plants, built on urllib3.
 
-Every request has a total deadline and every response a size limit. Redirects are never followed, so grants
-and tokens reach only the configured server.
+Every request has a total deadline, from the name lookup to the last byte, and every response a size limit.
+Redirects are never followed, so grants and tokens reach only the configured server.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import threading
 import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
+from concurrent.futures import Future
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -30,6 +31,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import ClosedPoolError, HTTPError, InvalidHeader, MaxRetryError
 
 from camac_dra.utils.errors import PlantError
+from camac_dra.utils.threads import in_thread
 
 TIMEOUT = 10.0  # seconds per request, including retries
 MAX_RESPONSE_BYTES = 2**26  # per response
@@ -248,7 +250,7 @@ class HttpClient:
 
 
 class _Attempt:
-    """A context manager that enforces a deadline on one attempt to send a request and read its response.
+    """A context manager that enforces a deadline on one attempt to connect, send and read the response.
 
     If the deadline passes, the socket is shut down and the ``with`` block raises `TimeoutError`.
 
@@ -265,31 +267,46 @@ class _Attempt:
         self.reused = False
         self._deadline = deadline
         self._expired = False
-        self._timer: threading.Timer | None = None
+        self._watching = contextlib.ExitStack()
 
-    def watch(self, connection: _Connection) -> None:
+    def open(self, connect: Callable[[], socket.socket]) -> socket.socket:
+        """Return the socket from ``connect``. It runs in a thread, since a name lookup has no timeout."""
+        opening = in_thread(connect)
+        try:
+            return opening.result(self._deadline - time.monotonic())
+        except BaseException:
+            opening.add_done_callback(_close_late_socket)
+            raise
+
+    def watch(self, connection: _Connection, sock: socket.socket) -> None:
         """Start a timer that shuts down the socket of ``connection`` when this attempt's deadline passes."""
-        remaining = self._deadline - time.monotonic()
-        self._timer = threading.Timer(remaining, self._expire, (connection, connection.sock))
-        self._timer.daemon = True
-        self._timer.start()
+        connection.attempt = self
+        # A duplicate stays valid when TLS takes over the socket, and bypasses TLS, which is not thread-safe.
+        duplicate = self._watching.enter_context(socket.fromfd(sock.fileno(), sock.family, sock.type))
+        timer = threading.Timer(self._deadline - time.monotonic(), self._expire, (connection, duplicate))
+        timer.daemon = True
+        timer.start()
+        self._watching.callback(timer.cancel)
 
     def _expire(self, connection: _Connection, sock: socket.socket) -> None:
         self._expired = True
         if connection.attempt is self:  # urllib3 hands it to the next request once the body has been read
             with contextlib.suppress(OSError):
-                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # below TLS, which is not thread-safe
+                sock.shutdown(socket.SHUT_RDWR)
 
     def __enter__(self) -> None:
         self._token = self.current.set(self)
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         self.current.reset(self._token)
-        if self._timer is None:
-            return
-        self._timer.cancel()
+        self._watching.close()
         if self._expired or (error is not None and isinstance(_root_cause(error), TimeoutError)):
             raise TimeoutError(f"no complete response within {TIMEOUT:g} s")
+
+
+def _close_late_socket(opening: Future[socket.socket]) -> None:
+    if opening.exception() is None:
+        opening.result().close()
 
 
 class _Connection(HTTPConnection):
@@ -297,17 +314,20 @@ class _Connection(HTTPConnection):
 
     attempt: _Attempt | None = None  # the latest one on the open socket
 
-    def connect(self) -> None:
-        self.attempt = None
-        super().connect()
+    def _new_conn(self) -> socket.socket:
+        """Open the socket, and watch it before a proxy's tunnel and TLS are set up on it."""
+        attempt = _Attempt.current.get()
+        sock = attempt.open(super()._new_conn)
+        attempt.watch(self, sock)
+        return sock
 
     def request(self, *args: Any, **kwargs: Any) -> None:  # type: ignore[override]
+        attempt = _Attempt.current.get()
         if self.is_closed:
             self.connect()
-        attempt = _Attempt.current.get()
-        attempt.reused = self.attempt is not None
-        self.attempt = attempt
-        attempt.watch(self)
+        elif self.attempt is not attempt:
+            attempt.reused = True
+            attempt.watch(self, self.sock)
         super().request(*args, **kwargs)
 
 

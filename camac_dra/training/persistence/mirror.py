@@ -35,6 +35,7 @@ from camac_dra.training.persistence.run_directory import (
 from camac_dra.training.persistence.stores import Store
 from camac_dra.utils.errors import CamacError, CheckpointError, OutputError
 from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
+from camac_dra.utils.threads import in_thread
 
 Result = TypeVar("Result")
 
@@ -96,7 +97,7 @@ def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
     because the local folder may be deleted when the job ends.
     """
     local_note = f"the run is in {folder.absolute()}"
-    pushed = _in_thread(lambda: mirror.push(last=True))
+    pushed = in_thread(lambda: mirror.push(last=True))
     if not wait([pushed], ANSWER_SECONDS).done:
         logger.warning("%s: waiting for the last upload; press Ctrl-C to abandon it; %s", label, local_note)
     with _as_output_error(f"{label}: cannot be written; {local_note}"):
@@ -376,21 +377,7 @@ def _with_timeout(seconds: float, work: Callable[[], Result]) -> Result:
     Raise `TimeoutError` if the call takes longer than ``seconds``. The call cannot be interrupted, so it
     keeps running in that case.
     """
-    return _result(_in_thread(work), seconds)
-
-
-def _in_thread(work: Callable[[], Result]) -> Future[Result]:
-    """Start ``work`` in a daemon thread and return its future."""
-    future: Future[Result] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except Exception as error:  # noqa: BLE001 (raised in the caller)
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return future
+    return _result(in_thread(work), seconds)
 
 
 def _result(future: Future[Result], seconds: float) -> Result:

@@ -1,0 +1,24 @@
+"""Running a blocking call in a thread, so that the caller can stop waiting for it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TypeVar
+
+Result = TypeVar("Result")
+
+
+def in_thread(work: Callable[[], Result]) -> Future[Result]:
+    """Start ``work`` in a daemon thread and return its future."""
+    future: Future[Result] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 (raised in the caller)
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
