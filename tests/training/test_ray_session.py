@@ -8,10 +8,13 @@ import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import ray
+from ray._private import parameter, services
 
+from camac_dra.utils.cluster import slow_start
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import ENVIRONMENT_DEFAULTS
 from camac_dra.utils.command_line import run_command
@@ -116,6 +119,33 @@ def test_ray_startup_failure_raises_configuration_error(
         ray_session(1),
     ):
         pass
+
+
+def test_a_start_that_times_out_is_cleaned_up_and_repeated_with_longer_limits(
+    started: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    raylets: list[Mock] = []
+
+    def init(**options: Any) -> None:
+        raylets.append(services.start_ray_process().process)
+        if not parameter.RayParams().runtime_env_agent_port:
+            raise Exception("The current node timed out during startup.")
+        assert services.get_node("address", "id") == "node"
+        assert os.environ.keys() >= slow_start.LIMIT_VARIABLES.keys()
+
+    monkeypatch.setattr(ray, "init", init)
+    monkeypatch.setattr(services, "start_ray_process", lambda: Mock(process=Mock(poll=lambda: None)))
+    monkeypatch.setattr(services, "get_node", Mock(side_effect=[RuntimeError, RuntimeError, "node"]))
+    monkeypatch.setattr(slow_start, "POLL_SECONDS", 0)
+    with ray_session(1):
+        assert [raylet.kill.called for raylet in raylets] == [True, False]
+        assert not os.environ.keys() & slow_start.LIMIT_VARIABLES.keys()
+
+
+def test_a_process_that_has_exited_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(services, "get_node", Mock(side_effect=[RuntimeError("no node"), "node"]))
+    with slow_start.longer_start_limits([Mock(poll=lambda: 1)]), pytest.raises(RuntimeError, match="no node"):
+        services.get_node("address", "id")
 
 
 @pytest.mark.parametrize(

@@ -83,7 +83,7 @@ def _start(num_cpus: int) -> None:
         reason = _summarize_error(error).removesuffix(".")
         raise ConfigurationError(
             f"Ray is needed for worker processes, but failed to start: {reason}. Run the `doctor` command "
-            "to diagnose this, or train without Ray by setting training.num_workers to 0"
+            "to diagnose this; Ray's logs are in /tmp/ray/session_latest/logs"
         ) from error
 
 

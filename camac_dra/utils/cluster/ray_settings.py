@@ -11,6 +11,7 @@ import logging
 import os
 import secrets
 import socket
+import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -20,7 +21,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from camac_dra.utils.cluster.slow_start import SLOW_START_SECONDS, longer_start_limits
 from camac_dra.utils.shipping import packed
+
+_log = logging.getLogger(__name__)
 
 ENVIRONMENT_DEFAULTS = {
     "RAY_USAGE_STATS_ENABLED": "0",  # no usage telemetry
@@ -58,14 +62,25 @@ def start_ray(**options: Any) -> None:
 
     If this function did not generate a token, Ray would generate one and save it in the home folder. That is
     undesirable: other users might read the file, and the file would change how later clusters start.
+
+    If Ray's own time limits end the start, as on a busy machine, it is repeated once with longer ones.
     """
     import ray
 
     set_environment_defaults()
     if not has_token():
         os.environ[TOKEN] = secrets.token_hex(32)
+    options = {"address": "local", "include_dashboard": False, **QUIET_OPTIONS, **options}
     with _on_loopback(), _in_separate_process_groups(), without_dashboard_process():
-        ray.init(address="local", include_dashboard=False, **{**QUIET_OPTIONS, **options})
+        try:
+            with _ending_processes_on_error():
+                ray.init(**options)
+        except Exception as error:  # Ray raises plain Exception
+            if "timed out" not in str(error).lower():
+                raise
+            _log.warning("Ray is slow to start. Trying again, for up to %d s", SLOW_START_SECONDS)
+            with _ending_processes_on_error() as processes, longer_start_limits(processes):
+                ray.init(**options)
 
 
 def join_ray(address: str, files: Iterable[str] = ()) -> None:
@@ -225,3 +240,28 @@ def _in_separate_process_groups() -> Iterator[None]:
         yield
     finally:
         services.ConsolePopen = original  # type: ignore[misc]
+
+
+@contextmanager
+def _ending_processes_on_error() -> Iterator[list[subprocess.Popen[bytes]]]:
+    """Yield the processes that Ray starts during the block. If it fails, end them, which Ray does not do."""
+    from ray._private import services
+
+    original = services.start_ray_process
+    processes: list[subprocess.Popen[bytes]] = []
+
+    def start(*arguments: Any, **options: Any) -> Any:
+        started = original(*arguments, **options)
+        processes.append(started.process)
+        return started
+
+    services.start_ray_process = start
+    try:
+        yield processes
+    except BaseException:
+        for process in processes:
+            process.kill()
+            process.wait()
+        raise
+    finally:
+        services.start_ray_process = original

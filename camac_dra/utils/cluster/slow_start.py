@@ -1,0 +1,64 @@
+"""Longer time limits for starting Ray on a busy machine. Ray has settings for only some of them."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any
+
+SLOW_START_SECONDS = 300
+POLL_SECONDS = 0.5
+LIMIT_VARIABLES = {
+    "RAY_gcs_server_port_wait_time_s": SLOW_START_SECONDS,
+    "RAY_agent_register_timeout_ms": SLOW_START_SECONDS * 1000,
+    "RAY_worker_register_timeout_seconds": SLOW_START_SECONDS,
+}
+# The raylet aborts if its agents take 15 s to choose these ports. It does not wait for ports that are given.
+AGENT_PORTS = (
+    "metrics_agent_port",
+    "metrics_export_port",
+    "dashboard_agent_listen_port",
+    "runtime_env_agent_port",
+)
+
+
+@contextmanager
+def longer_start_limits(processes: Sequence[subprocess.Popen[bytes]]) -> Iterator[None]:
+    """Make `ray.init` wait for `SLOW_START_SECONDS` during the block, unless one of ``processes`` exits.
+
+    This is not for every start: another program could take an agent's port before the agent opens it.
+    """
+    from ray._private import parameter, services
+
+    get_node, parameters = services.get_node, parameter.RayParams
+    deadline = time.monotonic() + SLOW_START_SECONDS
+
+    def wait_for_node(*arguments: Any) -> Any:  # Ray polls for a fixed 30 s
+        while time.monotonic() < deadline and all(process.poll() is None for process in processes):
+            with suppress(RuntimeError):
+                return get_node(*arguments)
+            time.sleep(POLL_SECONDS)
+        return get_node(*arguments)
+
+    def with_agent_ports(**options: Any) -> Any:
+        return parameters(**options | dict(zip(AGENT_PORTS, _free_ports(len(AGENT_PORTS)), strict=True)))
+
+    variables = {name: str(value) for name, value in LIMIT_VARIABLES.items() if name not in os.environ}
+    os.environ.update(variables)
+    services.get_node, parameter.RayParams = wait_for_node, with_agent_ports  # type: ignore[assignment, misc]
+    try:
+        yield
+    finally:
+        services.get_node, parameter.RayParams = get_node, parameters  # type: ignore[misc]
+        for name in variables:
+            del os.environ[name]
+
+
+def _free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [listener.getsockname()[1] for listener in listeners]
