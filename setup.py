@@ -14,9 +14,10 @@ VERSION = re.search(
 )[1]
 
 # Libraries of third-party environments, each an extra. camac_dra/environment/foreign/factory.py names them.
+# A minor release of PettingZoo or mpe2 removes old versions of environments, which configurations name.
 ENVIRONMENTS = {
-    "pettingzoo": ["pettingzoo>=1.25"],
-    "mpe2": ["mpe2>=1.1"],  # also installs pygame-ce, which PettingZoo's own environments need
+    "pettingzoo": ["pettingzoo>=1.27,<1.28"],  # the first with make
+    "mpe2": ["mpe2>=1.1,<1.2"],  # also installs pygame-ce, which PettingZoo's own environments need
     "lbforaging": ["lbforaging>=2.0"],
     "rware": ["rware>=2.0"],
     "vmas": ["vmas>=1.5.2"],
@@ -79,7 +80,7 @@ setup(
         "ray[rllib,default]>=2.59,<2.62",
         "torch>=2.9",
         "numpy>=2.3",
-        "numba>=0.68,<0.69",  # planning/compilation.py uses a private option
+        "numba>=0.68,<0.69",  # planning/compilation.py uses private options and classes
         "scipy>=1.16",
         "highspy>=1.16",
         "pandas>=3.0",

@@ -19,6 +19,7 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 import camac_dra
+from camac_dra.environment.foreign.factory import LIBRARIES
 
 # Drop the variables that an outer make (`make test ARGS=-x`) would pass to an inner one.
 OUTER = ("MAKE", "MFLAGS", "ARGS", "TESTS", "VENV")
@@ -130,6 +131,9 @@ def test_dependency_ranges_include_the_locked_versions(
         ("filelock", "3.29.7"),  # lacks lock_descriptor
         ("packaging", "24.1"),  # too old for Ray
         ("matplotlib", "3.10.6"),  # warns at import with current pyparsing
+        ("pettingzoo", "1.26.1"),  # lacks make
+        ("pettingzoo", "1.28.0"),  # lacks pursuit-v5
+        ("mpe2", "1.2.0"),  # lacks simple_spread_v3
     ],
 )
 def test_dependency_ranges_exclude_known_broken_versions(
@@ -137,6 +141,18 @@ def test_dependency_ranges_exclude_known_broken_versions(
 ) -> None:
     ranges = {needed.name: needed.specifier for needed in map(Requirement, metadata.requires or ())}
     assert not ranges[name].contains(version)
+
+
+def test_install_commands_keep_the_upper_bounds_of_setup(root: Path) -> None:
+    bounded = dict(re.findall(r'\["(\w+)(>=[\d.]+,<[\d.]+)"\]', (root / "setup.py").read_text()))
+    assert bounded
+    sources = ("README.md", "docs/*.md", "rllib_configs/*.yaml", "camac_dra/**/*.py", "experiments/**/*.py")
+    texts = [file.read_text(encoding="utf-8") for pattern in sources for file in root.glob(pattern)]
+    commands = [command for text in texts for command in re.findall(r"pip install ([^`\"\n]+)", text)]
+    for argument in [*" ".join(commands).replace("'", "").split(), *LIBRARIES.values()]:
+        name = re.match(r"[\w-]*", argument)[0]
+        assert name != "camac-dra", "this package is not on PyPI"
+        assert argument.endswith(bounded.get(name, "")), argument
 
 
 @pytest.mark.slow

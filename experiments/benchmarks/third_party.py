@@ -1,6 +1,6 @@
 """Results on the field's benchmarks, beside published figures: the table in docs/benchmarks.md.
 
-    pip install lbforaging rware vmas mpe2
+    pip install lbforaging rware vmas 'mpe2>=1.1,<1.2'
     python experiments/benchmarks/third_party.py [--only foraging_ppo ...] [--benchmarl PYTHON]
 
 Each task trains the configuration of its name in rllib_configs/, in a new process for each seed. The best
@@ -62,7 +62,7 @@ TASKS = {
     "penalty_game": Task("250 in 2.5 M steps [1]", 250.0, test_episodes=100),
     "vmas_navigation": Task("none found; see BenchMARL's row", per_agent=True),
     "rware": Task("IPPO 20.2 ± 1.8 in 40 M steps, v1 [1]", max_gb=4, test_episodes=64),
-    "cooperative_pong": Task("none found", max_gb=4, test_episodes=32),
+    "cooperative_pong": Task("none found", max_gb=4, test_episodes=100),
     "tictactoe": Task("none", 0.8),
 }
 
