@@ -77,7 +77,7 @@ def _split(state: Any, path: str = "state()") -> dict[str, np.ndarray]:
             return {path: vector}
     if not isinstance(state, Mapping | tuple | list):
         raise _state_error(f"{path} must hold finite numbers, got {describe_value(state)}")
-    parts = {}
+    parts: dict[str, np.ndarray] = {}
     for key in sorted(state, key=str) if isinstance(state, Mapping) else range(len(state)):
         parts |= _split(state[key], f"{path}[{key!r}]")
     return parts
