@@ -41,6 +41,11 @@ def test_rows_map_to_their_line_numbers(tmp_path: Path, above: str, between: str
     assert [cells.place_of(row) for row in range(28)] == [f"line {lines.index(row) + 1}" for row in rows]
 
 
+def test_byte_order_mark_inside_a_file_is_ordinary_text(tmp_path: Path) -> None:
+    (tmp_path / "demand.csv").write_text('team,gpus\n\ufeff"a,1\nb,2\nc,3\n', encoding="utf-8")
+    assert read_cells(tmp_path / "demand.csv").columns[1].to_pylist() == ["1", "2", "3"]
+
+
 def test_line_numbers_are_known_after_a_very_long_cell(tmp_path: Path) -> None:
     rows = [f"2025-01-{day:02},{day},{'x' * 200_000 * (day == 20)}\n\n" for day in range(1, 29)]
     (tmp_path / "demand.csv").write_text("time,gpus,note\n" + "".join(rows))

@@ -51,11 +51,14 @@ class RowBlock:
         text = np.delete(self.text, trailing)
         return replace(self, text=text, lengths=self.lengths - counts, widths=self.widths - counts)
 
-    def parse(self, width: int, columns: Sequence[int], kind: pa.DataType) -> list[pa.ChunkedArray]:
+    def parse(
+        self, width: int, columns: Sequence[int], kind: pa.DataType, pool: pa.MemoryPool | None = None
+    ) -> list[pa.ChunkedArray]:
         """Return the cells of ``columns``. Rows are padded to ``width`` cells, and none may be wider."""
         names = [str(column) for column in range(width)]
         missing = np.repeat(np.cumsum(self.lengths) - 1, width - self.widths)
         text = np.insert(self.text, missing, ord(self.separator)) if len(missing) else self.text
+        text = np.insert(text, 0, _LINE_FEED)  # PyArrow would drop a leading byte order mark, unlike `_split`
         table = pa_csv.read_csv(
             pa.BufferReader(pa.py_buffer(text)),
             # Each thread would reserve address space of its own, which may be limited.
@@ -65,7 +68,7 @@ class RowBlock:
                 column_types=dict.fromkeys(names, kind),
                 include_columns=[names[column] for column in columns],
             ),
-            memory_pool=pa.system_memory_pool(),  # the default pool keeps what earlier pieces needed
+            memory_pool=pool,
         )
         return list(table.columns)
 
@@ -108,13 +111,15 @@ def read_rows(
         TraceError: a row has more cells than the header, or a quotation mark is never closed.
     """
     width = len(header.names)
+    pool = pa.system_memory_pool()  # the default pool keeps what earlier pieces needed
     for rows in split_rows(name, chunks, header.separator, header.line):
         below = rows.select(rows.lines > header.line)
         if (wide := below.widths > width).any():
             raise _too_many_cells(name, below.lines[wide][0], header, below.widths[wide][0])
         if len(below.lines):
             check_size(name, len(below.lines), width)
-            cells = [texts.to_pandas().str.strip() for texts in below.parse(width, columns, pa.string())]
+            parsed = below.parse(width, columns, pa.string(), pool)
+            cells = [texts.to_pandas().str.strip() for texts in parsed]
             yield pd.DataFrame(dict(zip(columns, cells, strict=True))).set_axis(below.lines)
 
 
