@@ -7,12 +7,14 @@ import signal
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 import ray
 from ray._private import parameter, services
+from ray._private.node import Node
 
 from camac_dra.utils.cluster import slow_start
 from camac_dra.utils.cluster.ray_session import ray_session
@@ -122,18 +124,23 @@ def test_ray_startup_failure_raises_configuration_error(
 
 
 def test_a_start_that_times_out_is_cleaned_up_and_repeated_with_longer_limits(
-    started: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
+    started: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     raylets: list[Mock] = []
 
-    def init(**options: Any) -> None:
+    def start_raylet(node: Mock) -> None:
         raylets.append(services.start_ray_process().process)
-        if not parameter.RayParams().runtime_env_agent_port:
+
+    def init(**options: Any) -> None:
+        node = Mock(_ray_params=parameter.RayParams(), _session_dir=str(tmp_path), _node_id="ab" * 28)
+        Node.start_raylet(node)
+        if not (node._ray_params.runtime_env_agent_port and any(tmp_path.glob("dashboard_agent_listen*"))):
             raise Exception("The current node timed out during startup.")
         assert services.get_node("address", "id") == "node"
         assert os.environ.keys() >= slow_start.LIMIT_VARIABLES.keys()
 
     monkeypatch.setattr(ray, "init", init)
+    monkeypatch.setattr(Node, "start_raylet", start_raylet)
     monkeypatch.setattr(services, "start_ray_process", lambda: Mock(process=Mock(poll=lambda: None)))
     monkeypatch.setattr(services, "get_node", Mock(side_effect=[RuntimeError, RuntimeError, "node"]))
     monkeypatch.setattr(slow_start, "POLL_SECONDS", 0)

@@ -17,13 +17,9 @@ LIMIT_VARIABLES = {
     "RAY_agent_register_timeout_ms": SLOW_START_SECONDS * 1000,
     "RAY_worker_register_timeout_seconds": SLOW_START_SECONDS,
 }
-# The raylet aborts if its agents take 15 s to choose these ports. It does not wait for ports that are given.
-AGENT_PORTS = (
-    "metrics_agent_port",
-    "metrics_export_port",
-    "dashboard_agent_listen_port",
-    "runtime_env_agent_port",
-)
+# The raylet aborts if its agents take 15 s to publish their ports, unless it knows them already.
+AGENT_PORTS = ("metrics_agent_port", "metrics_export_port", "runtime_env_agent_port")
+NO_PORT = -1
 
 
 @contextmanager
@@ -32,9 +28,11 @@ def longer_start_limits(processes: Sequence[subprocess.Popen[bytes]]) -> Iterato
 
     This is not for every start: another program could take an agent's port before the agent opens it.
     """
-    from ray._private import parameter, services
+    from ray._private import services
+    from ray._private.node import Node
+    from ray._raylet import DASHBOARD_AGENT_LISTEN_PORT_NAME, persist_port
 
-    get_node, parameters = services.get_node, parameter.RayParams
+    get_node, start_raylet = services.get_node, Node.start_raylet
     deadline = time.monotonic() + SLOW_START_SECONDS
 
     def wait_for_node(*arguments: Any) -> Any:  # Ray polls for a fixed 30 s
@@ -44,16 +42,19 @@ def longer_start_limits(processes: Sequence[subprocess.Popen[bytes]]) -> Iterato
             time.sleep(POLL_SECONDS)
         return get_node(*arguments)
 
-    def with_agent_ports(**options: Any) -> Any:
-        return parameters(**options | dict(zip(AGENT_PORTS, _free_ports(len(AGENT_PORTS)), strict=True)))
+    def start_with_ports(node: Any, *arguments: Any, **options: Any) -> None:
+        node._ray_params.update(**dict(zip(AGENT_PORTS, _free_ports(len(AGENT_PORTS)), strict=True)))
+        # Ray never passes this port to the raylet. Only the dashboard uses it.
+        persist_port(node._session_dir, node._node_id, DASHBOARD_AGENT_LISTEN_PORT_NAME, NO_PORT)
+        start_raylet(node, *arguments, **options)
 
     variables = {name: str(value) for name, value in LIMIT_VARIABLES.items() if name not in os.environ}
     os.environ.update(variables)
-    services.get_node, parameter.RayParams = wait_for_node, with_agent_ports  # type: ignore[assignment, misc]
+    services.get_node, Node.start_raylet = wait_for_node, start_with_ports  # type: ignore[assignment, method-assign]
     try:
         yield
     finally:
-        services.get_node, parameter.RayParams = get_node, parameters  # type: ignore[misc]
+        services.get_node, Node.start_raylet = get_node, start_raylet  # type: ignore[method-assign]
         for name in variables:
             del os.environ[name]
 
