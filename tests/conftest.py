@@ -28,7 +28,7 @@ from unittest.mock import Mock  # noqa: E402
 import pytest  # noqa: E402
 from hypothesis import settings  # noqa: E402
 
-from tests.real_kubernetes import kubernetes, kubernetes_session  # noqa: E402, F401 (fixtures)
+from tests.real_kubernetes import kubernetes, kubernetes_session, pytest_runtest_teardown  # noqa: E402, F401
 from tests.real_slurm import slurm, slurm_session  # noqa: E402, F401 (fixtures)
 
 # Tests assert behaviour, never timings: a busy machine must not fail a property.
@@ -74,6 +74,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(skip)
         if item.get_closest_marker("cluster") and not config.getoption("--cluster"):
             item.add_marker(pytest.mark.skip(reason="on real nodes: make test-cluster"))
+    # The control plane runs only until a test does not need it.
+    items.sort(key=lambda item: "kubernetes_session" not in getattr(item, "fixturenames", ()))
     # At the end of the run, this test would leave the other processes idle.
     items.sort(key=lambda item: item.get_closest_marker("longest") is None)
 

@@ -33,6 +33,8 @@ PRELOADED = (
     "scipy.signal",
     "torch._dynamo",
 )
+# No test reads Ray's metrics, and collecting them takes a third of an idle Ray's CPU time.
+WITHOUT_METRICS = {"RAY_enable_metrics_collection": "0", "REPORTER_UPDATE_INTERVAL_MS": "3600000"}
 
 
 @contextmanager
@@ -46,6 +48,8 @@ def ray_with_forked_workers(**options: Any) -> Iterator[None]:
 
     with _server() as address:
         with pytest.MonkeyPatch.context() as patch:
+            for name, value in WITHOUT_METRICS.items():
+                patch.setenv(name, value)
             if sys.platform == "linux":
                 script = Path(parameter.__file__).with_name("workers") / "default_worker.py"
                 patch.setenv(forked_worker.RAY_SCRIPT, str(script))

@@ -12,8 +12,9 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,6 +25,8 @@ Result = TypeVar("Result")
 
 SCRIPT = Path(__file__).parent / "tools" / "kubernetes.sh"
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kubectl", "etcd", "openssl")
+
+_servers = ExitStack()  # holds the control plane that the tests share
 
 
 def program(name: str) -> str | None:
@@ -114,23 +117,40 @@ def control_plane(folder: Path) -> Iterator[ControlPlane]:
 
 
 @pytest.fixture(scope="session")
-def kubernetes_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
-    """Start one control plane for the whole run."""
+def kubernetes_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], ControlPlane]]:
+    """Return a function that gives the running control plane, and starts one if necessary."""
     if reason := why_unavailable():
         if os.environ.get("CI"):
             pytest.fail(reason, pytrace=False)
         pytest.skip(reason)
-    with control_plane(tmp_path_factory.mktemp("kubernetes")) as plane:
-        yield plane
+
+    @cache
+    def running() -> ControlPlane:
+        plane = _servers.enter_context(control_plane(tmp_path_factory.mktemp("kubernetes")))
+        _servers.callback(running.cache_clear)
+        return plane
+
+    with _servers:
+        yield running
+
+
+@pytest.hookimpl(trylast=True)  # after the test's own fixtures
+def pytest_runtest_teardown(nextitem: pytest.Item | None) -> None:
+    """Stop the control plane after its last test. Its controllers would retry the leftovers for ever."""
+    if "kubernetes_session" not in getattr(nextitem, "fixturenames", ()):
+        _servers.close()
 
 
 @pytest.fixture
-def kubernetes(kubernetes_session: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> ControlPlane:
+def kubernetes(
+    kubernetes_session: Callable[[], ControlPlane], monkeypatch: pytest.MonkeyPatch
+) -> ControlPlane:
     """Return the run's control plane, and point the environment at it so that no other cluster is reached.
 
     Tests share it: each test must create its own namespaces.
     """
-    monkeypatch.setenv("KUBECONFIG", str(kubernetes_session.kubeconfig))
+    plane = kubernetes_session()
+    monkeypatch.setenv("KUBECONFIG", str(plane.kubeconfig))
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
-    monkeypatch.setenv("KUBERNETES_SERVICE_PORT", kubernetes_session.url.rpartition(":")[2])
-    return kubernetes_session
+    monkeypatch.setenv("KUBERNETES_SERVICE_PORT", plane.url.rpartition(":")[2])
+    return plane

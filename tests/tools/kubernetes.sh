@@ -9,6 +9,7 @@ set -eu
 mkdir -p "$2"
 dir=$(cd "$2" && pwd)
 PATH="${KUBE:+$KUBE/bin:}$PATH"
+export GOGC=400  # trades memory for less time in Go's garbage collector
 
 start() {
   local name=$1; shift
