@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import ClassVar
 
 import gymnasium
@@ -16,7 +17,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions, team_transitions
-from camac_dra.training.evaluation.foreign import RandomActions, RandomPolicy, run_baseline, run_policy
+from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, run_policy
 from tests.training.test_foreign_training import foreign
 
 AGENTS = ["agent_0", "agent_1", "agent_2"]
@@ -40,6 +41,8 @@ class Episode:
         self.leaves = np.zeros((LENGTH, 3), bool)  # whether it terminates early in this step
         steps = np.arange(LENGTH)[:, None]
         stays = rng.permutation([LENGTH, *rng.integers(1, LENGTH + 3, 2)])
+        if kind == "batch":  # its agents cannot leave
+            stays[:] = LENGTH
         if kind == "turns":
             self.acts[:-1] = np.eye(3)[(rng.random((LENGTH, 3)) * (steps < stays)).argmax(1)]
         elif kind == "parallel":  # agents join, leave and return
@@ -157,6 +160,43 @@ class Rounds(Turns):
     kind = "rounds"
 
 
+class Batch:
+    """Has the interface of ``vmas.simulator.environment.Environment``, which takes seconds to import."""
+
+    agents = tuple(SimpleNamespace(name=name) for name in AGENTS)
+    device = "cpu"
+    scenario = viewer = None
+
+    def __init__(self, num_envs):
+        self.num_envs = num_envs
+        self.vmas_random_state = []
+
+    def get_agent_observation_space(self, agent, observation):
+        return SEEN
+
+    def get_agent_action_space(self, agent):
+        return spaces.Discrete(5)
+
+    def reset(self, seed):
+        self.episodes = [Episode([seed, index], "batch") for index in range(self.num_envs)]
+        return self.look()
+
+    def look(self):
+        return [torch.tensor(np.array([episode.observe() for episode in self.episodes]))] * 3
+
+    def step(self, actions):
+        worlds = zip(self.episodes, torch.column_stack(actions).tolist(), strict=True)
+        steps = [episode.step(dict(zip(AGENTS, row, strict=True))) for episode, row in worlds]
+        rewards, terminated, truncated = torch.tensor(
+            [[[*part.values()] for part in step] for step in steps]
+        ).unbind(1)
+        return self.look(), rewards.unbind(1), terminated.all(1), truncated.all(1), {}
+
+
+def idle(env, observations):
+    return {name: np.zeros(np.shape(seen)[:-1], int) for name, seen in observations.items()}
+
+
 def algorithm_for(kind, **settings):
     EPISODES.clear()
     config = foreign(Path("unused"), f"{__name__}.{kind}", LENGTH, environment__competitive=False, **settings)
@@ -175,7 +215,7 @@ def samples(fragment):
 
 
 @pytest.mark.parametrize("team_reward", [False, True])
-@pytest.mark.parametrize("kind", ["Parallel", "Tuples", "Turns", "Rounds"])
+@pytest.mark.parametrize("kind", ["Parallel", "Tuples", "Turns", "Rounds", "Batch"])
 @pytest.mark.parametrize(("seed", "steps", "gamma"), [(0, 1, 1.0), (1, 3, 0.8), (2, 11, 0.8)])
 def test_training_and_the_table_add_up_to_what_was_paid(kind, team_reward, seed, steps, gamma):
     settings = {"training__team_reward": team_reward, "training__fragment_length": steps}
@@ -213,7 +253,7 @@ def test_training_and_the_table_add_up_to_what_was_paid(kind, team_reward, seed,
     factory = ForeignFactory(f"{__name__}.{kind}", {}, LENGTH)
     EPISODES.clear()
     by_policy = run_policy(RandomPolicy(), factory, 4, seed)
-    by_baseline = run_baseline("random", RandomActions(seed), factory, 4, seed)
+    by_baseline = run_baseline("idle", idle, factory, 4, seed)
     shown = np.nan_to_num([*by_policy.returns, *by_baseline.returns])
     np.testing.assert_array_equal(shown, [episode.paid.sum(axis=0) for episode in finished()])
 
