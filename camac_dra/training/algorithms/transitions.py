@@ -69,7 +69,7 @@ def team_transitions(fragment: Fragment, n: int, gamma: float, team_reward: bool
     assert fragment.present is not None
     active = np.concatenate([fragment.active, fragment.present[None]])  # (T + 1, B, N)
     remaining = fragment.active & ~fragment.terminated  # (T, B, N)
-    acting = fragment.active.any(2, keepdims=True)  # (T, B, 1)
+    acting = fragment.active.sum(2, keepdims=True) > 0  # (T, B, 1)
     rewards = fragment.rewards[:, :, 0] if team_reward else fragment.rewards.sum(2)
     terminated = fragment.done & ~remaining.any(2)
     links = _link(rewards[..., None], terminated[..., None], acting, fragment.done, n, gamma)

@@ -96,7 +96,7 @@ class EpisodeManager:
         """
         head = policy.actors[0].head
         recurrent = policy.actors[0].memory_size > 0
-        memories = []  # (B, N, M) before the first step, and before each step if actions can be held back
+        memories: list[np.ndarray] = []  # (B, N, M) before step 0, or each step if actions can be held
         current = self._copy_observations()
         observations = current.new_empty(steps + 1, *current.shape)
         observations[0] = current
