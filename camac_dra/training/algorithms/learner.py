@@ -34,6 +34,7 @@ from camac_dra.training.algorithms.peers import Columns, Peers
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
+from camac_dra.utils.machine import gpu_problem
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ALGORITHMS, DEADLINE_MARKETS
 
@@ -79,6 +80,10 @@ class Fragment:
     present: np.ndarray | None = None  # (B, N) bool, the agents that act after the last step
     global_states: np.ndarray | None = None  # (T + 1, B, S), if `Learner.uses_global_state` and there is one
     final_global_states: np.ndarray | None = None  # (D, S)
+    discounts: np.ndarray | None = None  # (T, B, N) until the agent's next action; None if all are gamma
+    # (2, B, N, N, *shape) all agents' observations at the time of each agent's first and last row. Set for a
+    # centralised critic if those rows can belong to other steps, because an agent was absent.
+    team_observations: np.ndarray | None = None
     warnings: tuple[str, ...] = ()  # about the environment, for the main process to log
 
     @property
@@ -120,6 +125,7 @@ class Learner(ABC, Generic[PolicyT]):
     reused_iterations: ClassVar[int] = 0  # number of earlier iterations whose fragments are reused
     default_num_epochs: ClassVar[int] = 1  # used if ``training.num_epochs`` is not set
     uses_global_state: ClassVar[bool] = False  # whether fragments include the environment's ``state()``
+    sums_rewards: ClassVar[bool] = False  # whether it adds up all agents' rewards, in the step that paid them
 
     def __init__(
         self, config: Config, team: PolicyMapping, policies: Mapping[str, PolicyT] | None = None
@@ -130,10 +136,10 @@ class Learner(ABC, Generic[PolicyT]):
             ConfigurationError: ``training.num_gpus`` is set, but there is no GPU.
         """
         wants_gpu = self.on_gpu and config.training.num_gpus > 0
-        if wants_gpu and not torch.cuda.device_count():
+        if wants_gpu and (problem := gpu_problem()):
             raise ConfigurationError(
-                f"training.num_gpus: is {config.training.num_gpus:g}, but torch finds no GPU. Set it to 0 "
-                "to train on the CPU"
+                f"training.num_gpus: is {config.training.num_gpus:g}, but {problem}. Set it to 0 to train "
+                "on the CPU"
             )
         self.config = self.configure(config)
         self.team = team
