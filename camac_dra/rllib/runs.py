@@ -127,8 +127,9 @@ class ExperienceChecks(RLlibCallback):
                 run = env_runner.config.env_config["run"]
                 self._monitor = ExperienceMonitor(run, env_runner.env.core.agent_ids, env_runner.worker_index)
             self._fragments += 1
-            columns = (episodes.columns[name] for name in (Columns.OBS, Columns.REWARDS, ACTIVE))
-            for warning in self._monitor.check(self._fragments, *columns, episodes.done):
+            columns = episodes.columns
+            observations, rewards, active = columns[Columns.OBS], columns[Columns.REWARDS], columns[ACTIVE]
+            for warning in self._monitor.check(self._fragments, observations, rewards, active, episodes.done):
                 metrics_logger.log_value("warnings", warning, reduce="item_series")
 
 

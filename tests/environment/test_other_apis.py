@@ -166,11 +166,11 @@ def test_simultaneous_game_behind_the_turn_based_api_is_stepped_in_parallel():
 @pytest.mark.parametrize(
     ("space", "expected"),
     [
-        (spaces.Box(0, 255, (280, 480, 3), np.uint8), Picture(280, 480, 3, False, 255.0)),
-        (spaces.Box(0, 255, (4, 84, 64), np.uint8), Picture(84, 64, 4, True, 255.0)),
-        (spaces.Box(0, 255, (84, 64), np.uint8), Picture(84, 64, 1, False, 255.0)),
-        (spaces.Box(0, 1, (32, 32, 3)), Picture(32, 32, 3, False, 1.0)),
-        (spaces.Box(0, 1, (19, 19, 48)), Picture(19, 19, 48, False, 1.0)),
+        (spaces.Box(0, 255, (280, 480, 3), np.uint8), Picture(280, 480, 3, False, 255.0, padded=True)),
+        (spaces.Box(0, 255, (4, 84, 64), np.uint8), Picture(84, 64, 4, True, 255.0, padded=True)),
+        (spaces.Box(0, 255, (84, 64), np.uint8), Picture(84, 64, 1, False, 255.0, padded=True)),
+        (spaces.Box(0, 1, (32, 32, 3)), Picture(32, 32, 3, False, 1.0, padded=True)),
+        (spaces.Box(0, 1, (19, 19, 48)), Picture(19, 19, 48, False, 1.0, padded=True)),
         (spaces.Box(-1e38, 1e38, (32, 32, 3)), None),
         (spaces.Box(0, 30, (7, 7, 3)), None),
         (spaces.Box(-1, 1, (23, 20)), None),
@@ -211,7 +211,7 @@ def test_state_that_is_not_finite_is_rejected():
         def state(self):
             return [np.nan]
 
-    with pytest.raises(ConfigurationError, match=r"state\(\) must return"):
+    with pytest.raises(ConfigurationError, match=r"state\(\)\[0\] must hold finite"):
         started(Broken, states=True)
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import random
+import weakref
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from typing import ClassVar
 
 import numpy as np
 import pytest
@@ -19,7 +21,7 @@ from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.foreign import compare_foreign, run_baseline
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from tests.environment.other_apis import Nim, Parallel
+from tests.environment.other_apis import Lamps, Nim, Parallel
 from tests.training.test_foreign_training import foreign
 
 MODULE_GENERATOR = np.random.default_rng()
@@ -158,6 +160,30 @@ def test_factory_that_returns_one_object_is_rejected():
     game = Nim()
     with pytest.raises(ConfigurationError, match="same object"):
         ForeignVectorEnvironment(lambda: game, 2)
+
+
+@pytest.mark.filterwarnings("ignore:The `infos` dictionary")
+def test_replaced_instances_are_closed_first_and_freed_at_once():
+    events = []
+
+    class Watched(Lamps):
+        metadata: ClassVar = {"name": "watched", "is_parallelizable": True}
+
+        def __init__(self):
+            super().__init__()
+            events.append("create")
+
+        def close(self):
+            events.append("close")
+
+    env = ForeignVectorEnvironment(
+        lambda: parallel_to_aec_wrapper(Watched()), 2, autoreset=False, isolated=True
+    )
+    env.reset()
+    replaced = weakref.ref(env.envs[0].unwrapped)
+    env.reset()
+    assert events == ["create", "close", "create", "create", "close", "close", "create", "create"]
+    assert replaced() is None
 
 
 class Thrifty(Parallel):

@@ -86,6 +86,14 @@ def remove_redundant_wrappers(env: Any) -> None:
         env.aec_env.observe = partial(_observe_copy, env.aec_env.observe)
 
 
+def close_environment(env: Any) -> None:
+    """Close an environment, and let it be freed without waiting for the garbage collector."""
+    env.close()
+    if type(env).__name__ == "aec_to_parallel_wrapper":
+        for method in ("last", "observe"):  # reference cycles from `remove_redundant_wrappers`
+            vars(env.aec_env).pop(method, None)
+
+
 def _observe_copy(observe: Callable[[Hashable], Any], agent: Hashable) -> Any:
     return copy_data(observe(agent))
 

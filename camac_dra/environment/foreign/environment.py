@@ -20,7 +20,12 @@ from camac_dra.environment.foreign.base import (
     draw_seed,
     render_picture,
 )
-from camac_dra.environment.foreign.checked import CheckedEnvironment, Transition, possible_agents
+from camac_dra.environment.foreign.checked import (
+    CheckedEnvironment,
+    Transition,
+    close_environment,
+    possible_agents,
+)
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
 from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
 from camac_dra.environment.foreign.spaces import CommonSpaces
@@ -76,13 +81,17 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             states: whether to read the environment's ``state()``, if it has one.
             isolated: if true, each episode runs in a new instance, and the global random generators are
                 seeded for each of its steps. This is slower, but also makes an environment reproducible that
-                uses those generators or remembers earlier episodes.
+                uses those generators or remembers earlier episodes. It excludes ``autoreset``.
 
         Raises:
             ConfigurationError: the factory returns another kind of object or the same object twice, a space
                 is unsupported, or the seed is not a non-negative integer.
         """
         seed = check_integer("seed", seed, 0, ConfigurationError)
+        if isolated and autoreset:
+            raise ConfigurationError(
+                "isolated: needs autoreset=False, since all instances are replaced at once"
+            )
         self._factory = factory
         self._max_steps = max_steps
         self._isolated = isolated
@@ -135,6 +144,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """
         if seed is not None:
             self._rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
+        if self._isolated:
+            self.close()  # all of them first, since closing one may shut down a library such as pygame
         for env_index in range(self.num_envs):
             self._begin_episode(env_index)
         return self.observations
@@ -275,8 +286,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
 
     def close(self) -> None:
         """Close all environments."""
-        for env in self.envs:
-            env.close()
+        for env in {id(env): env for env in self.envs}.values():
+            close_environment(env)
 
     def _check_running(self) -> None:
         if self.copies[0].seed is None:
@@ -302,10 +313,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         return env
 
     def _replace(self, env_index: int) -> None:
-        """Put a new instance in the place of an environment."""
-        old = self.envs[env_index]
-        if sum(env is old for env in self.envs) == 1:
-            old.close()
+        """Put a new instance in the place of a closed environment."""
         self.envs[env_index] = self._create()
         self.copies[env_index] = CheckedEnvironment(self.envs[env_index], self.spaces, self._max_steps)
 
