@@ -54,7 +54,8 @@ class QuotaSheet:
         if column.unclear:
             raise self.error(
                 rows[texts.index(column.unclear)],
-                f"has the ambiguous quota {column.unclear!r}: its separator could mark thousands or decimals",
+                f"has the ambiguous quota {column.unclear!r}: its separator could mark thousands or "
+                "decimals. Remove a thousands separator, or add a fourth decimal place",
             )
         if column.decimal.doubtful:
             where = f"{self.path.name}, {self.axis} {heading}"

@@ -42,11 +42,15 @@ class Lottery(Parallel):
         )
         self.layout = np.random.default_rng().random() + random.random() if seeding == "layout" else 0.0
         self.first = None
-        self.stored_seed = None
         self.history = 0.0
+        self.resets = 0
+        self.seed(3)
+        if seeding == "global_in_constructor":
+            np.random.seed(3)  # noqa: NPY002
 
     def seed(self, seed):
-        self.stored_seed = seed
+        self.by_method = random.Random(seed)
+        self.map = seed
 
     def observation_space(self, agent):
         return spaces.Box(0, np.inf, (1,))
@@ -56,7 +60,7 @@ class Lottery(Parallel):
 
     def reset(self, seed=None, options=None):
         self.first = self.first or np.random.default_rng(seed)
-        self.by_method = random.Random(self.stored_seed)
+        self.resets += 1
         self.careless = np.random.default_rng(), random.Random()
         return super().reset(seed)
 
@@ -73,6 +77,8 @@ class Lottery(Parallel):
             "unseeded_in_reset": lambda: sum(generator.random() for generator in self.careless),
             "random": random.random,
             "numpy": np.random.rand,
+            "global_in_constructor": np.random.rand,
+            "counter": lambda: float(self.resets),
             "torch": lambda: torch.rand(()).item(),
             "module": MODULE_GENERATOR.random,
             "space": lambda: float(self.space.sample() + 1000 * self.space.sample()),
@@ -112,9 +118,10 @@ def policy():
 
 IN_CONSTRUCTOR = ["constructor", "python_in_constructor", "torch_in_constructor", "unseeded_in_constructor"]
 ELSEWHERE = ["layout", "first_reset", "unseeded_in_reset", "random", "numpy", "torch", "module", "space"]
+STATEFUL = ["history", "counter", "global_in_constructor"]
 
 
-@pytest.mark.parametrize("seeding", ["reset", "method", "history", *IN_CONSTRUCTOR, *ELSEWHERE])
+@pytest.mark.parametrize("seeding", ["reset", "method", *STATEFUL, *IN_CONSTRUCTOR, *ELSEWHERE])
 def test_all_rows_play_the_same_episodes_however_the_environment_seeds_itself(policy, seeding, monkeypatch):
     monkeypatch.setattr("camac_dra.training.evaluation.foreign.MAX_EVALUATION_ENVS", 2)  # several batches
     problem = lottery(seeding).environment
@@ -142,6 +149,12 @@ def test_training_environments_differ_from_each_other_and_can_be_restored(seedin
         original.step(np.zeros((3, 2), int))
     restored.set_state(original.get_state())
     np.testing.assert_array_equal(restored.observations, original.observations)
+
+
+def test_map_that_the_user_has_seeded_stays():
+    env = ForeignVectorEnvironment(partial(Lottery, "method"), 2)
+    env.reset()
+    assert [game.map for game in env.envs] == [3, 3]
 
 
 def consume(settings):

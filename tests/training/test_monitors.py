@@ -135,7 +135,7 @@ def fragment(changes=(), ordinary=1.0):
 
 def test_outliers_of_any_size_and_sign_are_clipped_in_the_first_fragment():
     rewards = fragment({(3, 1, 0): -1e9, (0, 0, 1): 1e4})
-    (warning,) = RewardClipper().clip(rewards, AGENTS)
+    (warning,) = RewardClipper().clip(rewards, AGENTS, "Iteration 1")
     np.testing.assert_array_equal(rewards, fragment({(3, 1, 0): -10, (0, 0, 1): 10}))
     assert "step 4 of environment 2: 'left' got a reward of -1e+09" in warning
 
@@ -153,14 +153,23 @@ def test_outliers_of_any_size_and_sign_are_clipped_in_the_first_fragment():
 )
 def test_other_rewards_pass_unchanged(rewards):
     clipped = rewards.copy()
-    assert RewardClipper().clip(clipped, AGENTS) == []
+    assert RewardClipper().clip(clipped, AGENTS, "Iteration 1") == []
     np.testing.assert_array_equal(clipped, rewards)
+
+
+@pytest.mark.parametrize(("later", "is_reported"), [(1.0, True), (1e5, False)])
+def test_first_of_sparse_rewards_is_judged_by_the_next_ones(later, is_reported):
+    clipper = RewardClipper()
+    fragments = [fragment({(2, 0, 0): reward}, ordinary=0.0) for reward in (0.0, 1e6, 0.0, later, later)]
+    warnings = [clipper.clip(rewards, AGENTS, f"Iteration {i}") for i, rewards in enumerate(fragments, 1)]
+    assert list(map(len, warnings)) == [0, 0, 0, is_reported, 0]
+    assert all(warning.startswith("Iteration 2, step 3") for warning in warnings[3])
 
 
 def test_jackpot_that_recurs_becomes_part_of_the_task():
     clipper = RewardClipper()
     fragments = [fragment({(4, 0, 0): 1e3}) for _ in range(4)]
-    warnings = [clipper.clip(rewards, AGENTS) for rewards in fragments]
+    warnings = [clipper.clip(rewards, AGENTS, "Iteration 1") for rewards in fragments]
     assert [rewards.max() for rewards in fragments] == [10, 10, 1e3, 1e3]
     assert list(map(len, warnings)) == [1, 0, 1, 0]
 

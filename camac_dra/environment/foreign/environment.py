@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from itertools import cycle
 from typing import Any
 
 import numpy as np
@@ -35,6 +36,8 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError, check_integer
 
+MAX_EARLIER_RESETS = 100  # that bring a new instance to its episode; bounds a cost that is quadratic
+
 
 class ForeignVectorEnvironment(ThirdPartyEnvironment):
     """B instances of a third-party environment, stepped sequentially in this process.
@@ -48,10 +51,10 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
     that observation to bootstrap the value of an agent that was truncated early. In a turn-based game, only
     the player to move is present.
 
-    Each episode gets its own seed, drawn from this object's random generator. It goes to ``reset``, to a
-    ``seed()`` method and to the generators that the constructor has created. `get_state` saves the seeds and
-    actions of the running episodes, and `set_state` replays those episodes. The replay is exact if the
-    environment is deterministic given its seed. If the replay diverges, `set_state` raises an error.
+    Each episode gets its own seed, drawn from this object's random generator. It goes to ``reset`` and to the
+    generators that the constructor has created. `get_state` saves the seeds and actions of the running
+    episodes, and `set_state` replays those episodes. The replay is exact if the environment is deterministic
+    given its seed. If the replay diverges, `set_state` raises an error.
 
     Attributes:
         copies: the B environments, with their latest raw observations and infos.
@@ -111,6 +114,9 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         ]  # actions (N, ...) per step
         self._rng = np.random.default_rng(seed)
         self.copies = [CheckedEnvironment(env, self.spaces, max_steps) for env in self.envs]
+        self._earlier_resets = cycle(
+            range(MAX_EARLIER_RESETS if isolated and self._advances_on_reset() else 1)
+        )
         self._state_reader = StateReader.probe(self.copies[0]) if states else None
         self.state_size = 0 if self._state_reader is None else self._state_reader.size
 
@@ -296,9 +302,9 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
     def _begin_episode(self, env_index: int, seed: int | None = None) -> None:
         """Start an episode in one environment, drawing a seed if none is given."""
         seed = draw_seed(self._rng) if seed is None else seed
+        if self._isolated:
+            self._replace(env_index, seed)
         with self._randomness(seed, 0):
-            if self._isolated:
-                self._replace(env_index)
             self.copies[env_index].reset(seed)
         self._action_history[env_index] = []
         self._update_present(env_index)
@@ -312,10 +318,22 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             )
         return env
 
-    def _replace(self, env_index: int) -> None:
-        """Put a new instance in the place of a closed environment."""
-        self.envs[env_index] = self._create()
-        self.copies[env_index] = CheckedEnvironment(self.envs[env_index], self.spaces, self._max_steps)
+    def _replace(self, env_index: int, seed: int) -> None:
+        """Put a new instance in the place of a closed environment, ready for the next episode in order."""
+        with self._randomness(seed, -1):
+            self.envs[env_index] = self._create()
+            self.copies[env_index] = CheckedEnvironment(self.envs[env_index], self.spaces, self._max_steps)
+            for _ in range(next(self._earlier_resets)):
+                self.copies[env_index].reset(seed)
+
+    def _advances_on_reset(self) -> bool:
+        """Return whether two resets with one seed differ, as when each moves on to the next day of data."""
+        starts = []
+        for _ in range(2):
+            with self._randomness(0, 0):
+                self.copies[0].reset(0)
+            starts.append(self.copies[0].rows.copy())
+        return not np.array_equal(*starts)
 
     def _randomness(self, seed: int, step: int) -> AbstractContextManager[None]:
         """Return the context in which an environment runs a step of the episode with ``seed``."""

@@ -21,8 +21,8 @@ MAX_PIXELS = 84 * 84  # larger pictures are scaled down to this area
 class Picture:
     """The layout of a picture, whose values are divided by ``scale`` before a network reads them.
 
-    If ``padded`` is false, as in networks that version 0.2.0 stored, strided filters skip up to seven of the
-    last rows and columns.
+    Unless ``padded``, strided filters skip up to seven of the last rows and columns. Stored networks that
+    lack the field need that default.
     """
 
     height: int

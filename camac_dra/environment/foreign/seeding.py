@@ -6,7 +6,7 @@ import random
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -19,19 +19,15 @@ _NOT_SEARCHED = (type, ModuleType, FunctionType, str, int, float, np.ndarray, np
 
 
 class OwnGenerators:
-    """The random generators that an environment has created in its constructor, and its ``seed()`` method."""
+    """The random generators that an environment has created in its constructor."""
 
     def __init__(self, env: Any) -> None:
-        self._core = getattr(env, "unwrapped", env)
-        self._generators = list(_find_generators([self._core, env]))
+        self._generators = list(_find_generators([getattr(env, "unwrapped", env), env]))
 
     def seed(self, seed: int) -> None:
         """Seed all of them for the next episode. Whatever ``reset`` seeds afterwards takes precedence."""
         if self._generators:
             _reseed(self._generators, random.Random(seed))
-        if callable(method := getattr(self._core, "seed", None)):
-            with suppress(Exception):  # no API requires this method, so it may be a stub or take no seed
-                method(seed)
 
 
 def shared_generators(env: Any) -> list[Any]:
@@ -45,12 +41,12 @@ def shared_generators(env: Any) -> list[Any]:
 
 @contextmanager
 def seeded_process(seed: int, step: int, shared: Iterable[Any] = ()) -> Iterator[None]:
-    """Derive the process's randomness from an episode's ``seed`` and ``step``.
+    """Derive the process's randomness from an episode's ``seed`` and ``step``, which is -1 before the reset.
 
     This seeds the global generators, which are not restored, and the ``shared`` ones. Within the block, it
     also replaces the entropy of NumPy's and Python's generators that are created without a seed.
     """
-    source = random.Random((step + 1) << 64 | seed)  # never the stream of `OwnGenerators.seed`
+    source = random.Random((step + 2) << 64 | seed)  # never the stream of `OwnGenerators.seed`
     torch = sys.modules.get("torch")
     _reseed([random, np.random, *([] if torch is None else [torch.default_generator]), *shared], source)
     python_seed = random.Random.seed
@@ -68,7 +64,7 @@ def seeded_process(seed: int, step: int, shared: Iterable[Any] = ()) -> Iterator
 
 @contextmanager
 def _replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
-    original = getattr(owner, name)
+    original = getattr(owner, name, None)  # a later NumPy may not have it
     setattr(owner, name, value)
     try:
         yield

@@ -21,7 +21,7 @@ _NO_STEP = -1
 class _Accounts:
     """What each agent has received since its latest action. The arrays start with the axes (B, N)."""
 
-    rewards: np.ndarray  # discounted to the time of that action
+    rewards: np.ndarray  # weighted by the discounts at which they were paid
     discounts: np.ndarray  # the weight of the next reward
     terminated: np.ndarray  # bool
     held: np.ndarray  # bool, whether the action is from an earlier fragment
@@ -107,9 +107,9 @@ class RewardCredit:
             accounts.rewards[agents] = 0.0
             latest[agents] = _NO_STEP
 
-        continues = np.zeros(self._shape, bool) if self._team_reward else accounts.terminated
+        terminal_if_returning = np.zeros(self._shape, bool) if self._team_reward else accounts.terminated
         for t, acting in enumerate(acted):
-            settle(acting, continues)
+            settle(acting, terminal_if_returning)
             latest[acting] = t
             accounts.discounts[acting] = 1.0
             accounts.terminated[acting] = False
@@ -124,7 +124,7 @@ class RewardCredit:
                 settle(ending, self._terminal(ending, acting))
                 accounts.rewards[done[t]] = 0.0
                 accounts.discounts[done[t]] = self._initial_discount
-        settle(present, continues)
+        settle(present, terminal_if_returning)
         self._exchange_rows(columns, latest, released=accounts.held & active[0], acted=acted)
         return discounts if self._by_step and (discounts != self._gamma).any() else None
 

@@ -49,8 +49,7 @@ class ExperienceMonitor:
             done: (T, B) bool, the steps that ended an episode.
         """
         worker = f" of worker {self._worker_index}" if self._worker_index else ""
-        outliers = self.clipper.clip(rewards, self._agent_ids)
-        warnings = [f"Iteration {iteration}{worker}, {warning}" for warning in outliers]
+        warnings = self.clipper.clip(rewards, self._agent_ids, f"Iteration {iteration}{worker}")
         if self._worker_index <= 1:  # other workers would repeat its findings
             warnings += self._constancy.inspect(observations[:-1], rewards, active, done)
         return tuple(warnings)
@@ -82,7 +81,7 @@ class ConstancyMonitor:
         self._observations.add(observations, active)
         self._rewards.add(rewards, active)
         if self._rewards.agents():
-            self._add_returns(rewards.reshape(*active.shape, -1).sum(3) * active, done)
+            self._add_returns(rewards.reshape(*active.shape, -1).sum(3), done)
         self._episodes += int(done.sum())
         return self._warnings() if self._episodes >= self._episodes_due else []
 
@@ -146,41 +145,59 @@ class RewardClipper:
     Attributes:
         largest: the magnitude of the largest ordinary reward so far.
         outliers: the number of environment steps that have been clipped at this scale.
+        unconfirmed: the description of the run's first non-zero reward, until later ones show its scale.
     """
 
     largest: float = 0.0
     outliers: int = 0
+    unconfirmed: str = ""
 
-    def clip(self, rewards: np.ndarray, agent_ids: Sequence[str]) -> list[str]:
+    def clip(self, rewards: np.ndarray, agent_ids: Sequence[str], fragment_name: str) -> list[str]:
         """Clip a fragment's ``rewards`` (T, B, N, ...) in place, and return any warning.
 
         Rewards that are not finite are left to the learner, which rejects them.
         """
         sizes = np.abs(rewards)
         peak = float(sizes.max())
-        if not math.isfinite(peak):
+        if not 0.0 < peak < math.inf:
             return []
+        first, self.unconfirmed = self.unconfirmed, ""
+        if first and self.largest > OUTLIER_FACTOR * peak:
+            self.largest = peak
+            return [
+                f"{first}, an outlier among the later rewards of at most {peak:.3g}. It came first, so it "
+                "was not clipped, and may have spoiled the critic. If it was an error, fix it and train again"
+            ]
         if peak <= OUTLIER_FACTOR * self.largest:
             self.largest = max(self.largest, peak)
             return []
         step, env, agent, *component = np.unravel_index(sizes.argmax(), sizes.shape)
         event = (
-            f"step {step + 1} of environment {env + 1}: {agent_ids[agent]!r} got a reward of "
-            f"{rewards[step, env, agent, *component]:.3g}"
+            f"{fragment_name}, step {step + 1} of environment {env + 1}: {agent_ids[agent]!r} got a reward "
+            f"of {rewards[step, env, agent, *component]:.3g}"
         )
+        return self._clip_outliers(rewards, sizes.reshape(*sizes.shape[:2], -1).max(2), event)
+
+    def _clip_outliers(self, rewards: np.ndarray, peaks: np.ndarray, event: str) -> list[str]:
+        """Handle a fragment whose ``peaks`` (T, B) exceed the known scale; ``event`` is the highest."""
+        if not self.largest and np.count_nonzero(peaks) <= peaks.shape[1]:
+            self.unconfirmed = event
         earlier = self.outliers
-        count, self.largest = self._split(sizes.reshape(*sizes.shape[:2], -1).max(2))
+        count, self.largest = self._split(peaks)
         self.outliers = earlier + count if count else 0
-        if count:
-            np.clip(rewards, -CLIP_FACTOR * self.largest, CLIP_FACTOR * self.largest, out=rewards)
-        if count and not earlier:
-            return [
-                f"{event}, an outlier among rewards of at most {self.largest:.3g}. Unless such rewards "
-                f"recur, training clips them at {CLIP_FACTOR * self.largest:.3g}. Check the environment"
-            ]
-        if earlier and not count:
-            return [f"{event}. Such rewards recur, so they no longer count as outliers, and are not clipped"]
-        return []
+        if not count:
+            accepted = (
+                f"{event}. Such rewards recur, so they no longer count as outliers, and are not clipped"
+            )
+            return [accepted] if earlier else []
+        self.unconfirmed = ""
+        bound = CLIP_FACTOR * self.largest
+        np.clip(rewards, -bound, bound, out=rewards)
+        clipped = (
+            f"{event}, an outlier among rewards of at most {self.largest:.3g}. Unless such rewards recur, "
+            f"training clips them at {bound:.3g}. Check the environment"
+        )
+        return [] if earlier else [clipped]
 
     def _split(self, peaks: np.ndarray) -> tuple[int, float]:
         """Return the number of outliers among the peak rewards (T, B), and the largest ordinary one."""

@@ -88,11 +88,12 @@ class EpisodeManager:
         steps: int,
         generator: torch.Generator,
         watch: Callable[[Any], Any],
+        check: Callable[[Fragment], None] = lambda fragment: None,
     ) -> Fragment:
         """Run a policy for ``steps`` steps, or until the time limit, and return the fragment.
 
         Actions are sampled with ``generator``. ``watch(env)`` is called before each step, and its results are
-        stored in `Fragment.seen`.
+        stored in `Fragment.seen`. ``check`` may change the fragment before its rewards are credited.
         """
         head = policy.actors[0].head
         recurrent = policy.actors[0].memory_size > 0
@@ -145,6 +146,7 @@ class EpisodeManager:
             global_states=None if states[0] is None else np.array(states),
             final_global_states=np.concatenate(final_states) if final_states else None,
         )
+        check(fragment)
         if self.credit is not None:
             _assign_rewards(self.credit, fragment, memories, self._centralized_critic)
         return fragment
@@ -297,15 +299,19 @@ class EnvRunner:
         if self._timed_out and self._learner.whole_episodes:
             self._episodes.begin()
             self.policy.reset()
-        fragment = self._episodes.play(self.policy, self._steps, self._generator, self._learner.watch)
+        fragment = self._episodes.play(
+            self.policy, self._steps, self._generator, self._learner.watch, self._check
+        )
         self._timed_out = len(fragment.done) < self._steps
         fragment.worker_index = self.worker_index
         fragment.weights_version = self._updates
+        fragment.seconds = time.monotonic() - started
+        return fragment
+
+    def _check(self, fragment: Fragment) -> None:
         fragment.warnings = self._monitor.check(
             self._updates + 1, fragment.observations, fragment.rewards, fragment.active, fragment.done
         )
-        fragment.seconds = time.monotonic() - started
-        return fragment
 
     def stop(self) -> None:
         """Close the environment."""
