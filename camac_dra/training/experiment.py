@@ -53,7 +53,7 @@ from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.machine import available_cores, provenance
 from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-from camac_dra.utils.shipping import data_digests, data_files
+from camac_dra.utils.shipping import data_digests, data_files, option_digests
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
@@ -405,6 +405,13 @@ def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) 
             "scores could not be compared with the saved ones. Restore the data, or start a new run under "
             "another --training.name"
         )
+    for path, digest in option_digests(config).items():
+        if before.get(path, digest) != digest:
+            logger.warning(
+                "%s: has changed since the run was started. If the environment reads it, validation scores "
+                "on the old and the new data compete for the best checkpoint; start a new run instead",
+                path,
+            )
 
 
 def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any], trust: Trust) -> None:

@@ -35,7 +35,7 @@ from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeErro
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
-from camac_dra.utils.shipping import data_digests
+from camac_dra.utils.shipping import data_digests, option_digests
 from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
@@ -104,7 +104,7 @@ class TrainingLoop:
 
     @cached_property
     def _data_digests(self) -> dict[str, str]:
-        return data_digests(self.config)
+        return data_digests(self.config) | option_digests(self.config)
 
     # State
 

@@ -55,22 +55,29 @@ def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
 
 def data_files(config: Config) -> list[str]:
     """Return the paths of the data files, such as traces and graphs, that the environment reads."""
-
-    def find_files(value: Any) -> list[str]:
-        if isinstance(value, Mapping):
-            return [file for part in value.values() for file in find_files(part)]
-        return [value] if isinstance(value, str) and os.path.isfile(value) else []
-
-    return find_files(config.environment.model_dump(include={"dynamics", "topology_options"}))
+    return _find_files(config.environment.model_dump(include={"dynamics", "topology_options"}))
 
 
 def data_digests(config: Config) -> dict[str, str]:
     """Return the SHA-256 digest of each data file of a configuration, by path."""
-    digests = {}
-    for path in data_files(config):
-        with open(path, "rb") as file:
-            digests[path] = hashlib.file_digest(file, "sha256").hexdigest()
-    return digests
+    return {path: _digest(path) for path in data_files(config)}
+
+
+def option_digests(config: Config) -> dict[str, str]:
+    """Return the digests of the files that ``environment.factory_options`` names, which may be outputs."""
+    paths = _find_files(config.environment.factory_options)
+    return {path: _digest(path) for path in paths if os.access(path, os.R_OK)}
+
+
+def _find_files(value: Any) -> list[str]:
+    if isinstance(value, Mapping):
+        return [file for part in value.values() for file in _find_files(part)]
+    return [value] if isinstance(value, str) and os.path.isfile(value) else []
+
+
+def _digest(path: str) -> str:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def replaced(settings: Any, paths: Mapping[str, str]) -> Any:

@@ -25,6 +25,7 @@ from tests.environment.other_apis import Lamps, Nim, Parallel
 from tests.training.test_foreign_training import foreign
 
 MODULE_GENERATOR = np.random.default_rng()
+SHARED = {}
 
 
 class Lottery(Parallel):
@@ -61,6 +62,7 @@ class Lottery(Parallel):
     def reset(self, seed=None, options=None):
         self.first = self.first or np.random.default_rng(seed)
         self.resets += 1
+        SHARED["number"] = float(seed)
         self.careless = np.random.default_rng(), random.Random()
         return super().reset(seed)
 
@@ -84,6 +86,8 @@ class Lottery(Parallel):
             "space": lambda: float(self.space.sample() + 1000 * self.space.sample()),
             "history": lambda: self.rng.random() + self.history,
             "urandom": lambda: float(int.from_bytes(os.urandom(3))),
+            "urandom_later": lambda: float(self.time and int.from_bytes(os.urandom(3))),
+            "shared_state": lambda: SHARED["number"],
         }[self.seeding]()
 
     def observe(self, agent):
@@ -133,11 +137,12 @@ def test_all_rows_play_the_same_episodes_however_the_environment_seeds_itself(po
     assert np.random.default_rng().random() != np.random.default_rng().random()
 
 
-def test_episodes_that_cannot_be_repeated_are_reported(policy, caplog):
+@pytest.mark.parametrize("seeding", ["urandom", "urandom_later", "shared_state"])
+def test_episodes_that_cannot_be_repeated_are_reported(policy, caplog, seeding):
     warn_once.cache_clear()
     compare_foreign(policy, lottery("reset").environment, 2, 0)
     assert "different episodes" not in caplog.text
-    compare_foreign(policy, lottery("urandom").environment, 2, 0)
+    compare_foreign(policy, lottery(seeding).environment, 2, 0)
     assert "different episodes" in caplog.text
 
 

@@ -7,6 +7,7 @@ import pytest
 from gymnasium import spaces
 
 from camac_dra.training.algorithm import make_algorithm
+from camac_dra.training.evaluation.comparison import evaluate_and_score
 from camac_dra.training.rollout.monitors import RewardClipper
 from tests.environment.other_apis import Parallel
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
@@ -50,6 +51,17 @@ class Glitch(Echo):
         rewards, leaving = super().play(actions)
         self.steps_left -= 1
         return rewards | ({} if self.steps_left else {"agent_1": self.huge}), leaving
+
+
+class Fluke(Echo):
+    """Pays one huge reward, counting the steps of all instances."""
+
+    steps_left = 0
+
+    def play(self, actions):
+        rewards, leaving = super().play(actions)
+        Fluke.steps_left -= 1
+        return rewards | ({} if Fluke.steps_left else {"agent_1": 1e6}), leaving
 
 
 class Bonus(Echo):
@@ -145,7 +157,7 @@ def test_outliers_of_any_size_and_sign_are_clipped_in_the_first_fragment():
     [
         fragment({(2, 0, 0): 99.0}),
         fragment({(2, 0, 0): 1e6}, ordinary=0.0),
-        fragment({(step, 0, 0): 1e6 for step in range(3)}),
+        fragment(dict.fromkeys(range(3), 1000000.0)),
         fragment({(2, 0, 0): 1e-17}),
         fragment({(2, 0, 0): np.inf}),
     ],
@@ -155,6 +167,26 @@ def test_other_rewards_pass_unchanged(rewards):
     clipped = rewards.copy()
     assert RewardClipper().clip(clipped, AGENTS, "Iteration 1") == []
     np.testing.assert_array_equal(clipped, rewards)
+
+
+@pytest.mark.parametrize("earlier", [0, 1])
+def test_burst_of_huge_team_rewards_is_clipped(earlier):
+    clipper = RewardClipper()
+    for _ in range(earlier):
+        clipper.clip(fragment(), AGENTS, "Iteration 1")
+    rewards = fragment({(step, 1): 3e38 for step in range(5)})
+    (warning,) = clipper.clip(rewards, AGENTS, "Iteration 2")
+    assert rewards.max() == 10
+    assert "every agent" in warning
+
+
+def test_huge_reward_in_validation_does_not_raise_the_score(tmp_path, caplog):
+    config = game(tmp_path, "Fluke", {})
+    policy = make_algorithm(config).joint_policy()
+    Fluke.steps_left = 7
+    metrics, score = evaluate_and_score(policy, config, 4, 0)
+    assert score <= 5 < 1e5 < metrics["return_per_agent"]
+    assert "Evaluation episode 3" in caplog.text
 
 
 @pytest.mark.parametrize(("later", "is_reported"), [(1.0, True), (1e5, False)])
@@ -171,7 +203,7 @@ def test_jackpot_that_recurs_becomes_part_of_the_task():
     fragments = [fragment({(4, 0, 0): 1e3}) for _ in range(4)]
     warnings = [clipper.clip(rewards, AGENTS, "Iteration 1") for rewards in fragments]
     assert [rewards.max() for rewards in fragments] == [10, 10, 1e3, 1e3]
-    assert list(map(len, warnings)) == [1, 0, 1, 0]
+    assert list(map(len, warnings)) == [1, 1, 1, 0]
 
 
 @pytest.mark.slow

@@ -24,6 +24,7 @@ from camac_dra.utils.errors import (
 )
 from camac_dra.utils.schema import Config
 from tests.deadlines import shifting
+from tests.environment.other_apis import Lamps
 from tests.training.small_runs import (
     ITERATIONS,
     SignalAfter,
@@ -33,6 +34,7 @@ from tests.training.small_runs import (
     resume,
     train,
 )
+from tests.training.test_foreign_training import foreign
 
 
 @pytest.mark.slow
@@ -350,3 +352,18 @@ def test_changed_data_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
             Experiment.resume(source, overrides)
         file.write_text(original)
     Experiment.resume(source, overrides).close()
+
+
+def game_with_data(path: str) -> Lamps:
+    return Lamps()
+
+
+def test_changed_file_of_a_third_party_environment_is_reported(tmp_path: Path, caplog) -> None:
+    (data := tmp_path / "levels.txt").write_text("easy")
+    config = foreign(tmp_path, f"{__name__}.game_with_data", environment__factory_options={"path": str(data)})
+    with Experiment.start(config) as experiment:
+        source = experiment.run.checkpoints.save(experiment.loop.snapshot())
+    for text, is_reported in (("easy", False), ("hard", True)):
+        data.write_text(text)
+        Experiment.resume(source, options=SessionOptions(trust=True)).close()
+        assert ("levels.txt: has changed" in caplog.text) == is_reported

@@ -240,7 +240,7 @@ def test_nested_states_are_flattened_in_a_fixed_order(states):
     [
         ([{"a": (1, "high")}], r"state\(\)\['a'\]\[1\] .* 'high'.*vdn"),
         ([{"a": np.array([np.nan])}], r"\['a'\] .*finite"),
-        ([{"a": 1}, {"b": 1}], r"\['a'\] .* 1 numbers, got 0"),
+        ([{"a": 1}, {"b": 1}], r"\['a'\] .* size of 1, .* got 0"),
         ([{}], "at least one"),
     ],
 )

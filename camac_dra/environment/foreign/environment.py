@@ -333,7 +333,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             with self._randomness(0, 0):
                 self.copies[0].reset(0)
             starts.append(self.copies[0].rows.copy())
-        return not np.array_equal(*starts)
+        return not np.array_equal(starts[0], starts[1])
 
     def _randomness(self, seed: int, step: int) -> AbstractContextManager[None]:
         """Return the context in which an environment runs a step of the episode with ``seed``."""

@@ -54,7 +54,9 @@ class StateReader:
         for path in self.sizes | sizes:
             expected, size = self.sizes.get(path, 0), sizes.get(path, 0)
             if size != expected:
-                raise _state_error(f"{path} must always hold {expected} numbers, got {size}")
+                raise _state_error(
+                    f"{path} must keep its size of {expected}, also for absent agents, got {size}"
+                )
         return np.concatenate([*parts.values()])
 
 

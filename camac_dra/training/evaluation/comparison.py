@@ -37,6 +37,7 @@ from camac_dra.training.evaluation.savings import AGENTS, LEARNING, UNTRAINED, S
 from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
 from camac_dra.training.online_learning import LearningPolicy, learns_online, untrained_policy
+from camac_dra.training.rollout.monitors import mean_without_outlier
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -276,21 +277,28 @@ def _foreign_comparison(
 
 
 def evaluate_and_score(
-    policy: RequestPolicy, config: Config, num_episodes: int, seed: int, champion: Champion | None = None
+    policy: RequestPolicy,
+    config: Config,
+    num_episodes: int,
+    seed: int,
+    champion: Champion | None = None,
+    *,
+    isolated: bool = False,
 ) -> tuple[dict[str, float], float]:
     """Evaluate a policy in a built-in or third-party environment, and return its mean metrics and score.
 
     The score is the value of the metric that training maximises. In a competitive game, it is that of
-    `competitive_metrics`, with ``champion`` as the previous best.
+    `competitive_metrics`, with ``champion`` as the previous best. ``isolated`` is that of `run_policy`.
     """
     if config.environment.factory is None:
         result = evaluate(policy, config, num_episodes, seed)
         return result.means(), score_of(result, config)
     assert isinstance(policy, JointPolicy)  # heuristics support only the allocation problem
     factory = ForeignFactory.of(config.environment)
-    metrics = run_policy(policy, factory, num_episodes, seed, isolated=False).means()
+    episodes = run_policy(policy, factory, num_episodes, seed, isolated=isolated)
+    metrics = episodes.means()
     if not find_sides(config.environment):
-        return metrics, metrics["return_per_agent"]
+        return metrics, mean_without_outlier(episodes.per_agent)
     metrics |= competitive_metrics(policy, champion, config.environment, num_episodes, seed)
     score = metrics.pop("score")
     return metrics, score

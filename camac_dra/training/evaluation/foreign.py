@@ -8,6 +8,7 @@ from __future__ import annotations
 import copy
 import inspect
 import math
+import operator
 import zlib
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import closing
@@ -95,7 +96,6 @@ class EpisodeReturns:
     agent_ids: list[str]  # N
     returns: np.ndarray  # (E, N) undiscounted, NaN if the agent neither acted nor was paid
     steps: np.ndarray  # (E,)
-    starts: tuple[int, ...] = ()  # (E,) checksums of the first observations
 
     @property
     def per_agent(self) -> np.ndarray:
@@ -221,10 +221,9 @@ def _run_episodes(
     """
     returns = []
     steps = []
-    starts: list[int] = []
     with closing(env):
         for _ in range(math.ceil(num_episodes / env.num_envs)):
-            starts += [zlib.crc32(observations.tobytes()) for observations in env.reset()]
+            env.reset()
             if begin is not None:
                 begin(env)
             batch_returns = np.zeros(env.present.shape)  # (B, N)
@@ -242,7 +241,6 @@ def _run_episodes(
         list(env.agent_ids),
         np.concatenate(returns)[:num_episodes],
         np.concatenate(steps)[:num_episodes],
-        tuple(starts[:num_episodes]),
     )
 
 
@@ -375,13 +373,38 @@ def compare_foreign(
         ConfigurationError: a baseline cannot be imported.
     """
     others = run_foreign_baselines(problem, episodes, seed)
-    trained = run_policy(policy, ForeignFactory.of(problem), episodes, seed)
-    if any(row.starts != trained.starts for row in others):
+    factory = ForeignFactory.of(problem)
+    trained = run_policy(policy, factory, episodes, seed)
+    if not factory.batched and not _is_repeatable(factory, seed):
         warn_once(
-            f"environment.factory: {problem.factory} starts different episodes from the same seed, so the "
-            "rows of the comparison play different episodes. Derive its randomness from reset()'s seed"
+            f"environment.factory: {problem.factory} gives different episodes for the same seed and actions, "
+            "so the rows of the comparison play different episodes. Derive its randomness from reset()'s "
+            "seed, and keep its state in the instance, not in its class or module"
         )
     return ForeignComparison([trained, *others], episodes, seed, policy.action_mode)
+
+
+@preserved_global_generators()
+def _is_repeatable(factory: ForeignFactory, seed: int) -> bool:
+    """Return whether an episode of random play beside another one can be replayed on its own."""
+    policy = RandomPolicy()
+    actions = []
+    with closing(factory(2, seed, autoreset=False, isolated=True)) as env:
+        checksums = [_checksum(env.reset())]
+        while env.present[0].any():
+            actions.append(policy.actions_in(env))
+            result = env.step(actions[-1])
+            checksums.append(_checksum(result.observations, result.rewards, result.present))
+    with closing(factory(1, seed, autoreset=False, isolated=True)) as env:
+        start = _checksum(env.reset())
+        results = (env.step(batch[:1]) for batch in actions)
+        replayed = (_checksum(result.observations, result.rewards, result.present) for result in results)
+        return start == checksums[0] and all(map(operator.eq, replayed, checksums[1:]))
+
+
+def _checksum(*batches: np.ndarray) -> int:
+    """Return a checksum of the first environment's entries in arrays (B, ...)."""
+    return zlib.crc32(b"".join(batch[0].tobytes() for batch in batches))
 
 
 def run_foreign_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[EpisodeReturns]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.schema import Config
 
 EARLY_SHARE = 0.1  # of a run's episodes, after which constant signals are reported
@@ -19,6 +20,7 @@ MAX_EARLY_EPISODES = 100
 MAX_NAMED_AGENTS = 3
 OUTLIER_FACTOR = 100.0  # minimum ratio of an outlier to the largest ordinary reward
 CLIP_FACTOR = 10.0  # ratio of a clipped outlier to that reward, so that it still ranks first
+MAX_CLIPPED_FRAGMENTS = 2
 
 
 class ExperienceMonitor:
@@ -139,17 +141,17 @@ class _Constants:
 class RewardClipper:
     """Clips isolated huge rewards, which would dominate the critic and its normaliser for the whole run.
 
-    Outliers exceed all other rewards so far by `OUTLIER_FACTOR`. Once they have occurred in more steps than
-    there are environments, they count as part of the task, and pass unchanged.
+    Outliers exceed all other rewards so far by `OUTLIER_FACTOR`. Once they have occurred in more than
+    `MAX_CLIPPED_FRAGMENTS` fragments, they count as part of the task, and pass unchanged.
 
     Attributes:
         largest: the magnitude of the largest ordinary reward so far.
-        outliers: the number of environment steps that have been clipped at this scale.
+        clipped: the number of fragments that have been clipped at this scale.
         unconfirmed: the description of the run's first non-zero reward, until later ones show its scale.
     """
 
     largest: float = 0.0
-    outliers: int = 0
+    clipped: int = 0
     unconfirmed: str = ""
 
     def clip(self, rewards: np.ndarray, agent_ids: Sequence[str], fragment_name: str) -> list[str]:
@@ -172,37 +174,56 @@ class RewardClipper:
             self.largest = max(self.largest, peak)
             return []
         step, env, agent, *component = np.unravel_index(sizes.argmax(), sizes.shape)
+        is_shared = len(agent_ids) > 1 and (sizes[step, env] == peak).all()
+        recipient = "every agent" if is_shared else repr(agent_ids[agent])
         event = (
-            f"{fragment_name}, step {step + 1} of environment {env + 1}: {agent_ids[agent]!r} got a reward "
-            f"of {rewards[step, env, agent, *component]:.3g}"
+            f"{fragment_name}, step {step + 1} of environment {env + 1}: {recipient} got a reward of "
+            f"{rewards[step, env, agent, *component]:.3g}"
         )
         return self._clip_outliers(rewards, sizes.reshape(*sizes.shape[:2], -1).max(2), event)
 
     def _clip_outliers(self, rewards: np.ndarray, peaks: np.ndarray, event: str) -> list[str]:
         """Handle a fragment whose ``peaks`` (T, B) exceed the known scale; ``event`` is the highest."""
-        if not self.largest and np.count_nonzero(peaks) <= peaks.shape[1]:
-            self.unconfirmed = event
-        earlier = self.outliers
-        count, self.largest = self._split(peaks)
-        self.outliers = earlier + count if count else 0
-        if not count:
-            accepted = (
-                f"{event}. Such rewards recur, so they no longer count as outliers, and are not clipped"
-            )
-            return [accepted] if earlier else []
-        self.unconfirmed = ""
-        bound = CLIP_FACTOR * self.largest
+        peak = float(peaks.max())
+        ordinary = self._largest_ordinary(peaks)
+        if ordinary == peak:
+            is_first = not self.largest and np.count_nonzero(peaks) <= max(peaks.shape)
+            self.largest, self.unconfirmed = peak, event if is_first else ""
+            return []
+        if self.clipped == MAX_CLIPPED_FRAGMENTS:
+            self.largest, self.clipped = peak, 0
+            return [
+                f"{event}. Such rewards recur, so they are no longer clipped. If they are errors, they will "
+                "spoil the run"
+            ]
+        self.largest = ordinary
+        self.clipped += 1
+        bound = CLIP_FACTOR * ordinary
         np.clip(rewards, -bound, bound, out=rewards)
-        clipped = (
-            f"{event}, an outlier among rewards of at most {self.largest:.3g}. Unless such rewards recur, "
-            f"training clips them at {bound:.3g}. Check the environment"
-        )
-        return [] if earlier else [clipped]
+        return [
+            f"{event}, an outlier among rewards of at most {ordinary:.3g}. Training uses at most {bound:.3g} "
+            "until such rewards prove to recur"
+        ]
 
-    def _split(self, peaks: np.ndarray) -> tuple[int, float]:
-        """Return the number of outliers among the peak rewards (T, B), and the largest ordinary one."""
-        allowed = peaks.shape[1] - self.outliers
-        ranked = np.sort(np.append(peaks, 0.0).clip(min=self.largest))[::-1][: max(0, allowed) + 1]
-        gaps = np.flatnonzero((ranked[:-1] > OUTLIER_FACTOR * ranked[1:]) & (ranked[1:] > 0.0))
-        count = int(gaps[-1]) + 1 if len(gaps) else 0
-        return count, float(ranked[count])
+    def _largest_ordinary(self, peaks: np.ndarray) -> float:
+        """Return the largest of the ``peaks`` (T, B) and of the earlier rewards that is no outlier.
+
+        Without earlier rewards, outliers are at most as many as one environment's steps, or one step of each.
+        """
+        ranked = np.sort(np.append(peaks, 0.0).clip(min=self.largest))[::-1]
+        if not self.largest:
+            ranked = ranked[ranked > 0.0][: max(peaks.shape) + 1]
+        gaps = np.flatnonzero(ranked[:-1] > OUTLIER_FACTOR * ranked[1:])
+        return float(ranked[gaps[-1] + 1 if len(gaps) else 0])
+
+
+def mean_without_outlier(returns: np.ndarray) -> float:
+    """Return the mean of episode ``returns`` (E,), leaving out with a warning one that dwarfs all others."""
+    *others, episode = np.argsort(np.abs(returns))
+    if len(others) < 2 or not 0.0 < OUTLIER_FACTOR * abs(returns[others[-1]]) < abs(returns[episode]):
+        return float(returns.mean())
+    warn_once(
+        f"Evaluation episode {episode + 1} has a return of {returns[episode]:.3g} per agent, an outlier "
+        "among the others. It is left out of the score that selects the best checkpoint"
+    )
+    return float(returns[others].mean())

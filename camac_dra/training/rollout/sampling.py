@@ -88,7 +88,7 @@ class EpisodeManager:
         steps: int,
         generator: torch.Generator,
         watch: Callable[[Any], Any],
-        check: Callable[[Fragment], None] = lambda fragment: None,
+        check: Callable[[Fragment], None] | None = None,
     ) -> Fragment:
         """Run a policy for ``steps`` steps, or until the time limit, and return the fragment.
 
@@ -146,7 +146,8 @@ class EpisodeManager:
             global_states=None if states[0] is None else np.array(states),
             final_global_states=np.concatenate(final_states) if final_states else None,
         )
-        check(fragment)
+        if check is not None:
+            check(fragment)
         if self.credit is not None:
             _assign_rewards(self.credit, fragment, memories, self._centralized_critic)
         return fragment

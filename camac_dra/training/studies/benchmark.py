@@ -330,7 +330,7 @@ def _train(config: Config) -> dict[str, Any]:
         training = config.training
         episodes = training.evaluation_episodes
         seed = training.evaluation_seed
-        measures, _ = evaluate_and_score(policy, config.held_out(), episodes, seed)
+        measures, _ = evaluate_and_score(policy, config.held_out(), episodes, seed, isolated=True)
     return {
         "status": status.value,
         "episodes": counters.episodes,
