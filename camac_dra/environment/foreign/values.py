@@ -33,13 +33,15 @@ def to_real_array(value: Any) -> np.ndarray | None:
 
 def copy_data(value: Any) -> Any:
     """Return a copy of nested dicts, lists, tuples, sets and arrays. Any other object in them is shared."""
+    if isinstance(value, (np.ndarray, set)):
+        return value.copy()
     if isinstance(value, dict):
         result = copy.copy(value)
         result.update((key, copy_data(item)) for key, item in value.items())
         return result
     if type(value) in (list, tuple):
         return type(value)(map(copy_data, value))
-    return value.copy() if isinstance(value, np.ndarray | set) else value
+    return value
 
 
 def is_valid_discrete(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np.ndarray) -> bool:
