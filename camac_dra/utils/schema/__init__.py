@@ -11,7 +11,6 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from camac_dra.migrations.names import keep_old_names
 from camac_dra.utils.schema.base import (
     ContradictionError,
     Count,
@@ -109,7 +108,6 @@ NEEDED: dict[str, dict[str, Any]] = {
 }
 
 
-@keep_old_names(unused_by_ppo="unused_by_algorithm")
 class Config(Section):
     """A complete configuration, with sections for the environment, model, training and coordination."""
 
@@ -204,6 +202,10 @@ class Config(Section):
         """
         custom = "." in self.model.type and self.training.trainer == "own"
         return custom and condition in (If.DQN, If.REPLAYS, If.MLP_POLICY)
+
+    def unused_by_ppo(self) -> dict[str, str]:
+        """Return the reason, by path, for each further unused setting if ``model.type`` names a network."""
+        return {path: why for when in If if self._is_open(when) for path, why in self._unused(when).items()}
 
     def unused_by_algorithm(self) -> dict[str, str]:
         """Return the reason, by path, for each changed setting that the learning algorithm does not read.
