@@ -95,7 +95,8 @@ def close_environment(env: Any) -> None:
 
 
 def _observe_copy(observe: Callable[[Hashable], Any], agent: Hashable) -> Any:
-    return copy_data(observe(agent))
+    observation = observe(agent)
+    return observation.copy() if type(observation) is np.ndarray else copy_data(observation)
 
 
 @dataclass(slots=True)
@@ -150,7 +151,7 @@ class CheckedEnvironment:
         self._has_masks = False  # `masks` needs no update until the first mask appears
         self._warned: set[str] = set()
         self._ended: set[Hashable] = set()  # agents that are done, but still in ``env.agents``
-        self._unfinished: set[Hashable] = set()  # agents that have played, and are not done
+        self._unfinished: set[Hashable] = set()  # those not done; updated when the acting agents change
 
     def reset(self, seed: int) -> None:
         """Start an episode.
@@ -188,7 +189,6 @@ class CheckedEnvironment:
         self.steps += 1
         waiting = self.env.waiting if isinstance(self.env, TurnBasedGame) else []
         playing = self.present + waiting
-        self._unfinished.update(playing)
         try:
             self.observations, rewards, terminations, truncations, self.infos = self._call("step", actions)
             earned = self._read_rewards(rewards, playing)
@@ -205,8 +205,11 @@ class CheckedEnvironment:
             self._read_observations(staying, cut)
         except ConfigurationError as error:
             raise self._add_step_and_seed(error) from error.__cause__
-        ended = [self._index[name] for name in self._unfinished & terminated] if terminated else []
-        self._unfinished.difference_update(terminated, truncated)
+        ended = []
+        if terminated or truncated or staying != playing:
+            self._unfinished.update(playing)
+            ended = [self._index[name] for name in self._unfinished & terminated]
+            self._unfinished.difference_update(terminated, truncated)
         if len(self.participants) < len(earned):
             self.participants.update(self.present, compress(self._index, earned))
         self.present = staying

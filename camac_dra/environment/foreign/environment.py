@@ -353,7 +353,10 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """Step one environment with actions in the agents' own spaces."""
         env = self.copies[env_index]
         before = env.present
-        with self._randomness(env.seed or 0, env.steps + 1):
+        if self._isolated:
+            with self._randomness(env.seed or 0, env.steps + 1):
+                transition = env.step(actions)
+        else:  # even an empty context is measurable in a fast simulator
             transition = env.step(actions)
         if env.present != before:
             self._update_present(env_index)

@@ -90,7 +90,8 @@ class ConstancyMonitor:
     def _add_returns(self, rewards: np.ndarray, done: np.ndarray) -> None:
         for step_rewards, ended in zip(rewards, done, strict=True):
             earned = self._earned + step_rewards
-            self._returns.add(earned, np.broadcast_to(ended[:, None], earned.shape))
+            if ended.any():
+                self._returns.add(earned, np.broadcast_to(ended[:, None], earned.shape))
             self._earned = earned * ~ended[:, None]
 
     def _warnings(self) -> list[str]:
@@ -126,10 +127,10 @@ class _Constants:
         values = values.reshape(-1, *values.shape[valid.ndim - 1 :])
         valid = valid.reshape(-1, valid.shape[-1])
         for agent in set(np.flatnonzero(valid.any(0)).tolist()) - self._changed:
-            own = (values[row, agent] for row in np.flatnonzero(valid[:, agent]))
-            if agent not in self._values:
-                self._values[agent] = next(own).copy()
-            if any((value != self._values[agent]).any() for value in own):
+            rows = np.flatnonzero(valid[:, agent])
+            first = self._values.setdefault(agent, values[rows[0], agent].copy())
+            # The last row alone usually shows a change.
+            if any((values[some, agent] != first).any() for some in (rows[-1], rows)):
                 self._changed.add(agent)
 
     def agents(self) -> set[int]:
