@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import sys
 from collections import deque
@@ -103,6 +104,15 @@ def _find_generators(roots: list[Any]) -> Iterator[Any]:
         if isinstance(value, kinds):
             yield value
         elif not isinstance(value, list | tuple | dict):
-            queue.extend(getattr(value, "__dict__", {}).values())
+            queue.extend(_attribute_values(value))
         elif len(value) <= _MAX_SEARCHED_LENGTH:
             queue.extend(value.values() if isinstance(value, dict) else value)
+
+
+def _attribute_values(instance: Any) -> Iterable[Any]:
+    """Return an instance's attributes. Reading its ``__dict__`` would slow down all later access to them."""
+    if not type(instance).__dictoffset__:
+        return ()
+    values = [value for value in gc.get_referents(instance) if value is not type(instance)]
+    has_dict = len(values) == 1 and type(values[0]) is dict
+    return values[0].values() if has_dict else values
