@@ -1,4 +1,4 @@
-"""What training sees and what the table shows add up to what a third-party environment paid."""
+"""The rewards in training and in the table add up to a third-party environment's payments."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ EPISODES: list[Episode] = []
 
 
 class Episode:
-    """A random schedule of who acts and who is paid, and the record of the actions taken."""
+    """A random schedule of turns and payments, and the record of the actions taken."""
 
     def __init__(self, seed, kind):
         rng = np.random.default_rng(seed)

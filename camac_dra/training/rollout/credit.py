@@ -19,7 +19,7 @@ _NO_STEP = -1
 
 @dataclass
 class _Accounts:
-    """What each agent has received since its latest action. The arrays start with the axes (B, N)."""
+    """Each agent's rewards since its latest action. The arrays start with the axes (B, N)."""
 
     rewards: np.ndarray  # weighted by the discounts at which they were paid
     discounts: np.ndarray  # the weight of the next reward

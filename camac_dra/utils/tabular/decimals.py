@@ -28,7 +28,7 @@ _MIN_THOUSANDS = 3  # ambiguous numbers needed to judge them by their size
 
 @dataclass
 class Clues:
-    """What a column's numbers reveal about its decimal separator."""
+    """The evidence for a column's decimal separator."""
 
     clear: list[str] = field(default_factory=list)  # the first numbers that show it, such as 2,5 or 1.125.000
     ambiguous: list[str] = field(default_factory=list)  # the first numbers such as 1.125
