@@ -2,9 +2,9 @@
 
 Run it with ``python experiments/benchmarks/scenarios/cloud.py [FOLDER]``; ``--help`` lists the options. Bids
 are learned and first evaluated on small clusters with synthetic pods. Given a folder with Alibaba's files
-(see docs/scenarios/cloud.md), every policy is also run on the published cluster of 1,213 hosts, which checks
-this simulator against the published one. The metric is the share of GPUs allocated once the pods' total
-request reaches the cluster's capacity.
+(see docs/scenarios/cloud.md), policies that train longer also run on the published cluster of 1,213 hosts,
+which checks this simulator against the published one. The metric is the share of GPUs allocated once the
+pods' total request reaches the cluster's capacity.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import argparse
 import json
 import tempfile
+from typing import Any
 
 import matplotlib.pyplot as plt
 import numpy as np
@@ -46,6 +47,12 @@ PUBLISHED = {
     "multigpu50": {"best_fit": 95.62, "fgd": 97.09},
 }
 MINUTES = 5.0  # of training for each seed
+LONG_TRAINING = (  # the settings that the policies for the published cluster take from the size "full"
+    "model.learning_rate",
+    "training.num_episodes",
+    "training.total_envs",
+    "training.evaluation_interval",
+)
 
 
 def published_config(folder: Path, trace: str) -> EnvironmentConfig:
@@ -129,10 +136,14 @@ def main() -> int:
         )
         if options.picture is not None:
             draw_hosts(load_policy_for(checkpoints[0], config.environment.held_out()), options.picture)
-        traces = PUBLISHED if options.folder else ()
-        published_results = {
-            trace: evaluate_published_cluster(options.folder, trace, checkpoints) for trace in traces
-        }
+        published_results: dict[str, Any] = {}
+        if options.folder:
+            full = build_config(CONFIG, size="full")
+            settings = {name: full.value_at(name) for name in LONG_TRAINING}
+            checkpoints, _ = train_seeds(str(CONFIG), seeds, f"{folder}/long", minutes, settings)
+            published_results = {
+                trace: evaluate_published_cluster(options.folder, trace, checkpoints) for trace in PUBLISHED
+            }
     if options.json is not None:
         options.json.write_text(
             json.dumps({"runs": runs, "small": small, "published": published_results}, indent=2) + "\n"
