@@ -41,7 +41,7 @@ CUSTOM_EXAMPLES = re.findall(
     TEXTS["docs/custom.md"],
     re.MULTILINE,
 )
-SHORT_RUN = ["--training.num_episodes", "8", "--training.evaluation_episodes", "2", "--quiet"]
+SHORT_RUN = ["--training.num_episodes", "2", "--quiet"]
 
 
 def commands(text: str) -> list[list[str]]:
@@ -60,8 +60,8 @@ def commands(text: str) -> list[list[str]]:
 
 
 def test_examples_are_extracted_from_the_docs() -> None:
-    assert len(BLOCKS) >= 5
-    assert len(CUSTOM_EXAMPLES) == 5
+    assert len(BLOCKS) >= 10
+    assert len(CUSTOM_EXAMPLES) == 4
 
 
 @pytest.mark.slow
@@ -108,9 +108,10 @@ def test_source_files_mentioned_in_the_development_guide_exist(root: Path) -> No
     assert [name for name in named if not any(file.endswith(f"/{name}") for file in files)] == []
 
 
-def test_guide_describes_every_heuristic() -> None:
+def test_manual_describes_every_heuristic(root: Path) -> None:
+    page = (root / "docs" / "evaluation.md").read_text()
     for name, rule in HEURISTICS.items():
-        assert f"| `{name}` | {rule.description} |" in TEXTS["docs/guide.md"]
+        assert f"| `{name}` | {rule.description} |" in page
 
 
 @pytest.mark.slow
@@ -137,20 +138,17 @@ def test_documented_commands_have_valid_arguments(
     assert len(validated) == len(documented)
 
 
-@pytest.mark.slow
 def test_readme_commands_succeed_when_run_in_order(
-    tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Run the README's commands in sequence, except for ``benchmark`` and ``scenarios``, tested elsewhere."""
+    """Run the README's commands, and then the first deployments of the operators' pages."""
     times = [f"2026-01-{1 + hour // 24:02}T{hour % 24:02}:00" for hour in range(240)]
     rows = [
-        f"{time},{team},{jobs},{1 + (hour + shift) % 24}"
+        f"{time},{team},{1 + (hour + shift) % 24}"
         for hour, time in enumerate(times)
         for shift, team in enumerate(("maps", "search"))
-        for jobs in ("large", "small")
     ]
-    (tmp_path / "demand.csv").write_text("\n".join(["time,team,jobs,gpus", *rows]))
-    (tmp_path / "quotas.csv").write_text("team,gpus\nmaps,50\nsearch,50\n")
+    (tmp_path / "demand.csv").write_text("\n".join(["time,team,gpus", *rows]))
     prices = [f"{time},{0.1 + 0.01 * (hour % 24):.2f}" for hour, time in enumerate(times)]
     (tmp_path / "carbon.csv").write_text("\n".join(["time,carbon", *prices]))
     log = [f"maps|{time}:00|02:00:00|03:00:00|8" for time in times[::7]]
@@ -161,16 +159,15 @@ def test_readme_commands_succeed_when_run_in_order(
     def trained() -> Path:
         return next(path.parent for path in Path("runs").glob("*/checkpoints"))
 
+    holding = [words for words in commands(TEXTS["docs/holding.md"]) if words[0] == "deploy"]
     done = []
-    for words in commands(TEXTS["README.md"]):
-        if words[0] in ("benchmark", "scenarios"):
-            continue
+    for words in [*commands(TEXTS["README.md"]), *holding[:2], commands(TEXTS["docs/deployment.md"])[0]]:
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
         if "slurm:" in words:  # it would poll until it is stopped
             words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done == ["plan", "deploy", "deploy", "init", "--config", "deploy", "plan", "deploy"]
+    assert done == ["init", "--config", "deploy", "plan", "plan", "deploy", "deploy", "deploy"]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 

@@ -19,7 +19,7 @@ BENCHMARL ?=
 # These measure results, not time, and run two at a time.
 shared := holding online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := third_party time_to_report time_to_quality learner training_cost prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
+alone := third_party time_to_report time_to_quality learner prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
 prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
 online_memory := online_learning.py
@@ -54,7 +54,6 @@ scaling := scaling.py
 time_to_report := time_to_report.py
 time_to_quality := time_to_quality.py
 learner := learner.py
-training_cost := training_cost.py --against 4672541e
 memory := deployment.py --only memory
 sizes := deployment.py --only sizes
 chaos := deployment.py --only chaos

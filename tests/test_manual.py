@@ -1,0 +1,108 @@
+"""The manual's worked example and its tables of JSON keys agree with the code."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import yaml
+
+from camac_dra.environment import Environment
+from camac_dra.training.experiment import Experiment
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.schema import Config
+from tests.priced import priced
+from tests.training.foreign_environments import HERE
+
+DOCS = Path(__file__).resolve().parent.parent / "docs"
+SHORTEST_RUN = {"num_episodes": 2, "num_envs": 2, "evaluation_episodes": 2, "report": False}
+
+
+def tables(page: str) -> list[list[list[str]]]:
+    """Return the cells of each table on a page, by row, with the headings first."""
+    found = re.findall(r"^(\|.*\n)\|-.*\n((?:\|.*\n)+)", (DOCS / page).read_text("utf-8"), re.MULTILINE)
+    return [
+        [[cell.strip() for cell in line.split("|")[1:-1]] for line in (head + body).splitlines()]
+        for head, body in found
+    ]
+
+
+def test_step_by_hand_matches_the_environment(tmp_path: Path) -> None:
+    (table,) = [rows for rows in tables("problem.md") if rows[0][-1] == "because"]
+    agents = table[0][1:-1]
+    page = {name: [float(cell) for cell in cells] for name, *cells, _ in table[1:]}
+    (settings,) = re.findall(r"```yaml\n(.*?)```", (DOCS / "problem.md").read_text("utf-8"), re.DOTALL)
+    problem = yaml.safe_load(settings)
+    trace = tmp_path / "demand.csv"
+    demand = dict(zip(agents, page.pop("demand"), strict=True))
+    rows = [f"{time},{agent},gpus,{amount}" for time in range(2) for agent, amount in demand.items()]
+    trace.write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
+    problem["dynamics"]["replay"]["demand"] = str(trace)
+    actions = dict(zip(agents, map(int, page.pop("action")), strict=True))
+
+    def step(changed_actions: dict[str, int], **changed_settings: Any) -> dict[str, dict[str, Any]]:
+        env = Environment(problem | changed_settings)
+        env.reset(seed=0)
+        _, rewards, _, info = env.step(actions | changed_actions)
+        return {agent: {"reward": rewards[agent], **info[agent]} for agent in agents}
+
+    plain = step({})
+    actual = {
+        name: [plain[agent][name] for agent in agents]
+        for name in ("requested", "granted", "backlog", "lost", "reward")
+    }
+    actual["reward if the other requests nothing"] = [
+        step({other: 0})[agent]["reward"] for agent, other in zip(agents, reversed(agents), strict=True)
+    ]
+    actual["marginal contribution"] = [one["reward"] for one in step({}, credit="marginal").values()]
+    actual["reward with `patience: 1`"] = [one["reward"] for one in step({}, patience=1).values()]
+    assert page == {name: pytest.approx(np.ravel(values).tolist()) for name, values in actual.items()}
+
+
+def documented_keys(heading: str) -> list[set[str]]:
+    """Return the keys in the first column of each table that has this first heading."""
+    return [
+        {key for row in rows[1:] for key in re.findall(r"`(\w+)`", row[0])}
+        for rows in tables("evaluation.md")
+        if rows[0][0] == heading
+    ]
+
+
+def written_files(config: Config, folder: Path, heuristics: list[str]) -> list[dict[str, Any]]:
+    """Train briefly, and return the run's ``comparison.json`` and ``metrics.json``."""
+    for name, value in {**SHORTEST_RUN, "output_dir": str(folder)}.items():
+        config = config.with_value(f"training.{name}", value)
+    with Experiment.start(config) as experiment:
+        experiment.train()
+        experiment.evaluate_against_baselines(heuristics)
+        run = experiment.run.path
+    return [json.loads((run / name).read_text()) for name in ("comparison.json", "metrics.json")]
+
+
+@pytest.mark.slow
+def test_documented_keys_are_those_of_a_run_with_prices(tmp_path: Path) -> None:
+    config = priced(tmp_path, [1.0, 0.5] * 6, np.full((12, 2), 4.0), split=6)
+    comparison, metrics = written_files(config, tmp_path, ["least_slack"])
+    assert documented_keys("key") == [set(comparison), set(metrics)]
+    parts = {
+        "in `rows`": comparison["rows"][0],
+        "in `verdict`": comparison["verdict"],
+        "in `savings`": comparison["savings"],
+        "in `savings.rows`": comparison["savings"]["rows"][0],
+        "in the final `evaluation`": metrics["evaluation"],
+    }
+    assert {heading: documented_keys(heading) for heading in parts} == {
+        heading: [set(part)] for heading, part in parts.items()
+    }
+
+
+def test_documented_keys_are_those_of_a_third_party_run(tmp_path: Path) -> None:
+    config = build_config({"environment": {"factory": f"{HERE}.Signals", "max_episode_length": 2}})
+    comparison, _ = written_files(config, tmp_path, [])
+    absent = {"optimum", "optimum_gap", "optimum_unknown_because", "left_out", "savings"}
+    assert documented_keys("key")[0] - absent == set(comparison)
+    assert documented_keys("in a third-party environment's `rows`") == [set(comparison["rows"][0])]
