@@ -19,9 +19,10 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import to_plain
 from camac_dra.models.team import PolicyMapping
-from camac_dra.training.algorithms.learner import Fragment, Learner, UpdateMetrics, learner_class_for
+from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class_for
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import LAG, Counters
+from camac_dra.training.rollout.interface import LocalRollout, Rollout
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
@@ -31,8 +32,6 @@ from camac_dra.utils.time_limit import seconds_left
 
 if TYPE_CHECKING:
     from camac_dra.training.distributed.worker import FragmentSummary
-    from camac_dra.training.distributed.workers import LearningWorkers
-    from camac_dra.training.rollout.sampling_processes import SamplingProcesses
 
 MAX_SILENT_GROWTH = 1.25  # factor by which workers may enlarge an iteration without a warning
 
@@ -116,8 +115,6 @@ class ArrayAlgorithm:
             It is the mean number of learner updates that those weights lacked; at most 1.
         stopping: set when the process is about to shut down.
         num_envs: the number of environments per worker.
-        env_runner: the local env runner, or None if there are workers.
-        processes: the workers, or None if there are none.
     """
 
     def __init__(
@@ -129,7 +126,6 @@ class ArrayAlgorithm:
         described in `build_algorithm`.
         """
         config = learner.configure(config)
-        workers = config.training.num_workers
         self.learner = learner
         torch.set_num_threads(config.training.torch_threads)
         keep_freed_memory()
@@ -140,23 +136,7 @@ class ArrayAlgorithm:
         self.stopping = False
         self.num_envs = learner.sampled(config)[0]
         _warn_of_larger_iterations(config, learner)
-        runner_args = config, factory, type(learner), self.team, self._actors()
-        self.env_runner: EnvRunner | None = None
-        self.processes: LearningWorkers | SamplingProcesses | None = None
-        self._workers: LearningWorkers | None = None  # the processes, if they learn
-        self._sampler: EnvRunner | SamplingProcesses | None = None  # if this process learns
-        if not workers:
-            self._sampler = self.env_runner = EnvRunner(*runner_args)
-        elif central or learner.sharing is None or learner.device != "cpu":
-            from camac_dra.training.rollout import sampling_processes  # loads Ray
-
-            self._sampler = self.processes = sampling_processes.SamplingProcesses(workers, *runner_args)
-        else:
-            from camac_dra.training.distributed import workers as distributed  # loads Ray
-
-            self._workers = self.processes = distributed.LearningWorkers(
-                config, factory, learner, self._interrupted
-            )
+        self._rollout = self._start_rollout(config, factory, central)
         self.send_weights()
         self._outage = OutageTimer(config.training)
         self._episodes_were_reset = False  # whether resuming had to start new episodes
@@ -164,21 +144,34 @@ class ArrayAlgorithm:
         self._iteration_starts: deque[dict[str, Any]] = deque(maxlen=learner.reused_iterations)
         self._experience_was_restored = False  # whether resuming sampled those fragments again
 
+    def _start_rollout(self, config: Config, factory: EnvironmentFactory, central: bool) -> Rollout:
+        learner = self.learner
+        workers = config.training.num_workers
+        runner_args = config, factory, type(learner), self.team, self._actors()
+        if not workers:
+            return LocalRollout(learner, EnvRunner(*runner_args))
+        if central or learner.sharing is None or learner.device != "cpu":
+            from camac_dra.training.rollout.sampling_processes import SamplingProcesses  # loads Ray
+
+            return SamplingProcesses(learner, workers, *runner_args)
+        from camac_dra.training.distributed.workers import LearningWorkers  # loads Ray
+
+        return LearningWorkers(config, factory, learner, self._interrupted)
+
     @property
     def team(self) -> PolicyMapping:
         """The mapping from agents to policies."""
         return self.learner.team
 
     @property
-    def _runners(self) -> EnvRunner | LearningWorkers | SamplingProcesses:
-        runners = self.env_runner or self.processes
-        assert runners is not None
-        return runners
+    def env_runner(self) -> EnvRunner | None:
+        """The local env runner, or None if there are workers."""
+        return self._rollout.env_runner if isinstance(self._rollout, LocalRollout) else None
 
     @property
-    def _resumable(self) -> EnvRunner | LearningWorkers | None:
-        """The env runners if their state can be saved, which it cannot while they sample ahead."""
-        return self.env_runner or self._workers
+    def processes(self) -> Rollout | None:
+        """The workers, or None if there are none."""
+        return None if isinstance(self._rollout, LocalRollout) else self._rollout
 
     def _actors(self) -> list[Actor]:
         return [copy_to_cpu(policy) for policy in self.learner.policies.values()]
@@ -189,7 +182,7 @@ class ArrayAlgorithm:
 
     def stop(self) -> None:
         """Close the environments, and stop all workers."""
-        self._runners.stop()
+        self._rollout.stop()
 
     # One iteration
 
@@ -208,14 +201,14 @@ class ArrayAlgorithm:
         """
         last_good = self.learner.get_state()
         before = self.counters.env_steps
-        sampling = None if self._resumable is None else self._resumable.get_sampling_state()
+        sampling = self._rollout.get_sampling_state()
         fragments = self._sample(self.counters, last_good)
         if not fragments or self._roll_back_if_interrupted(last_good, sampling):
             return {}
         for warning in (warning for fragment in fragments for warning in fragment.warnings):
             logger.warning("%s", warning)
         try:
-            metrics = self._learn(fragments, before + sum(fragment.env_steps for fragment in fragments))
+            metrics = self._rollout.learn(before + sum(fragment.env_steps for fragment in fragments))
         except TrainingDivergedError:
             self.learner.set_state(last_good, before)
             raise
@@ -225,17 +218,8 @@ class ArrayAlgorithm:
             start = {name: last_good[name] for name in ("weights", "generator")}
             self._iteration_starts.append({"learner": start, "env_runner": sampling})
         self._count(fragments)
-        if self._workers is None:
-            self.send_weights()
+        self._rollout.finish_iteration(self.counters)
         return {"learners": metrics, LAG: self.off_policy_lag}
-
-    def _learn(self, fragments: list[Any], env_steps: int) -> dict[str, UpdateMetrics] | None:
-        """Train on the fragments, and return the metrics by policy, or None if a worker was lost."""
-        if self._workers is not None:
-            return self._workers.learn(env_steps)
-        metrics = self.learner.learn(fragments, env_steps)
-        self.learner.check_weights_finite()
-        return metrics
 
     def _interrupted(self) -> bool:
         return self.stopping and seconds_left() <= 0.0
@@ -252,27 +236,18 @@ class ArrayAlgorithm:
         also saves a replay buffer in its checkpoints, the iteration is not undone, because the buffer already
         contains the new samples.
         """
-        if not self._interrupted() or self._resumable is None or sampling is None:
+        if not self._interrupted() or sampling is None:
             return False
         if learned and self.learner.get_memory() is not None:
             return False
         self.learner.set_state(learner, self.counters.env_steps)
-        self._resumable.set_sampling_state(sampling)
+        self._rollout.set_sampling_state(sampling)
         self.send_weights()
         return True
 
     def _sample(self, counters: Counters, learner_state: dict[str, Any]) -> list[Any]:
-        """Return one `Fragment` from each responsive env runner, or its summary if the workers learn.
-
-        If none responds, wait a second and return no fragments. A long outage raises ``ClusterError``.
-        """
-        fragments: list[Any]
-        if self._workers is not None:
-            fragments = self._workers.sample(counters, learner_state)
-        else:
-            assert self._sampler is not None
-            sampled = self._sampler.sample()
-            fragments = [sampled] if isinstance(sampled, Fragment) else sampled
+        """Return the result of `Rollout.sample`, after a pause if it is empty. A long outage is an error."""
+        fragments = self._rollout.sample(counters, learner_state)
         if fragments or self._interrupted():
             self._outage.reset()
             return fragments
@@ -293,10 +268,7 @@ class ArrayAlgorithm:
 
     def send_weights(self) -> None:
         """Send the current weights to the env runners, for their next fragments."""
-        if self._workers is not None:
-            self._workers.resend_learner()
-        if self._sampler is not None:
-            self._sampler.set_weights(self.learner.inference_weights(), self.counters)
+        self._rollout.send_weights(self.counters)
 
     # State
 
@@ -309,11 +281,10 @@ class ArrayAlgorithm:
 
         The state is a copy made of plain values and tensors, so ``torch.load(weights_only=True)`` reads it.
         """
-        sampling = None if self._resumable is None else self._resumable.get_sampling_state()
         return {
             "learner": self.learner.get_state(),
             "memory": self.learner.get_memory(),
-            "env_runner": to_plain(sampling),
+            "env_runner": to_plain(self._rollout.get_sampling_state()),
             "counters": asdict(self.counters),
             "begun": to_plain(list(self._iteration_starts)),
         }
@@ -327,14 +298,14 @@ class ArrayAlgorithm:
         self._resample_reused_iterations([s for s in state.get("begun", ()) if self._fits(s["env_runner"])])
         self.send_weights()
         self._episodes_were_reset = not self._fits(state["env_runner"])
-        if self._resumable is None or self._episodes_were_reset:
-            self._runners.reset_episodes(env_steps)
+        if self._episodes_were_reset:
+            self._rollout.reset_episodes(env_steps)
         else:
-            self._resumable.set_sampling_state(state["env_runner"])
+            self._rollout.set_sampling_state(state["env_runner"])
 
     def _fits(self, sampling: dict[str, Any] | None) -> bool:
         """Return whether a saved sampling state can be restored, which needs the same number of workers."""
-        if sampling is None or self._resumable is None:
+        if sampling is None or not self._rollout.resumable:
             return False
         return count_workers(sampling) == self.learner.config.training.num_workers
 
@@ -347,7 +318,7 @@ class ArrayAlgorithm:
         """
         self._iteration_starts.clear()
         self._experience_was_restored = bool(starts)
-        if self._resumable is None or not starts:
+        if not starts:
             return
         current = self.learner.get_state()
         workers = self.learner.config.training.num_workers
@@ -355,11 +326,9 @@ class ArrayAlgorithm:
             learner_state = {**current, **start["learner"]}
             self.learner.set_state(learner_state, self.counters.env_steps)
             self.send_weights()
-            self._resumable.set_sampling_state(start["env_runner"])
+            self._rollout.set_sampling_state(start["env_runner"])
             fragments = self._sample(replace(self.counters, iterations=iteration), learner_state)
-            if self._workers is None:
-                self.learner.remember(*fragments)
-            elif not fragments or self._workers.learn(None) is None or len(fragments) < workers:
+            if not fragments or self._rollout.learn(None) is None or len(fragments) < workers:
                 self._experience_was_restored = False
             self._iteration_starts.append(start)
         self.learner.set_state(current, self.counters.env_steps)
@@ -375,7 +344,7 @@ class ArrayAlgorithm:
         if not self._episodes_were_reset:
             return lost
         cause = "training.num_workers has changed, or the checkpoint lacks the episodes in progress"
-        if self._resumable is None:
+        if not self._rollout.resumable:
             cause = "the episodes of workers that sample for a central learner are not saved"
         warning = f"Sampling begins new episodes, because {cause}"
         return warning if lost is None else f"{warning}. {lost}"

@@ -28,6 +28,7 @@ from camac_dra.training.distributed.worker import (
     Worker,
 )
 from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.interface import Rollout
 from camac_dra.training.rollout.sampling import EnvironmentFactory
 from camac_dra.training.rollout.worker_pool import SAMPLE_TIMEOUT, STRAGGLER_TIMEOUT, WorkerPool
 from camac_dra.utils.cluster.ray_session import in_short
@@ -44,7 +45,7 @@ TIMEOUT_GROWTH = 3.0  # factor on the group's timeout after a failed exchange be
 logger = logging.getLogger(__name__)
 
 
-class LearningWorkers(WorkerPool):
+class LearningWorkers(WorkerPool, Rollout):
     """Workers that sample and learn, and update the main process's learner after every iteration.
 
     The main process holds every policy's latest state, and every worker's sampling state. A worker that
@@ -78,7 +79,7 @@ class LearningWorkers(WorkerPool):
 
     # State
 
-    def resend_learner(self) -> None:
+    def send_weights(self, counters: Counters) -> None:
         """Send the main process's learner state to all workers at the start of the next iteration."""
         self._current_learners.clear()
 
@@ -98,11 +99,7 @@ class LearningWorkers(WorkerPool):
     # One iteration
 
     def sample(self, counters: Counters, learner_state: dict[str, Any]) -> list[FragmentSummary]:
-        """Let every available worker sample a fragment, and return summaries of those that arrive in time.
-
-        ``learner_state`` is the current result of `Learner.get_state`. Exceptions raised in an environment
-        are re-raised here.
-        """
+        """Let every available worker sample a fragment, and return summaries of those that arrive in time."""
         available = self._available()
         owners = has_owners(self._learner)
         if owners and self._current_learners != set(available):
@@ -125,10 +122,7 @@ class LearningWorkers(WorkerPool):
         return list(self._sampled.values())
 
     def learn(self, env_steps: int | None) -> dict[str, UpdateMetrics] | None:
-        """Train on the sampled fragments, and return the metrics by policy, or None if a worker was lost.
-
-        On success, the main process's learner receives the new state. ``env_steps`` is described in
-        `Worker.learn`.
+        """Let the workers that have sampled train as a group, and adopt their new state.
 
         Raises:
             ClusterError: several updates in a row have failed.
@@ -155,6 +149,9 @@ class LearningWorkers(WorkerPool):
         self._failures = 0
         self._adopt(results, self._learner.env_steps if env_steps is None else env_steps)
         return _mean_metrics([result.metrics for result in results.values()])
+
+    def finish_iteration(self, counters: Counters) -> None:
+        """Do nothing: the workers have computed the new weights themselves."""
 
     def _form_group(self, workers: tuple[int, ...]) -> tuple[Membership, list[State]]:
         """Return a group of ``workers``, and by rank the optimiser states that its members must take over."""

@@ -10,8 +10,9 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from camac_dra.training.algorithms.learner import Fragment
+from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.interface import CentralRollout
 from camac_dra.training.rollout.sampling import EnvRunner
 from camac_dra.training.rollout.worker_pool import SAMPLE_TIMEOUT, STRAGGLER_TIMEOUT, WorkerPool
 from camac_dra.utils.cluster.ray_session import in_short
@@ -21,7 +22,7 @@ MAX_LAG = 1  # of the sampling weights, in updates
 logger = logging.getLogger(__name__)
 
 
-class SamplingProcesses(WorkerPool):
+class SamplingProcesses(WorkerPool, CentralRollout):
     """Runs env runners as Ray actors, for a central learner: DQN, SAC, or any learner on a GPU.
 
     Each actor has at most one fragment in flight.
@@ -33,7 +34,9 @@ class SamplingProcesses(WorkerPool):
     that process until it responds again or is replaced.
     """
 
-    def __init__(self, count: int, *runner_args: Any) -> None:
+    resumable = False  # the env runners are always a fragment ahead
+
+    def __init__(self, learner: Learner, count: int, *runner_args: Any) -> None:
         """Start ``count`` processes. ``runner_args`` are `EnvRunner`'s arguments, without the worker index.
 
         Raises:
@@ -42,7 +45,8 @@ class SamplingProcesses(WorkerPool):
         self._pending: dict[ray.ObjectRef, int] = {}  # fragments in flight, with their index in `actors`
         self._late: list[ray.ObjectRef] = []  # pending fragments that have timed out
         self._slowest = 0.0  # longest sampling time so far, in seconds; 0 until a fragment arrives
-        super().__init__(count, EnvRunner, *runner_args)
+        CentralRollout.__init__(self, learner)
+        WorkerPool.__init__(self, count, EnvRunner, *runner_args)
 
     def _settle_late_call(self, index: int, seconds: float) -> None:
         """Wait up to ``seconds`` for an overdue rollout fragment, and give up on it if it does not arrive.
@@ -54,17 +58,17 @@ class SamplingProcesses(WorkerPool):
         if refs and not ray.wait(refs, timeout=seconds)[0]:
             del self._pending[refs[0]]
 
+    def send_weights(self, counters: Counters) -> None:
+        """Sample future fragments with the learner's weights."""
+        self.set_weights(self._learner.inference_weights(), counters)
+
     def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
         """Set the policy weights with which future fragments are sampled; see `EnvRunner.set_weights`."""
         self._acting = ray.put((weights, counters))
         self._updates = counters.iterations
 
-    def sample(self) -> list[Fragment]:
-        """Wait for one fragment from each process, and return the fragments sorted by worker index.
-
-        The processes immediately start their next fragments with the current weights. Exceptions raised in an
-        environment are re-raised here.
-        """
+    def _sample_fragments(self) -> list[Fragment]:
+        """Wait for one fragment from each process, in worker order, and request the next ones at once."""
         self._request_fragments()
         fragments = [fragment for fragment in self._collect_fragments() if self._is_fresh(fragment)]
         self._request_fragments()
