@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import logging
-import queue
 import socket
 from contextlib import suppress
-from logging.handlers import QueueHandler
 from typing import Any
 
 import numpy as np
@@ -21,6 +18,7 @@ from camac_dra.training.metrics import Counters
 from camac_dra.utils.cluster.nodes import WAIT_SECONDS
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray
 from camac_dra.utils.errors import ClusterError, ConfigurationError
+from camac_dra.utils.log_forwarding import LogCollector, emit_records
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left, time_limit
 
@@ -102,8 +100,7 @@ class RemoteAlgorithm:
                 f"checkpoint. Ray reported: {in_short(error)}"
             ) from error
         vars(self).update(mirrored)
-        for record in records:
-            logging.getLogger(record.name).handle(record)
+        emit_records(records)
         return result
 
 
@@ -114,8 +111,7 @@ class _Host:
 
     def __init__(self) -> None:
         quiet_ray()
-        self._records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()  # emptied by every call
-        logging.getLogger("camac_dra").addHandler(QueueHandler(self._records))
+        self._log = LogCollector()
 
     def call(self, method: str, arguments: tuple[Any, ...], seconds: float, stopping: bool) -> Any:
         with time_limit(seconds):
@@ -124,8 +120,7 @@ class _Host:
             else:
                 self._algorithm.stopping = stopping
                 result = getattr(self._algorithm, method)(*arguments)
-        records = [self._records.get() for _ in range(self._records.qsize())]
-        return result, {name: getattr(self._algorithm, name) for name in MIRRORED}, records
+        return result, {name: getattr(self._algorithm, name) for name in MIRRORED}, self._log.take()
 
     def _start(self, config: Config, team: PolicyMapping | None) -> str:
         seed_global_generators(config.training.seed)

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import logging
-import queue
 import time
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from logging.handlers import QueueHandler
 from typing import Any
 
 import numpy as np
@@ -26,6 +24,7 @@ from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.errors import PeerLostError
+from camac_dra.utils.log_forwarding import LogCollector
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 
@@ -80,8 +79,7 @@ class Worker:
     def __init__(
         self, config: Config, factory: EnvironmentFactory, learner: Learner, worker_index: int
     ) -> None:
-        self._log_records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()  # sent with results
-        logging.getLogger("camac_dra").addHandler(QueueHandler(self._log_records))
+        self._log = LogCollector()
         listen_on(ray.util.get_node_ip_address())
         self.learner = learner
         actors = [copy_to_cpu(policy) for policy in learner.policies.values()]
@@ -111,12 +109,9 @@ class Worker:
             weights_version=fragment.weights_version,
             warnings=fragment.warnings,
             sampling=tensors_to_arrays(self.runner.get_sampling_state()),
-            log_records=self._take_log_records(),
+            log_records=self._log.take(),
             seconds=time.monotonic() - started,
         )
-
-    def _take_log_records(self) -> list[logging.LogRecord]:
-        return [self._log_records.get() for _ in range(self._log_records.qsize())]
 
     def _restore(self, update: Update, counters: Counters) -> None:
         """Return to the state in which the iteration starts, which may be the start of the previous call."""
@@ -180,7 +175,7 @@ class Worker:
         reports = has_owners(learner) or self.runner.worker_index == membership.workers[0]
         state = tensors_to_arrays(learner.get_state(owned)) if reports else None
         checksum = 0 if has_owners(learner) else weights_checksum(learner)
-        return LearningResult(metrics, state, checksum, self._take_log_records(), time.monotonic() - started)
+        return LearningResult(metrics, state, checksum, self._log.take(), time.monotonic() - started)
 
     @contextmanager
     def _joined(self, membership: Membership) -> Iterator[None]:

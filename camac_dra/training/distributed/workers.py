@@ -33,6 +33,7 @@ from camac_dra.training.rollout.sampling import EnvironmentFactory
 from camac_dra.training.rollout.worker_pool import SAMPLE_TIMEOUT, STRAGGLER_TIMEOUT, WorkerPool
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import ClusterError
+from camac_dra.utils.log_forwarding import emit_records
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
 
@@ -229,8 +230,7 @@ class LearningWorkers(WorkerPool, Rollout):
 
     def _record(self, method: str, result: FragmentSummary | LearningResult) -> None:
         """Log a call's messages in this process, and adapt the timeouts to its duration."""
-        for record in result.log_records:
-            logging.getLogger(record.name).handle(record)
+        emit_records(result.log_records)
         if isinstance(result, LearningResult) and result.failure is not None:
             self._slowest_before_failure = max(self._slowest_before_failure, result.seconds)
         else:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 import os
 import pickle
-import queue
 import subprocess
 import sys
 import threading
@@ -20,7 +19,6 @@ import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from logging.handlers import QueueHandler
 from typing import Any, BinaryIO
 
 from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
@@ -28,6 +26,7 @@ from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, Task, is_compl
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.errors import CamacError
+from camac_dra.utils.log_forwarding import LogCollector, emit_records
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.time_limit import check_time_left, time_limit
@@ -116,8 +115,7 @@ class BaselineProcess:
             delivery = self._deliveries.get(task)
         if delivery is None:
             return None
-        for record in delivery.records:
-            logging.getLogger(record.name).handle(record)
+        emit_records(delivery.records)
         for warning in delivery.warnings:
             warnings.warn_explicit(*warning, registry=self._warned)
         return delivery.result
@@ -164,12 +162,13 @@ def serve() -> None:
     config, tasks, log_level = pickle.load(sys.stdin.buffer)
     threading.Thread(target=_exit_with_parent, daemon=True).start()
     logging.getLogger("camac_dra").setLevel(log_level)
+    log = LogCollector("")
     keep_freed_memory()
     results: dict[Task, Result] = {}
     with time_limit(config.training.evaluation_time_limit):
         for task in _work_order(tasks, results):
             _send(output, _Progress(task))
-            if (delivery := _attempt(task, config)) is not None:
+            if (delivery := _attempt(task, config, log)) is not None:
                 results[task] = delivery.result
                 _send(output, _Progress(task, delivery))
 
@@ -194,23 +193,19 @@ def _work_order(tasks: Sequence[Task], results: dict[Task, Result]) -> Iterator[
         yield Task(best_simple_rule(rows).name, validation=True)
 
 
-def _attempt(task: Task, config: Config) -> _Delivery | None:
+def _attempt(task: Task, config: Config, log: LogCollector) -> _Delivery | None:
     """Run a task, and return None if it fails or runs out of time."""
-    records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()
-    handler = QueueHandler(records)
-    logging.getLogger().addHandler(handler)
+    log.take()  # drops the records of a failed task
     try:
         with warnings.catch_warnings(record=True, action="default") as caught:
             result = run_task(task, config)
     except CamacError:
         return None
-    finally:
-        logging.getLogger().removeHandler(handler)
     if not is_complete(result):
         return None
     return _Delivery(
         result,
-        [records.get() for _ in range(records.qsize())],
+        log.take(),
         [(str(each.message), each.category, each.filename, each.lineno) for each in caught],
     )
 
