@@ -199,7 +199,7 @@ def test_background_results_equal_computed_ones(
     curve = baseline_result(validation, config)
     forbid_computing(monkeypatch)
     with baselines_in_background(config, names) as background:
-        assert background._process.wait(120) == 0
+        assert background._child.process.wait(120) == 0
         background._reader.join(120)
         assert plain(run_baselines(config, names, background)) == expected
         assert repr(baseline_result(validation, config, background)) == repr(curve)
@@ -221,7 +221,7 @@ def test_wait_has_a_deadline_and_the_process_ends_with_the_block(spare_core: Non
     config = build_config(None, {"training.evaluation_episodes": 100})
     with baselines_in_background(config, []) as background:
         while background.current_task is None:
-            assert background._process.poll() is None
+            assert background._child.process.poll() is None
             time.sleep(0.01)
         with time_limit(0.0), pytest.raises(OutOfTimeError, match="time limit"):
             background.result(baseline_tasks.OPTIMUM, config)
@@ -237,7 +237,7 @@ from camac_dra.training.evaluation.baseline_process import BaselineProcess, Task
 from camac_dra.utils.config.config_loader import build_config
 config = build_config(None, {"training.evaluation_episodes": 100, "training.evaluation_time_limit": 1e6})
 child = BaselineProcess.start(config, [Task("receding_horizon")] * 100)
-while child.current_task is None and child._process.poll() is None:
+while child.current_task is None and child._child.process.poll() is None:
     time.sleep(0.01)
 print(child.pid, flush=True)
 time.sleep(300)

@@ -2,9 +2,6 @@
 
 The child only works ahead. The parent computes each result that the child does not deliver, so an error in a
 baseline is raised in the parent, with its traceback. The child loads torch only if a baseline needs it.
-
-The parent sends one pickled job to the child's standard input, and reads pickled `_Progress` messages from
-its standard output. The child exits when its standard input closes, which happens however the parent ends.
 """
 
 from __future__ import annotations
@@ -12,19 +9,19 @@ from __future__ import annotations
 import logging
 import os
 import pickle
-import subprocess
 import sys
 import threading
 import warnings
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass
-from typing import Any, BinaryIO
+from typing import Any
 
 from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
 from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, Task, is_complete, run_task
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
+from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.log_forwarding import LogCollector, emit_records
 from camac_dra.utils.machine import keep_freed_memory
@@ -32,9 +29,7 @@ from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.time_limit import check_time_left, time_limit
 
 _log = logging.getLogger(__name__)
-_PROGRAM = f"from {__name__} import serve; serve()"
 _POLL_SECONDS = 0.1  # on Windows, Ctrl-C does not interrupt a wait
-_EXIT_SECONDS = 5.0
 _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
 
 
@@ -63,10 +58,10 @@ class BaselineProcess:
         current_task: the task that the child is working on, if any.
     """
 
-    def __init__(self, process: subprocess.Popen[bytes], job: bytes, problem: str | None) -> None:
-        self.pid = process.pid
+    def __init__(self, child: ChildProcess, job: bytes, problem: str | None) -> None:
+        self.pid = child.process.pid
         self.current_task: Task | None = None
-        self._process = process
+        self._child = child
         self._problem = problem
         self._deliveries: dict[Task, _Delivery] = {}
         self._warned: dict[Any, Any] = {}
@@ -80,22 +75,15 @@ class BaselineProcess:
         config = config.model_copy(update={"model": ModelConfig()})  # a custom model may not be importable
         job = pickle.dumps((config, list(tasks), logging.getLogger("camac_dra").getEffectiveLevel()))
         problem = problem_digest(config)
+        variables = {**_ONE_THREAD, "PYTHONPATH": os.pathsep.join(map(str, sys.path))}
         try:
-            process = subprocess.Popen(
-                [sys.executable, "-P", "-c", _PROGRAM],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.DEVNULL,
-                env={**os.environ, **_ONE_THREAD, "PYTHONPATH": os.pathsep.join(map(str, sys.path))},
-                start_new_session=True,  # Ctrl-C reaches the parent only
-                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
-            )
+            child = ChildProcess(serve, variables=variables, quiet=True)
         except OSError as error:
             _log.warning(
                 "The baselines will be computed after training, as no process could start: %s", error
             )
             return None
-        return cls(process, job, problem)
+        return cls(child, job, problem)
 
     def result(self, task: Task, config: Config) -> Result | None:
         """Return a task's result, after waiting for it if the child is working on that task.
@@ -122,23 +110,16 @@ class BaselineProcess:
 
     def close(self) -> None:
         """End the child at once. The results that it has finished stay in the cache."""
-        self._process.kill()
-        with suppress(subprocess.TimeoutExpired):
-            self._process.wait(_EXIT_SECONDS)
-        self._reader.join(_EXIT_SECONDS)
+        self._child.close()
+        self._reader.join(EXIT_SECONDS)
 
     def _exchange(self, job: bytes) -> None:
         """Send the job, and record the child's progress until it exits."""
-        stdin = self._process.stdin
-        stdout = self._process.stdout
-        assert stdin is not None
-        assert stdout is not None
         try:
-            with suppress(EOFError, OSError, pickle.UnpicklingError), stdin, stdout:
-                stdin.write(job)
-                stdin.flush()
+            with closing(self._child), suppress(OSError):
+                self._child.send(job)
                 while True:
-                    self._record(pickle.load(stdout))
+                    self._record(self._child.receive())
         finally:
             with self._changed:
                 self.current_task = None
@@ -155,27 +136,19 @@ class BaselineProcess:
 # The child
 
 
-def serve() -> None:
-    """Read a job from standard input, and write the progress of its tasks to standard output."""
-    output = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
-    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # stray output must not corrupt the messages
-    config, tasks, log_level = pickle.load(sys.stdin.buffer)
-    threading.Thread(target=_exit_with_parent, daemon=True).start()
+def serve(receive: Callable[[], bytes], send: Callable[[object], None]) -> None:
+    """Receive one pickled job, and send the `_Progress` of its tasks."""
+    config, tasks, log_level = pickle.loads(receive())
     logging.getLogger("camac_dra").setLevel(log_level)
     log = LogCollector("")
     keep_freed_memory()
     results: dict[Task, Result] = {}
     with time_limit(config.training.evaluation_time_limit):
         for task in _work_order(tasks, results):
-            _send(output, _Progress(task))
+            send(_Progress(task))
             if (delivery := _attempt(task, config, log)) is not None:
                 results[task] = delivery.result
-                _send(output, _Progress(task, delivery))
-
-
-def _exit_with_parent() -> None:
-    os.read(sys.stdin.fileno(), 1)
-    os._exit(0)
+                send(_Progress(task, delivery))
 
 
 def _work_order(tasks: Sequence[Task], results: dict[Task, Result]) -> Iterator[Task]:
@@ -208,8 +181,3 @@ def _attempt(task: Task, config: Config, log: LogCollector) -> _Delivery | None:
         log.take(),
         [(str(each.message), each.category, each.filename, each.lineno) for each in caught],
     )
-
-
-def _send(output: BinaryIO, progress: _Progress) -> None:
-    pickle.dump(progress, output)
-    output.flush()

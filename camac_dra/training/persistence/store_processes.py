@@ -9,14 +9,11 @@ even exit normally while the call is pending, for two reasons:
 
 from __future__ import annotations
 
-import pickle
-import subprocess
-import sys
 import threading
-from contextlib import suppress
-from typing import IO, Any, cast
+from typing import Any
 
 from camac_dra.training.persistence import store_worker
+from camac_dra.utils.child_process import ChildProcess
 
 
 class StoreProcesses:
@@ -30,8 +27,8 @@ class StoreProcesses:
         """Start one worker process and open the URL in it. Raise PyArrow's error if opening fails."""
         self._url = url
         self._lock = threading.Lock()
-        self._workers: list[_Worker] = []
-        self._idle: list[_Worker] = []
+        self._workers: list[ChildProcess] = []
+        self._idle: list[ChildProcess] = []
         self._closed = False
         try:
             self.call("open")
@@ -46,7 +43,11 @@ class StoreProcesses:
         """
         worker = self._acquire()
         try:
-            reply = worker.send((self._url, method, arguments))
+            worker.send((self._url, method, arguments))
+            reply = worker.receive()
+        except OSError as error:
+            worker.close()
+            raise OSError("the helper process that accesses the run's storage has exited") from error
         except BaseException:
             worker.close()  # its reply must not reach the next caller
             raise
@@ -63,48 +64,15 @@ class StoreProcesses:
         for worker in self._workers:
             worker.close()
 
-    def _acquire(self) -> _Worker:
+    def _acquire(self) -> ChildProcess:
         with self._lock:
             if self._closed:
                 raise OSError("the connection to the run's storage is already closed")
             while self._idle:
                 worker = self._idle.pop()
-                if worker.alive:
+                if worker.process.poll() is None:
                     return worker
                 worker.close()
-            worker = _Worker()
+            worker = ChildProcess(store_worker.serve)
             self._workers.append(worker)
             return worker
-
-
-class _Worker:
-    """A child process that runs the `store_worker` script."""
-
-    def __init__(self) -> None:
-        self._process = subprocess.Popen(
-            [sys.executable, "-P", store_worker.__file__],  # -P: its folder must not shadow other modules
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            start_new_session=True,  # out of reach of the terminal's Ctrl-C and hangup
-        )
-        self._requests = cast("IO[bytes]", self._process.stdin)
-        self._replies = cast("IO[bytes]", self._process.stdout)
-
-    @property
-    def alive(self) -> bool:
-        return self._process.poll() is None
-
-    def send(self, request: object) -> Any:
-        try:
-            pickle.dump(request, self._requests)
-            self._requests.flush()
-            return pickle.load(self._replies)
-        except (OSError, EOFError, ValueError, pickle.UnpicklingError) as error:  # ValueError: a closed pipe
-            raise OSError("the helper process that accesses the run's storage has exited") from error
-
-    def close(self) -> None:
-        self._process.kill()
-        self._process.wait()
-        self._replies.close()
-        with suppress(OSError):  # part of a request may be unsent
-            self._requests.close()

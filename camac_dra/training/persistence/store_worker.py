@@ -1,19 +1,15 @@
-"""PyArrow file operations on a store, and the worker script that runs them for `StoreProcesses`.
+"""PyArrow file operations on a store, and the function that runs them for `StoreProcesses`.
 
-The script avoids importing ``camac_dra``, because that import would triple the script's start-up time.
+This module avoids importing ``camac_dra``, because that import would triple a worker's start-up time.
 """
 
 from __future__ import annotations
 
-import os
-import pickle
-import queue
 import signal
-import threading
-import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import PurePath
-from typing import Any, BinaryIO
+from typing import Any
 
 
 class ArrowFolder:
@@ -55,56 +51,22 @@ class ArrowFolder:
             (self._fs.delete_file if self._fs.get_file_info(path).is_file else self._fs.delete_dir)(path)
 
 
-def _serve(requests: queue.SimpleQueue[Any], replies: BinaryIO) -> None:
+def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
     """Answer the parent process's requests by calling `ArrowFolder` methods, until this process ends.
 
     Each request is a tuple ``(url, method, arguments)``. The reply is the method's result, or the exception
     that it raised.
     """
+    # Slurm and systemd signal every process of a job, and the parent has yet to upload its last checkpoint.
+    for name in ("SIGINT", "SIGTERM", "SIGHUP"):
+        if hasattr(signal, name):
+            signal.signal(getattr(signal, name), signal.SIG_IGN)
     folder = None
     while True:
-        url, method, arguments = requests.get()
+        url, method, arguments = receive()
         try:
             folder = folder or ArrowFolder(url, is_url=True)
             reply = None if method == "open" else getattr(folder, method)(*arguments)
         except Exception as error:  # noqa: BLE001 (raised in the parent)
             reply = error
-        pickle.dump(reply, replies)
-        replies.flush()
-
-
-def _receive(source: BinaryIO, requests: queue.SimpleQueue[Any]) -> None:
-    """Put the parent process's requests in the queue.
-
-    When the parent exits, end this process immediately, even if a store call is in progress.
-    """
-    try:
-        while True:
-            requests.put(pickle.load(source))
-    finally:
-        os._exit(0)
-
-
-def _main() -> None:
-    # Slurm and systemd signal every process of a job, and the parent has yet to upload its last checkpoint.
-    for name in ("SIGINT", "SIGTERM", "SIGHUP"):
-        if hasattr(signal, name):
-            signal.signal(getattr(signal, name), signal.SIG_IGN)
-    replies = os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # the AWS client logs to standard output
-    source = os.fdopen(os.dup(0), "rb")
-    with open(os.devnull, "rb") as null:  # on Windows, loading a library can hang while a thread reads stdin
-        os.dup2(null.fileno(), 0)
-    requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
-    threading.Thread(target=_receive, args=(source, requests), daemon=True).start()
-    try:
-        _serve(requests, replies)
-    except BrokenPipeError:
-        pass  # the parent has ended
-    except Exception:  # noqa: BLE001 (the parent only learns that this process has ended)
-        traceback.print_exc()
-    os._exit(1)  # a normal exit could wait for PyArrow
-
-
-if __name__ == "__main__":
-    _main()
+        send(reply)
