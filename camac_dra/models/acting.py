@@ -30,7 +30,8 @@ from camac_dra.utils.errors import (
     did_you_mean,
 )
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.model import ACTION_MODES, ALGORITHMS, MOST_LIKELY, SAMPLED, STOCHASTIC
+from camac_dra.utils.schema.algorithms import spec_for
+from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY, SAMPLED
 
 _ACTION_STREAM = 2**31 + 2  # decouples action sampling from an environment with the same seed
 
@@ -89,7 +90,7 @@ class JointPolicy:
         ``most_likely`` is always supported. ``sampled`` is supported unless the policy was trained by an
         algorithm that learns no action distribution.
         """
-        if self.config is not None and self.config.learns in ALGORITHMS.keys() - STOCHASTIC:
+        if self.config is not None and not spec_for(self.config.learns).stochastic:
             return (MOST_LIKELY,)
         return ACTION_MODES
 

@@ -51,16 +51,22 @@ from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
+from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
 
-_HEADS = {"sac": squashed_head, "evolution": deterministic_head, "auction": bid_head}
+_HEADS = {  # by `AlgorithmSpec.head`
+    "standard": make_action_head,
+    "squashed": squashed_head,
+    "deterministic": deterministic_head,
+    "bid": bid_head,
+}
 
 Generator = torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
 
 def make_actor(config: Config, team: PolicyMapping, generator: Generator = None) -> Actor:
     """Build the actor network that the configuration describes."""
-    head = _HEADS.get(config.model.type, make_action_head)(team.action_space)
+    head = _HEADS[spec_for(config.model.type).head](team.action_space)
     shape = input_shape(config.model, team)
     torso, output = _build_policy_layers(config.model, team, head, generator)
     scaler = _build_scaler(config, shape) if team.picture is None else None  # the encoder scales pictures

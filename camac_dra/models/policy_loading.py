@@ -38,6 +38,7 @@ from camac_dra.utils.config.config_loader import build_config, import_callable, 
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.model import ENTITY_MODELS, MOST_LIKELY
 
 Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
@@ -94,7 +95,7 @@ def joint_policy(
         CheckpointError: the weights do not fit the networks that the configuration describes.
     """
     named = _named_class(config.model.type)
-    if hasattr(named, "make_policy"):  # a custom learner, which builds its own networks
+    if hasattr(named, "make_policy"):  # a learner that builds its own networks
         learner = named(config.with_value("training.num_gpus", 0.0), team)
         actors = list(learner.policies.values())
         config = learner.config
@@ -106,8 +107,11 @@ def joint_policy(
 
 
 def _named_class(kind: str) -> Any:
-    """Return the class that a ``model.type`` names by its dotted path, or None for a built-in type."""
-    return (find_model_class(kind) or import_callable(kind, "model.type")) if "." in kind else None
+    """Return the class that a ``model.type`` names, or None for a built-in type with a standard actor."""
+    if "." in kind:
+        return find_model_class(kind) or import_callable(kind, "model.type")
+    spec = spec_for(kind)
+    return None if spec.standard_actor else import_callable(spec.learner, "model.type")
 
 
 _ROW_MODELS = (*ENTITY_MODELS, "choice")

@@ -51,7 +51,7 @@ from camac_dra.training.rollout.monitors import ExperienceMonitor
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import RLLIB_TYPES, Config
 
 # The project's metric names, mapped to RLlib's
 _METRIC_KEYS = {
@@ -289,7 +289,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         agent: team.policies[index] for agent, index in zip(team.agent_ids, team.assignment, strict=True)
     }
     network = model.model_dump(exclude_defaults=True, exclude=set(_TRAINING_SETTINGS))
-    if model.type in ("dqn", "sac"):
+    if model.type in RLLIB_TYPES.values():
         del network["type"]
     callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
     callbacks += [ConflictResolution] * (run.environment.factory is None)

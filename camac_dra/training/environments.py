@@ -26,8 +26,8 @@ from camac_dra.utils.config.requirements import check_requirements, estimate_tra
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.base import shown
-from camac_dra.utils.schema.model import TEAM_VALUE_MODELS
 
 logger = logging.getLogger(__name__)
 
@@ -115,9 +115,10 @@ def check_training_setup(
     _warn_of_other_algorithms_settings(config, learner)
     if team is None:
         warn_unused_settings(configured)
-    check_requirements(
-        configured, partial(estimate_training, sizes=learner.sampled, on_cluster=gpu_elsewhere)
+    estimate = partial(
+        estimate_training, sizes=learner.sampled, sharing=learner.sharing, on_cluster=gpu_elsewhere
     )
+    check_requirements(configured, estimate)
     if config.environment.reward_fn is not None:
         _check_reward_fn(config.environment)
     if gpu_elsewhere:
@@ -164,7 +165,7 @@ def _check_game(config: Config, env: TrainingView, sums_rewards: bool) -> None:
         )
     if not env.turn_based:
         return
-    if model.type in TEAM_VALUE_MODELS:
+    if spec_for(model.type).team_value:
         raise ConfigurationError(
             f"model.type: {model.type!r} needs agents that act at the same time, but this game is "
             "turn-based. Use dqn or actor_critic with training.team_reward"

@@ -1,4 +1,4 @@
-"""Adding an algorithm or a network takes one class, and its dotted path or a registry entry."""
+"""Adding an algorithm or a network takes one class, and its dotted path or a row of data."""
 
 from __future__ import annotations
 
@@ -14,16 +14,20 @@ from camac_dra.models import load_policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel
 from camac_dra.models.factory import make_actor
+from camac_dra.run import main
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.dqn import DQN
-from camac_dra.training.algorithms.learner import Fragment, Learner, UpdateMetrics
+from camac_dra.training.algorithms.learner import Fragment, Learner, UpdateMetrics, learner_class
 from camac_dra.training.algorithms.ppo import PPO
+from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.training.environments import check_training_setup
+from camac_dra.utils.config import requirements
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema import model as schema
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AlgorithmSpec
 from tests.training.small_algorithms import Make
-from tests.training.small_runs import train
+from tests.training.small_runs import assert_same_training, train
 from tests.training.test_foreign_training import foreign
 
 
@@ -67,9 +71,85 @@ class Tiny(BaseModel):
         return self.layer(state)
 
 
+SOFT_Q = AlgorithmSpec("tests.training.soft_q.SoftQ", replay_buffer=True, stochastic=True)
+
+
+def add_row(monkeypatch: pytest.MonkeyPatch, name: str, spec: AlgorithmSpec) -> None:
+    """Add an algorithm as if its row had been there when the package was imported."""
+    monkeypatch.setitem(ALGORITHM_SPECS, name, spec)
+    monkeypatch.setitem(schema.ALGORITHMS, name, spec.learner)
+
+
+@pytest.mark.slow
+def test_new_replay_algorithm_trains_resumes_and_evaluates(
+    root, tmp_path, monkeypatch, caplog, capsys
+) -> None:
+    add_row(monkeypatch, "soft_q", SOFT_Q)
+    settings = {
+        "--config": root / "rllib_configs" / "test.yaml",
+        "--model.type": "soft_q",
+        "--model.target_update_rate": 0.5,
+        "--training.n_step": 2,
+        "--training.replay_buffer_size": 300,
+        "--training.checkpoint_replay": "true",
+        "--training.learning_rate_schedule": "constant",
+        "--training.evaluation_time_limit": 0,
+        "--training.output_dir": tmp_path,
+    }
+    command = ["train", *(str(part) for option in settings.items() for part in option)]
+    assert main([*command, "--training.name", "whole"]) == 0
+    assert main([*command, "--training.name", "halves", "--training.num_episodes", "8"]) == 0
+    assert main(["resume", str(tmp_path / "halves"), "--training.num_episodes", "16"]) == 0
+    assert_same_training(tmp_path / "whole", tmp_path / "halves")
+    assert main(["evaluate", "--checkpoint", str(tmp_path / "halves"), "--episodes", "2"]) == 0
+    assert "no effect" not in caplog.text + capsys.readouterr().err
+    policy = load_policy(tmp_path / "halves")
+    assert isinstance(policy.actors[0].torso[-1], nn.LayerNorm)
+    assert policy.action_modes == ("most_likely", "sampled")
+
+
+def test_new_replay_algorithm_gets_only_its_own_settings(small, monkeypatch, caplog) -> None:
+    add_row(monkeypatch, "soft_q", SOFT_Q)
+    small(model__type="soft_q", training__n_step=4, training__clip_param=0.3, training__epsilon_end=0.3)
+    assert set(re.findall(r"training\.(\w+): .* no effect", caplog.text)) == {"clip_param", "epsilon_end"}
+
+
+def test_memory_check_counts_a_new_algorithms_replay_buffer(small, monkeypatch) -> None:
+    add_row(monkeypatch, "soft_q", SOFT_Q)
+    config = small(model__type="soft_q", training__replay_buffer_size=10**12)
+    with pytest.raises(ConfigurationError, match=r"training.replay_buffer_size 1000000000000"):
+        check_training_setup(config)
+
+
+def test_memory_check_asks_the_learner_whether_workers_learn(small, monkeypatch) -> None:
+    config = small(model__hidden_sizes=[512, 512], training__num_workers=100)
+    only_sampling = requirements.estimate_training(config).memory
+    monkeypatch.setattr(
+        requirements, "memory_bytes", lambda: 1.01 * only_sampling / requirements.MEMORY_FRACTION
+    )
+    with pytest.raises(ConfigurationError, match=r"training.num_workers 100"):
+        check_training_setup(config)
+    monkeypatch.setattr(PPO, "sharing", None)
+    check_training_setup(config)
+
+
+@pytest.mark.parametrize("name", ALGORITHM_SPECS)
+def test_row_agrees_with_its_learner(name: str) -> None:
+    spec = ALGORITHM_SPECS[name]
+    learner = learner_class(name)
+    if issubclass(learner, ReplayLearner):
+        assert spec.replay_buffer
+    if issubclass(learner, DQN):
+        assert spec.q_learning
+    if learner.whole_episodes:
+        assert not spec.fragments
+    if learner.sums_rewards:
+        assert spec.required["environment.credit"] == "individual"
+
+
 @pytest.mark.slow
 def test_newly_registered_algorithm_learns(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(schema.ALGORITHMS, "cross_entropy", f"{__name__}.CrossEntropy")
+    add_row(monkeypatch, "cross_entropy", AlgorithmSpec(f"{__name__}.CrossEntropy"))
     assert validated({"model": {"type": "cross_entropy"}}).model.type == "cross_entropy"
     algorithm = make(kind="cross_entropy", num_envs=32, num_epochs=None, learning_rate=0.01)
     distances = []

@@ -190,10 +190,9 @@ def test_estimate_includes_the_action_space() -> None:
 def test_memory_estimate_includes_only_local_sampling_processes() -> None:
     config = pictures({"training.num_workers": 4})
     fragment = 50 * 32 * 4 * PICTURE
-    assert (
-        estimate_training(config).memory
-        > estimate_training(config, on_cluster=True).memory + 4 * 2 * fragment
-    )
+    local = estimate_training(config, sharing="experience")
+    remote = estimate_training(config, sharing="experience", on_cluster=True)
+    assert local.memory > remote.memory + 4 * 2 * fragment
 
 
 def test_memory_estimate_counts_only_the_part_of_the_replay_buffer_that_a_run_fills(

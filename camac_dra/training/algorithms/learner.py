@@ -2,8 +2,8 @@
 
 An algorithm is a `Learner` that builds a policy's networks (`make_policy`) and learns from fragments
 (`learn`). If it minimises a loss over minibatches, it also defines `loss` and calls `update`. Built-in
-algorithms are listed in ``ALGORITHMS`` in ``utils/schema/model.py``, and ``model.type`` names any other by
-its dotted path. The fragments come from ``training/rollout/``.
+algorithms have a row in ``utils/schema/algorithms.py``, and ``model.type`` names any other by its dotted
+path. The fragments come from ``training/rollout/``.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.machine import gpu_problem
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.model import ALGORITHMS, DEADLINE_MARKETS
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
@@ -244,14 +245,14 @@ class Learner(ABC, Generic[PolicyT]):
         algorithm that this class extends, or with ``actor_critic`` if there is none.
 
         Raises:
-            ConfigurationError: a setting contradicts that algorithm, or it is market, auction or evolution.
+            ConfigurationError: a setting contradicts that algorithm, or the algorithm is not extensible.
         """
         if _own_learner(config.model.type) is None:
             return config
         names = {path: name for name, path in ALGORITHMS.items()}
         paths = (f"{base.__module__}.{base.__qualname__}" for base in cls.__mro__)
         kind = next((names[path] for path in paths if path in names), "actor_critic")
-        if kind in ("market", "auction", "evolution"):
+        if not spec_for(kind).extensible:
             raise ConfigurationError(
                 f"model.type: {config.model.type} extends {kind}, whose settings apply only under that name. "
                 "Extend Learner, PPO, DQN, SAC, VDN or QMIX instead"
@@ -533,7 +534,7 @@ def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
     """
     if (own := _own_learner(kind)) is not None:
         return own
-    path = DEADLINE_MARKETS.get(bidding or "") or ALGORITHMS.get(kind, ALGORITHMS["actor_critic"])
+    path = DEADLINE_MARKETS.get(bidding or "") or spec_for(kind).learner
     module, _, name = path.rpartition(".")
     return getattr(import_module(module), name)
 

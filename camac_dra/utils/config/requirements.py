@@ -16,8 +16,9 @@ from camac_dra.utils.config.problem_sizes import ProblemSizes, allocation_sizes,
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import MAX_RETAINED_BYTES, gib, memory_bytes, physical_memory_bytes
 from camac_dra.utils.schema import TWO_NAMES, Config
+from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.catalog import settings
-from camac_dra.utils.schema.model import ENTITY_MODELS, REPLAY_MODELS
+from camac_dra.utils.schema.model import ENTITY_MODELS
 from camac_dra.utils.time_limit import duration
 
 MEMORY_FRACTION = 0.8  # of the machine's memory; the rest is for everything else
@@ -155,7 +156,11 @@ def estimate_evaluation(config: Config) -> ResourceEstimate:
 
 
 def estimate_training(
-    config: Config, sizes: Callable[[Config], tuple[int, int]] | None = None, *, on_cluster: bool = False
+    config: Config,
+    sizes: Callable[[Config], tuple[int, int]] | None = None,
+    *,
+    sharing: str | None = None,
+    on_cluster: bool = False,
 ) -> ResourceEstimate:
     """Estimate the memory and time that training and evaluation need on this machine.
 
@@ -165,6 +170,7 @@ def estimate_training(
         config: the whole configuration.
         sizes: a function that takes the configuration and returns two numbers: the environments per sampling
             process, and the steps per rollout fragment. The default is `sampled`.
+        sharing: the learner's `Learner.sharing`. With None, workers only sample.
         on_cluster: whether workers may run on other machines. If so, their memory is left out of
             the estimate.
     """
@@ -176,7 +182,7 @@ def estimate_training(
     networks = {"shared": 1, "by_group": problem.groups, "per_agent": problem.agents}[training.policies]
     fragments = max(1, training.num_workers)  # that one learner trains on
     learners = 0  # besides the main process
-    if training.num_workers and _workers_learn(config):
+    if training.num_workers and sharing is not None and training.trainer == "own" and not training.num_gpus:
         fragments = 1 if networks == 1 else math.ceil(fragments / networks)  # owners receive others' rows
         learners = training.num_workers
     rows *= fragments
@@ -221,11 +227,6 @@ def _picture_learning_bytes(config: Config, problem: ProblemSizes) -> int:
         return 0
     pictures = 2 + problem.agents * (config.training.critic == "centralized")
     return pictures * (_row_bytes(problem) + min(PICTURE_ACTIVATIONS, 100 * problem.observation))
-
-
-def _workers_learn(config: Config) -> bool:
-    training = config.training
-    return training.trainer == "own" and not training.num_gpus and config.model.type not in REPLAY_MODELS
 
 
 def sampled(config: Config) -> tuple[int, int]:
@@ -296,7 +297,7 @@ def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float
     training = config.training
     size = training.replay_buffer_size
     steps = training.num_episodes * config.environment.max_episode_length
-    if config.model.type not in REPLAY_MODELS:
+    if not spec_for(config.model.type).replay_buffer:
         return 0.0
     rows = min(size * networks, steps * problem.agents)
     # Pages are taken as they fill, but Linux refuses to reserve an array that exceeds the machine's memory.
@@ -321,5 +322,4 @@ def _network_size(config: Config, problem: ProblemSizes) -> tuple[float, int]:
     if problem.picture:  # the networks see only their features
         joint = min(joint, MAX_OWN_INPUTS)
         widths[0] = min(widths[0], MAX_OWN_INPUTS)
-    networks = 3.5 if model.type == "sac" else 2.0  # it has two critics, with targets that need no optimiser
-    return networks * sum(layers) + joint * widths[1], sum(widths) + joint
+    return spec_for(model.type).networks * sum(layers) + joint * widths[1], sum(widths) + joint

@@ -6,11 +6,12 @@ submodules.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 
 from pydantic import Field
 
+from camac_dra.utils.schema.algorithms import algorithms_with, spec_for
 from camac_dra.utils.schema.base import (
     ContradictionError,
     Count,
@@ -26,12 +27,11 @@ from camac_dra.utils.schema.environment import SUM_OVER_RESOURCES, EnvironmentCo
 from camac_dra.utils.schema.foreign import ALL_FOREIGN
 from camac_dra.utils.schema.model import (
     ALGORITHMS,
-    CONVOLUTIONAL_MODELS,
     DEADLINE_MARKETS,
     ENTITY_MODELS,
     KNOWN_MODELS,
-    TEAM_VALUE_MODELS,
     ModelConfig,
+    required_settings,
 )
 from camac_dra.utils.schema.training import TrainingConfig
 
@@ -87,27 +87,6 @@ TWO_NAMES = (
 )
 
 
-# Values that a model type requires of other settings.
-NEEDED: dict[str, dict[str, Any]] = {
-    **{name: {"environment.observation_type": "graph"} for name in ENTITY_MODELS},
-    "choice": {"environment.observation_type": "field"},
-    "sac": {"environment.action_type": "continuous"},
-    # These sum the rewards of all agents.
-    **{name: {"environment.credit": "individual"} for name in ("evolution", *TEAM_VALUE_MODELS)},
-    "market": {
-        "environment.action_type": "bids",
-        "environment.observation_type": "partial",
-        "environment.mechanism": "proportional",  # demand at the clearing price already fits
-        "environment.credit": "individual",  # it does not learn from rewards
-    },
-    "auction": {
-        "environment.action_type": "share",
-        "environment.credit": "individual",  # the winner pays for the others' losses
-        "training.normalize_returns": True,  # so that bids have a known scale
-    },
-}
-
-
 class Config(Section):
     """A complete configuration, with sections for the environment, model, training and coordination."""
 
@@ -146,7 +125,8 @@ class Config(Section):
     def reads_pictures(self) -> bool:
         """Whether a convolutional network reads the observations if they are pictures."""
         applies = self.environment.factory is not None and self.training.trainer == "own"
-        return applies and self.model.convolution is not False and self.model.type in CONVOLUTIONAL_MODELS
+        supported = self.model.type in algorithms_with("convolutions")
+        return applies and supported and self.model.convolution is not False
 
     def held_out(self) -> Config:
         """Return a copy of this configuration with the held-out environment that is used for evaluation."""
@@ -222,9 +202,9 @@ class Config(Section):
         if left_open and self.environment.patience is not None:
             self._set("model.bidding", "slack")
 
-    def _required_values(self) -> dict[str, Any]:
+    def _required_values(self) -> Mapping[str, Any]:
         """Return the setting values that the chosen ``model.type`` requires, keyed by dotted path."""
-        needed = NEEDED.get(self.model.type, {})
+        needed = required_settings(self.model.type)
         if self.model.type == "market" and self.model.bidding in DEADLINE_MARKETS:
             return {**needed, "environment.observation_type": self.model.bidding}
         return needed
@@ -390,7 +370,8 @@ class Config(Section):
         environment = self.environment
         model = self.model
         training = self.training
-        if environment.factory is not None and model.type in (*ENTITY_MODELS, "market", "auction"):
+        spec = spec_for(model.type)
+        if environment.factory is not None and (model.type in ENTITY_MODELS or spec.trades):
             why = "needs graph observations" if model.type in ENTITY_MODELS else "trades resources"
             yield (
                 "model.type",
@@ -404,7 +385,7 @@ class Config(Section):
                 f"must be 'shared' with model.type 'communication', got {training.policies!r}. Agents "
                 "understand each other's messages only if they share a policy",
             )
-        if model.type in TEAM_VALUE_MODELS and training.policies != "shared":
+        if spec.team_value and training.policies != "shared":
             yield (
                 "training.policies",
                 f"must be 'shared' with model.type {model.type!r}, got {training.policies!r}. Agent ids let "

@@ -14,7 +14,8 @@ from pydantic import BaseModel
 from pydantic.json_schema import GenerateJsonSchema, NoDefault
 from pydantic_core.core_schema import WithDefaultSchema
 
-from camac_dra.utils.schema import NEEDED, About, Config, Section
+from camac_dra.utils.schema import About, Config, Section
+from camac_dra.utils.schema.model import ALGORITHMS, NETWORKS, required_settings
 from camac_dra.utils.schema.yaml_format import inline_yaml
 
 Node = dict[str, Any]  # of a JSON schema
@@ -198,8 +199,10 @@ def _walk(node: Node, prefix: str) -> Iterator[tuple[str, Node]]:
 def settings_page() -> str:
     """Return ``docs/settings.md``: a table for each section, in the order of the schema."""
     fixed = ["## Fixed by model.type\n\nThese model types override other settings.\n"]
-    for kind, values in NEEDED.items():
-        fixed.append(f"- {kind}: " + ", ".join(f"`{path}: {inline_yaml(values[path])}`" for path in values))
+    for kind in dict.fromkeys([*NETWORKS, "sac", "evolution", *ALGORITHMS]):  # in the page's order
+        values = [f"`{path}: {inline_yaml(value)}`" for path, value in required_settings(kind).items()]
+        if values:
+            fixed.append(f"- {kind}: {', '.join(values)}")
     return "\n".join([PAGE, *_tables(inlined_schema(Config), ""), *fixed])
 
 

@@ -6,8 +6,11 @@ Each field declares its conditions by passing them to `setting`.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from enum import Enum
 from typing import Any
+
+from camac_dra.utils.schema.algorithms import algorithms_with, algorithms_without
 
 _NAMES = {"learns": "the learner", "model.network": "the network"}  # properties, not settings
 _DOTTED = "a dotted path"  # matches any dotted path
@@ -22,6 +25,8 @@ class If(Enum):
     Conditions are checked in the order in which this enum defines them. When a condition fails, the settings
     declared with it are reset to their defaults, with a warning that names the condition. Later conditions
     are checked against the values after that reset.
+
+    A condition lists its values, or has one function that selects them from the algorithms' rows.
     """
 
     ALLOCATION = "environment.factory", "is", None
@@ -50,21 +55,21 @@ class If(Enum):
     DIVIDED_ENVS = "training.num_envs", "is", None
     # The learner
     NOT_MARKET = "model.type", "is not", "market"
-    DISCOUNTS = "model.type", "is not", "market", "evolution"
-    FRAGMENTS = "model.type", "is not", "market", "evolution", "auction"
+    DISCOUNTS = "model.type", "is not", lambda: algorithms_without("discounts")
+    FRAGMENTS = "model.type", "is not", lambda: algorithms_without("discounts", "fragments")
     MARKET = "model.type", "is", "market"
     NOT_FORECAST = "model.bidding", "is not", "forecast"
     NOT_EVOLUTION = "model.type", "is not", "evolution"
     EVOLUTION = "model.type", "is", "evolution"
-    DQN = "learns", "is", "dqn", "vdn", "qmix"
-    REPLAYS = "learns", "is", "dqn", "vdn", "qmix", "sac"
-    ADVANTAGES = "learns", "is not", "dqn", "vdn", "qmix", "sac", "market", "evolution"
-    POLICY_LOSS = "learns", "is not", "dqn", "vdn", "qmix", "sac", "market", "evolution", "auction"
+    DQN = "learns", "is", lambda: algorithms_with("q_learning")
+    REPLAYS = "learns", "is", lambda: algorithms_with("replay_buffer")
+    ADVANTAGES = "learns", "is not", lambda: algorithms_without("advantages")
+    POLICY_LOSS = "learns", "is not", lambda: algorithms_without("advantages", "policy_loss")
     NOT_SAC = "model.type", "is not", "sac"
-    NOT_TEAM_VALUE = "model.type", "is not", "vdn", "qmix"
+    NOT_TEAM_VALUE = "model.type", "is not", lambda: algorithms_with("team_value")
     NOT_POLICY_GRADIENT = "model.type", "is not", "policy_gradient"
     # The network
-    MLP_POLICY = "model.type", "is", "actor_critic", "policy_gradient"
+    MLP_POLICY = "model.type", "is", lambda: sorted(algorithms_with("recurrent"))
     HEADS = "model.network", "is", "attention", "gnn", "communication"
     ATTENDS = "model.network", "is", "attention", "communication"
     GNN = "model.network", "is", "gnn"
@@ -81,11 +86,16 @@ class If(Enum):
     def __init__(self, path: str, verb: str, *values: Any) -> None:
         self.path = path
         self._verb = verb
-        self._values = values
+        self._given = values
+
+    @property
+    def _values(self) -> Sequence[Any]:
+        first = self._given[0]
+        return first() if callable(first) else self._given
 
     def holds(self, value: Any) -> bool:
         """Return whether this condition is met when the setting that it tests has the given ``value``."""
-        listed = "." in value if self._values == (_DOTTED,) else value in self._values
+        listed = "." in value if self._given == (_DOTTED,) else value in self._values
         return listed == (self._verb == "is")
 
     def __str__(self) -> str:

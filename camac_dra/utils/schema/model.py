@@ -4,29 +4,17 @@ from __future__ import annotations
 
 import re
 from collections import ChainMap
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
 from camac_dra.utils.errors import did_you_mean
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, algorithms_with, spec_for
 from camac_dra.utils.schema.base import DOTTED, Count, Positive, Probability, Section, Text, setting
 from camac_dra.utils.schema.conditions import If
 
-# Built-in values of ``model.type``. To add an algorithm or network, write its module and list it here.
-ALGORITHMS = {
-    "dqn": "camac_dra.training.algorithms.dqn.DQN",
-    "vdn": "camac_dra.training.algorithms.vdn.VDN",
-    "qmix": "camac_dra.training.algorithms.qmix.QMIX",
-    "sac": "camac_dra.training.algorithms.sac.SAC",
-    "policy_gradient": "camac_dra.training.algorithms.ppo.PolicyGradient",
-    "actor_critic": "camac_dra.training.algorithms.ppo.PPO",
-    "market": "camac_dra.training.algorithms.market.Market",
-    "auction": "camac_dra.training.algorithms.auction.Auction",
-    "evolution": "camac_dra.training.algorithms.evolution.Evolution",
-}
-# Algorithms that learn a stochastic policy, as PPO does for NETWORKS. The others add noise only to explore.
-STOCHASTIC = ("actor_critic", "policy_gradient", "sac")
+ALGORITHMS = {name: spec.learner for name, spec in ALGORITHM_SPECS.items()}
 MOST_LIKELY = "most_likely"
 SAMPLED = "sampled"
 ACTION_MODES = (MOST_LIKELY, SAMPLED)
@@ -36,7 +24,7 @@ DEADLINE_MARKETS = {
     "slack": "camac_dra.training.algorithms.slack_market.SlackMarket",
 }
 FORECAST_LEARNING_RATE = 1e-4  # of the forecasting network, for agents and planner alike
-NETWORKS = {  # trained by PPO
+NETWORKS = {  # trained by PPO; to add one, write its module and list it here
     "attention": "camac_dra.models.networks.attention.AttentionNetwork",
     "gnn": "camac_dra.models.networks.graph.GraphNeuralNetwork",
     "communication": "camac_dra.models.networks.communication.CommunicationNetwork",
@@ -44,12 +32,16 @@ NETWORKS = {  # trained by PPO
 }
 KNOWN_MODELS = ChainMap(NETWORKS, ALGORITHMS)
 ENTITY_MODELS = ("attention", "gnn", "communication")  # observe one row per agent
-TEAM_VALUE_MODELS = ("vdn", "qmix")  # learn one value for the whole team
-REPLAY_MODELS = ("dqn", *TEAM_VALUE_MODELS, "sac")
-CONVOLUTIONAL_MODELS = ("actor_critic", "policy_gradient", *REPLAY_MODELS)  # read pictures with convolutions
-_MAY_BE_LINEAR = ("actor_critic", "policy_gradient", "evolution", *REPLAY_MODELS)
+_OBSERVATION_TYPES = {**dict.fromkeys(ENTITY_MODELS, "graph"), "choice": "field"}  # that networks require
 
 Share = Annotated[float, Field(gt=0, le=1)]
+
+
+def required_settings(kind: str) -> Mapping[str, Any]:
+    """Return the values that a ``model.type`` requires of other settings, by path."""
+    if kind in _OBSERVATION_TYPES:
+        return {"environment.observation_type": _OBSERVATION_TYPES[kind]}
+    return spec_for(kind).required
 
 
 class ModelConfig(Section):
@@ -155,7 +147,7 @@ class ModelConfig(Section):
     @property
     def layer_norm(self) -> bool:
         """Whether the hidden layers are normalised, which stabilises TD learning (Gallici et al. 2024)."""
-        return self.type in TEAM_VALUE_MODELS
+        return spec_for(self.type).team_value
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check that ``type`` and ``body`` are valid, and that ``num_heads`` divides the layer widths."""
@@ -170,7 +162,7 @@ class ModelConfig(Section):
             yield "body", f"{expected}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
         if self.bidding in DEADLINE_MARKETS and self.body is not None:
             yield "body", f"must be null with model.bidding {self.bidding!r}, got {self.body!r}"
-        if not self.hidden_sizes and self.network not in _MAY_BE_LINEAR:
+        if not self.hidden_sizes and self.network not in algorithms_with("linear"):
             yield "hidden_sizes", f"must have at least one layer with model.type {self.type!r}, got []"
         split = "hidden_sizes" if self.network == "gnn" else "attention_width"
         widths = self.hidden_sizes if self.network == "gnn" else [self.attention_width]

@@ -1,0 +1,165 @@
+"""The built-in algorithms, as one row of plain data each, which validation can read without torch.
+
+To add an algorithm, write its `Learner` and add a row to ``ALGORITHM_SPECS``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, Literal
+
+
+@dataclass(frozen=True)
+class AlgorithmSpec:
+    """What the settings, the memory estimate and policy loading need to know about an algorithm.
+
+    Attributes:
+        learner: the dotted path of its `Learner`.
+        required: the values that it requires of other settings in the allocation problem, by path.
+        replay_buffer: it has replay buffers and target networks, as a `ReplayLearner` does.
+        q_learning: it reads DQN's settings, such as ``model.double`` and ``training.epsilon_start``.
+        team_value: it learns one value for the whole team, whose agents share a policy and act at once.
+        advantages: it estimates advantages with a critic, and reads ``training.gae_lambda``.
+        policy_loss: it puts those advantages into PPO's loss, which has an entropy bonus.
+        discounts: it reads ``model.gamma``, ``training.normalize_returns`` and ``training.num_gpus``.
+        fragments: it reads ``training.fragment_length``, instead of choosing the length itself.
+        stochastic: its policy can be sampled after training. Other algorithms add noise only to explore.
+        recurrent: it reads ``model.recurrent_size``.
+        convolutions: it reads pictures with convolutions.
+        linear: ``model.hidden_sizes`` may be empty.
+        trades: its agents bid for resources, so it cannot train in a third-party environment.
+        extensible: a subclass that ``model.type`` names by its dotted path can use its settings.
+        standard_actor: `make_actor` alone can rebuild a trained policy. If not, loading builds the learner.
+        head: the kind of action head that `make_actor` builds.
+        networks: the memory that one policy's networks take, in multiples of its actor's.
+    """
+
+    learner: str
+    _: KW_ONLY
+    required: Mapping[str, Any] = field(default_factory=dict)
+    replay_buffer: bool = False
+    q_learning: bool = False
+    team_value: bool = False
+    advantages: bool = False
+    policy_loss: bool = False
+    discounts: bool = True
+    fragments: bool = True
+    stochastic: bool = False
+    recurrent: bool = False
+    convolutions: bool = True
+    linear: bool = True
+    trades: bool = False
+    extensible: bool = True
+    standard_actor: bool = False
+    head: Literal["standard", "squashed", "deterministic", "bid"] = "standard"
+    networks: float = 2.0
+
+
+ALGORITHM_SPECS = {  # by ``model.type``
+    "dqn": AlgorithmSpec(
+        "camac_dra.training.algorithms.dqn.DQN",
+        replay_buffer=True,
+        q_learning=True,
+        standard_actor=True,
+    ),
+    "vdn": AlgorithmSpec(
+        "camac_dra.training.algorithms.vdn.VDN",
+        required={"environment.credit": "individual"},  # it sums the rewards of all agents
+        replay_buffer=True,
+        q_learning=True,
+        team_value=True,
+        standard_actor=True,
+    ),
+    "qmix": AlgorithmSpec(
+        "camac_dra.training.algorithms.qmix.QMIX",
+        required={"environment.credit": "individual"},  # it sums the rewards of all agents
+        replay_buffer=True,
+        q_learning=True,
+        team_value=True,
+        standard_actor=True,
+    ),
+    "sac": AlgorithmSpec(
+        "camac_dra.training.algorithms.sac.SAC",
+        required={"environment.action_type": "continuous"},
+        replay_buffer=True,
+        stochastic=True,
+        standard_actor=True,
+        head="squashed",
+        networks=3.5,  # two critics, with targets that need no optimiser
+    ),
+    "policy_gradient": AlgorithmSpec(
+        "camac_dra.training.algorithms.ppo.PolicyGradient",
+        advantages=True,
+        policy_loss=True,
+        stochastic=True,
+        recurrent=True,
+        standard_actor=True,
+    ),
+    "actor_critic": AlgorithmSpec(
+        "camac_dra.training.algorithms.ppo.PPO",
+        advantages=True,
+        policy_loss=True,
+        stochastic=True,
+        recurrent=True,
+        standard_actor=True,
+    ),
+    "market": AlgorithmSpec(
+        "camac_dra.training.algorithms.market.Market",
+        required={
+            "environment.action_type": "bids",
+            "environment.observation_type": "partial",
+            "environment.mechanism": "proportional",  # demand at the clearing price already fits
+            "environment.credit": "individual",  # it does not learn from rewards
+        },
+        discounts=False,
+        fragments=False,
+        convolutions=False,
+        linear=False,
+        trades=True,
+        extensible=False,
+        standard_actor=True,
+    ),
+    "auction": AlgorithmSpec(
+        "camac_dra.training.algorithms.auction.Auction",
+        required={
+            "environment.action_type": "share",
+            "environment.credit": "individual",  # the winner pays for the others' losses
+            "training.normalize_returns": True,  # so that bids have a known scale
+        },
+        advantages=True,
+        fragments=False,
+        convolutions=False,
+        linear=False,
+        trades=True,
+        extensible=False,
+        standard_actor=True,
+        head="bid",
+    ),
+    "evolution": AlgorithmSpec(
+        "camac_dra.training.algorithms.evolution.Evolution",
+        required={"environment.credit": "individual"},  # it sums the rewards of all agents
+        discounts=False,
+        fragments=False,
+        convolutions=False,
+        extensible=False,
+        standard_actor=True,
+        head="deterministic",
+    ),
+}
+
+
+def spec_for(kind: str) -> AlgorithmSpec:
+    """Return the row of a ``model.type``. A network's name or a dotted path gets PPO's row."""
+    return ALGORITHM_SPECS.get(kind, ALGORITHM_SPECS["actor_critic"])
+
+
+def algorithms_with(trait: str) -> list[str]:
+    """Return the names of the algorithms for which an attribute of `AlgorithmSpec` is true."""
+    return [name for name, spec in ALGORITHM_SPECS.items() if getattr(spec, trait)]
+
+
+def algorithms_without(*traits: str) -> list[str]:
+    """Return the names of the algorithms that lack any of ``traits``, grouped by the first that they lack."""
+    names = (name for trait in traits for name, spec in ALGORITHM_SPECS.items() if not getattr(spec, trait))
+    return list(dict.fromkeys(names))
