@@ -62,7 +62,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-    from camac_dra.training.evaluation.video import record_episode
+    from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import show
 
@@ -77,7 +77,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         policy = load_policy_for(folder, problem, trust=args.trust or config)
         policy.action_mode = args.action_mode or policy.action_mode
         if args.video is not None:  # first, so that an environment that cannot render fails quickly
-            atomic_write_bytes(args.video, record_episode(policy, problem, config.training.evaluation_seed))
+            atomic_write_bytes(args.video, task_for(config, probe=False).record_video(policy))
             print(f"Video:       {args.video}")
         if args.record is not None:
             policy = RecordedPolicy(policy)

@@ -15,9 +15,10 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.baselines import select_heuristics
-from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.overview import write_verdict
 from camac_dra.training.evaluation.report import build_comparison_page
+from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.persistence.run_directory import REPORT
 from camac_dra.utils.schema import Config
@@ -50,7 +51,9 @@ def assumptions(config: Config) -> tuple[str, ...]:
     return getattr(VectorEnvironment(config.environment.held_out()).dynamics, "assumptions", ())
 
 
-def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray], command: str) -> Comparison:
+def compare_trial(
+    config: Config, request: Request, grants: Sequence[np.ndarray], command: str
+) -> ComparisonResult:
     """Compare agents that learned online for one episode with their frozen checkpoint and with baselines.
 
     ``grants`` holds the grants (N, R) that the learning agents received in each step of that episode. These
@@ -64,7 +67,6 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
     comparison = evaluate_against_baselines(
         frozen, config, select_heuristics(config), request.checkpoint, learning=RecordedGrants(grants)
     )
-    assert isinstance(comparison, Comparison)
     if comparison.verdict is not None and request.log_dir is not None:
         write_verdict(comparison.verdict, Path(request.log_dir))
     if config.training.report and request.log_dir is not None:

@@ -8,25 +8,19 @@ from functools import partial
 
 import numpy as np
 
-from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.allocation.constraints import pool_capacities
-from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
-from camac_dra.environment.foreign.pictures import Picture
-from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
-from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.factory import has_network_class, warn_unused_settings
+from camac_dra.models.factory import warn_unused_settings
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Learner, learner_class_for
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
-from camac_dra.training.evaluation.competition import find_sides
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.requirements import check_requirements, estimate_training
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.base import shown
 
 logger = logging.getLogger(__name__)
@@ -37,52 +31,7 @@ def vector_factory(config: Config) -> Callable[[int, int], VectorMultiAgentEnvir
 
     The factory is sent to remote env runners, together with any callable ``reward_fn``.
     """
-    if config.environment.factory is not None:
-        return partial(third_party_environment, config)
-    return partial(vector_environment, config)
-
-
-def third_party_environment(config: Config, num_envs: int, seed: int) -> TrainingView:
-    """Return the environment of ``environment.factory``, as the configured learner sees it.
-
-    Raises:
-        ConfigurationError: the environment cannot be created, or does not suit the settings.
-    """
-    learner = learner_class_for(config)
-    config = learner.configure(config)
-    env = ForeignFactory.of(config.environment)(num_envs, seed, states=learner.uses_global_state)
-    return TrainingView(
-        env,
-        agent_ids=_adds_agent_ids(config, env),
-        team_reward=config.training.team_reward,
-        picture=Picture.of(env.single_observation_space) if config.reads_pictures else None,
-    )
-
-
-def _adds_agent_ids(config: Config, env: ThirdPartyEnvironment) -> bool:
-    shape = env.single_observation_space.shape
-    keeps_axes = len(shape) > 1 and (env.shows_rows or has_network_class(config.model))
-    if config.training.agent_ids is None:
-        num_policies = {"shared": 1, "by_group": len(set(env.agent_groups)), "per_agent": len(env.agent_ids)}
-        return not keeps_axes and num_policies[config.training.policies] < len(env.agent_ids)
-    if config.training.agent_ids and keeps_axes:
-        raise ConfigurationError(
-            f"training.agent_ids: cannot be true, because observations keep their shape {shape} with "
-            f"model.type {config.model.type!r}. Use training.policies per_agent instead"
-        )
-    return config.training.agent_ids
-
-
-def vector_environment(config: Config, num_envs: int, seed: int) -> VectorEnvironment:
-    """Return the built-in vector environment, with the configured agreement protocol and training rewards."""
-    training = config.training
-    # Members of a population run the same episodes.
-    members = training.population or 1
-    alike = 1 if num_envs % members else members
-    env = VectorEnvironment(config.environment, num_envs, seed, make_agreement(config), alike=alike)
-    env.set_deferral_price(training.deferral_price)
-    env.set_rewards_by_resource(bool(training.factored_credit))
-    return env
+    return task_for(config, probe=False).make_env
 
 
 def check_training_setup(
@@ -129,9 +78,8 @@ def check_training_setup(
         env = vector_factory(variant)(1, config.training.seed)
         teams.append(PolicyMapping.of(env, config.training.policies))
         learner(config, team or teams[-1])  # raises if the learner does not support the problem
-        if isinstance(env, TrainingView):
-            _check_game(configured, env, learner.sums_rewards)
-            env.reset(config.training.seed)  # only third-party environments can fail here
+        _check_summed_rewards(configured, learner)
+        task_for(configured, probe=False).check_env(env)
         env.close()
     if differing := teams[0].differences(teams[-1]):
         raise ConfigurationError(
@@ -154,24 +102,12 @@ def _warn_of_other_algorithms_settings(config: Config, learner: type[Learner]) -
         warn_once(f"{path}: {reason}")
 
 
-def _check_game(config: Config, env: TrainingView, sums_rewards: bool) -> None:
-    """Reject settings with which the agents could not learn in a turn-based or competitive game."""
-    model = config.model
-    if (sums_rewards or config.training.team_reward) and find_sides(config.environment):
-        setting = f"model.type: {model.type!r}" if sums_rewards else "training.team_reward: true"
-        raise ConfigurationError(
-            f"{setting} adds up the rewards of all agents, but this game is competitive. Use actor_critic or "
-            "dqn with individual rewards, or set environment.competitive to false"
-        )
-    if not env.turn_based:
-        return
-    if spec_for(model.type).team_value:
-        raise ConfigurationError(
-            f"model.type: {model.type!r} needs agents that act at the same time, but this game is "
-            "turn-based. Use dqn or actor_critic with training.team_reward"
-        )
-    if model.recurrent_size is not None:
-        warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")
+def _check_summed_rewards(config: Config, learner: type[Learner]) -> None:
+    """Reject settings that add up the agents' rewards, if the agents could not learn from the sum."""
+    if learner.sums_rewards:
+        task_for(config).check_summed_rewards(f"model.type: {config.model.type!r}")
+    elif config.training.team_reward:
+        task_for(config).check_summed_rewards("training.team_reward: true")
 
 
 def _check_reward_fn(problem: EnvironmentConfig) -> None:

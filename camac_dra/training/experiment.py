@@ -28,7 +28,7 @@ from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processe
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_reference, write_verdict
@@ -317,9 +317,8 @@ class Experiment:
         self.loop.write_final({**comparison.evaluation(), "checkpoint": best.name})
         if (verdict := comparison.verdict) is not None:
             write_verdict(verdict, self.run.path)
-            if isinstance(comparison, Comparison):
-                steps = [0, self.algorithm.counters.env_steps]
-                write_reference(self.config, verdict.rival, self.run.path, steps, background)
+            steps = [0, self.algorithm.counters.env_steps]
+            write_reference(self.loop.task, verdict.rival, self.run.path, steps, background)
         return comparison
 
     def best_checkpoint(self) -> Path:

@@ -15,8 +15,9 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
-from camac_dra.training.evaluation.competition import Champion, find_sides
+from camac_dra.training.evaluation.competition import Champion
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.global_generators import global_generators, set_global_generators
 from camac_dra.training.metrics import (
     Row,
@@ -60,6 +61,7 @@ class TrainingLoop:
     `train` runs iterations and evaluations. `run` does the same, and also writes the run's files.
 
     Attributes:
+        task: the problem that is being trained on.
         history: the metrics recorded so far.
         status: the status in ``metrics.json``.
         signal_number: the signal that ended ``run``, if any.
@@ -74,6 +76,7 @@ class TrainingLoop:
         self, config: Config, algorithm: TrainingAlgorithm, run: RunDirectory | None, display: Display
     ) -> None:
         self.config = config
+        self.task = task_for(config)
         self.algorithm = algorithm
         self.history = TrainingHistory()
         self.signal_number: int | None = None
@@ -83,14 +86,13 @@ class TrainingLoop:
         self.on_iteration: Callable[[Row], None] = lambda row: None
         self.on_evaluation: Callable[[dict[str, Any]], None] = lambda evaluation: None
         self._folder = run
-        self._competitive = run is not None and bool(find_sides(config.environment))
         self._display = display
         self._total = total_env_steps(config)
         self._events: EventWriter | None = None
         self._session_start = time.monotonic()
         self._seconds_before = 0.0
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
-        self._remark = ""
+        self._reward: float | None = None  # of the latest training episodes
         self.status = Status.TRAINING
 
     @property
@@ -307,9 +309,11 @@ class TrainingLoop:
             | self._preview(before["env_steps"]),
             counters["env_steps"],
         )
-        if score is not None and not self._competitive:  # self-play rewards say nothing about strength
-            self._remark = f"reward {score:.4g}"
-        self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
+        if score is not None:
+            self._reward = score
+        validation = self.history.evaluations[-1] if self.history.evaluations else None
+        remark = self.task.describe_progress(self._reward, validation)
+        self._display.update(counters["env_steps"], rate, self._seconds_left(), remark)
 
     def _preview(self, steps_before: int) -> dict[str, float]:
         """Run an extra evaluation for TensorBoard, and return the scalars to log.
@@ -320,7 +324,7 @@ class TrainingLoop:
         """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
-        if not due or self.measure is not None:
+        if not due or not self.task.has_previews or self.measure is not None:
             return {}
         generators = global_generators()
         policy = self.algorithm.joint_policy()
@@ -366,8 +370,8 @@ class TrainingLoop:
         return True
 
     def _champion(self) -> Champion | None:
-        """Return the run's best policy so far, if the game is competitive and one has been evaluated."""
-        if not self._competitive:
+        """Return the run's best policy so far, if the task uses one and one has been evaluated."""
+        if not self.task.uses_champion:
             return None
         best = self._run.checkpoints.best()
         if best is None:
@@ -395,26 +399,14 @@ class TrainingLoop:
         limit = self.config.training.time_limit
         return left if limit is None else min(left, limit - self._seconds())
 
-    def _remarks(self) -> str:
-        if not self.history.evaluations:
-            return self._remark
-        latest = self.history.evaluations[-1]
-        if "against_random" in latest:
-            return f"return against random {latest['against_random']:.4g}"
-        return f"{self._remark}  validation {latest['score']:.4g}".strip()
-
     def _title(self) -> str:
         environment = self.config.environment
         training = self.config.training
         workers = training.num_workers
         where = {0: "in this process", 1: "in one worker"}.get(workers, f"in each of {workers} workers")
-        problem = f"on {environment.num_resources} resource{'s' * (environment.num_resources > 1)}"
-        if environment.factory is not None:
-            task = environment.factory_options.get("id") or environment.factory_options.get("scenario")
-            problem = f"of {environment.factory}" + (f" ({task})" if task else "")
         envs = self.algorithm.num_envs
         return (
-            f"Training {len(self.algorithm.team.agent_ids)} agents {problem}, "
+            f"Training {len(self.algorithm.team.agent_ids)} agents {self.task.describe()}, "
             f"{envs} environment{'s' * (envs > 1)} {where}, {training.num_episodes} "
             f"episodes of {environment.max_episode_length} steps"
         )

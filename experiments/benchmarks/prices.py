@@ -26,9 +26,10 @@ from _training_runs import positive
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.evaluation.baselines import run_baselines
+from camac_dra.training.evaluation.baseline_results import run_baselines
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.savings import Savings
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.online_learning import LearningPolicy, untrained_policy
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.machine import keep_freed_memory
@@ -96,7 +97,7 @@ class Trial:
 
     def _run(self, folder: Path) -> Iterator[dict[str, Any]]:
         config, checkpoint = self._prepare(folder, "forecast", self.settings)
-        baselines = run_baselines(_for_rivals(config), self.case.rivals)
+        baselines = run_baselines(task_for(_for_rivals(config)), self.case.rivals)
         assert baselines.at_once is not None
         results = {result.name: result for result in baselines.results}
         for name in (AGENTS, *self.case.others):

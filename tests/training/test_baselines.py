@@ -17,11 +17,13 @@ import camac_dra
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.heuristics.rules import Greedy
 from camac_dra.run import main
-from camac_dra.training.evaluation import baseline_cache, baseline_tasks, baselines
+from camac_dra.training.evaluation import baseline_cache, baseline_results, baseline_tasks, baselines
 from camac_dra.training.evaluation.baseline_cache import FOLDER_VARIABLE, cache_file
+from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result
 from camac_dra.training.evaluation.baseline_tasks import Task
-from camac_dra.training.evaluation.baselines import baseline_result, baselines_in_background, run_baselines
+from camac_dra.training.evaluation.baselines import baselines_in_background
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config import requirements
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutOfTimeError
@@ -33,6 +35,10 @@ FOUR_DAYS = {
     "environment.dynamics.options.evaluation.days": 4,
     "environment.dynamics.options.evaluation.episode_length": 96,
 }
+
+
+def run_baselines(config: Config, *arguments: Any) -> BaselineResults:
+    return baseline_results.run_baselines(task_for(config), *arguments)
 
 
 def plain(results: Any) -> Any:
@@ -232,10 +238,13 @@ def test_wait_has_a_deadline_and_the_process_ends_with_the_block(spare_core: Non
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_process_loads_no_torch_and_ends_when_its_parent_is_killed(root: Path) -> None:
     program = """
-import time
+import sys, time
 from camac_dra.training.evaluation.baseline_process import BaselineProcess, Task
+from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.utils.config.config_loader import build_config
 config = build_config(None, {"training.evaluation_episodes": 100, "training.evaluation_time_limit": 1e6})
+assert select_heuristics(config) and not select_heuristics(build_config("tictactoe"))
+assert "torch" not in sys.modules, "the baselines must start before torch loads"
 child = BaselineProcess.start(config, [Task("receding_horizon")] * 100)
 while child.current_task is None and child._child.process.poll() is None:
     time.sleep(0.01)

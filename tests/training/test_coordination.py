@@ -17,7 +17,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.training import Trainer
-from camac_dra.training.environments import vector_environment, vector_factory
+from camac_dra.training.environments import vector_factory
 from camac_dra.training.evaluation.comparison import compare, held_out_measures
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
@@ -48,7 +48,7 @@ def test_training_environments_apply_the_coordination_protocol(agreed: Config) -
 def test_largest_action_requests_all_pending_demand_under_a_coordination_protocol() -> None:
     """Trained agents could not match greedy if their requests were capped at a few fair shares."""
     config = build_config({"coordination": {"protocol": "distributed_consensus"}})
-    env = vector_environment(config, 2, SEED)
+    env = vector_factory(config)(2, SEED)
     env.reset()
     env.step(np.zeros((2, env.num_agents), int))  # build up a backlog
     most = np.full((2, env.num_agents), config.environment.action_size - 1)
@@ -162,7 +162,7 @@ def test_every_protocol_is_nearly_as_efficient_as_perfect_agreement(protocol: st
 
 def deferring_at(price: float | None, environment: EnvironmentConfig, copies: int = 2) -> VectorEnvironment:
     config = Config(environment=environment, training=TrainingConfig(deferral_price=price))
-    return vector_environment(config, copies, SEED)
+    return vector_factory(config)(copies, SEED)
 
 
 def test_deferral_price_changes_rewards_but_not_metrics(small: Any) -> None:

@@ -7,7 +7,7 @@ import pytest
 from gymnasium import spaces
 
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation.comparison import evaluate_and_score
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.rollout.monitors import RewardClipper
 from tests.environment.other_apis import Parallel
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
@@ -183,8 +183,9 @@ def test_burst_of_huge_team_rewards_is_clipped(earlier):
 def test_huge_reward_in_validation_does_not_raise_the_score(tmp_path, caplog):
     config = game(tmp_path, "Fluke", {})
     policy = make_algorithm(config).joint_policy()
+    task = task_for(config)
     Fluke.steps_left = 7
-    metrics, score = evaluate_and_score(policy, config, 4, 0)
+    metrics, score = task.score(policy, 4, 0)
     assert score <= 5 < 1e5 < metrics["return_per_agent"]
     assert "Evaluation episode 3" in caplog.text
 

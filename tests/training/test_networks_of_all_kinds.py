@@ -13,7 +13,7 @@ import torch
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.algorithms.ppo import compute_targets, masked_column
-from camac_dra.training.environments import vector_environment
+from camac_dra.training.environments import vector_factory
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -121,7 +121,7 @@ def test_saving_and_loading_preserves_the_behaviour_of_every_network_type(kind: 
 
 def assert_same_actions(one: JointPolicy, other: JointPolicy, config: Config) -> None:
     """Assert that both policies act identically over several steps, as their hidden states evolve."""
-    env = vector_environment(config, 2, 5)
+    env = vector_factory(config)(2, 5)
     observations = env.reset(5)
     one.action_mode = other.action_mode = "most_likely"
     for _ in range(4):

@@ -19,7 +19,7 @@ from camac_dra.models import DQNAgent, PolicyNetwork, as_policy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training import Trainer
 from camac_dra.training.algorithms.learner import Fragment
-from camac_dra.training.environments import vector_environment
+from camac_dra.training.environments import vector_factory
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -167,7 +167,7 @@ def test_credit_assignment_applies_to_an_environment_subclass_that_only_adds_log
     reward = trainer.train_episode()["episode_rewards"]
     assert reward == pytest.approx(sum(env.log))
 
-    twin = vector_environment(trainer.config, 1, 0)
+    twin = vector_factory(trainer.config)(1, 0)
     twin.set_state({**env.core.get_state(), "calls": {}})
     credited = np.stack([twin.step(actions).rewards for actions in fragments[0].actions])
     assert fragments[0].rewards == pytest.approx(credited)

@@ -111,7 +111,7 @@ def test_untrained_agents_show_what_learning_adds_and_are_no_rival(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "camac_dra.training.evaluation.comparison.untrained_policy", lambda _: Scripted("trained", 2.0, 6.0)
+        "camac_dra.training.online_learning.untrained_policy", lambda _: Scripted("trained", 2.0, 6.0)
     )
     comparison = compared(alternating(tmp_path), 0.0, 8.0, learning=Scripted("learning", 1.0, 7.0))
     assert comparison.verdict is not None

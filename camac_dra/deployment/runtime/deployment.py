@@ -36,7 +36,7 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.observations.slack import hide_price
 from camac_dra.models.heuristics import PRICE_HEURISTICS
-from camac_dra.training.evaluation.baselines import at_once_rule
+from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.utils.errors import (
     AgentError,
     ConfigurationError,

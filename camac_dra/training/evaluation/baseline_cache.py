@@ -50,9 +50,7 @@ def cache_folder() -> Path | None:
 
 def uses_own_code(config: Config) -> bool:
     """Return whether the baselines run code from outside this package, which no cache key can cover."""
-    return config.environment.factory is not None or any(
-        not setting.startswith("model.") for setting in find_code_settings(config)
-    )
+    return any(not setting.startswith("model.") for setting in find_code_settings(config))
 
 
 def problem_digest(config: Config) -> str | None:

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment, group_of
+from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.foreign import (
     RANDOM,
@@ -24,9 +25,11 @@ from camac_dra.training.evaluation.foreign import (
     run_baseline,
     run_policy,
 )
+from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
-from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.model import SAMPLED
 
 Sides = Mapping[str, np.ndarray]  # a mask (N,) of each side's agents, by name
@@ -40,14 +43,14 @@ _sides: dict[Hashable, Sides] = {}  # by factory and setting
 
 
 def find_sides(problem: EnvironmentConfig) -> Sides:
-    """Return the sides of a competitive game, or no sides for any other problem.
+    """Return the sides of a third-party environment, or no sides if it is not competitive.
 
     The setting ``environment.competitive`` describes both terms.
 
     Raises:
         ConfigurationError: the game is declared competitive, but has only one agent.
     """
-    if problem.factory is None or problem.competitive is False:
+    if problem.competitive is False:
         return {}
     factory = ForeignFactory.of(problem)
     key = (factory.key, problem.competitive)
@@ -242,6 +245,21 @@ class CompetitiveComparison(ForeignComparison):
             for result in results
         ]
         return ["policy", "side", "return against random [95 %]", "won", "drawn", "lost"], rows
+
+    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
+        """Show how often each side wins against random play."""
+        trained = self.rows[0].name
+        won = {result.side: result.shares()["won"] for result in self.against_random[trained]}
+        table = PageTable("Results against random play", *self.cells(), trained)
+        by_side = ", ".join(f"{100 * share:.0f} % as {side}" for side, share in won.items())
+        finding = Finding(
+            f"{title}: {self.num_episodes} test episodes per side, not seen in training",
+            [f"Trained agents win {100 * np.mean(list(won.values())):.0f} % of games against random play."],
+            f"The trained agents win {by_side}.",
+            [SINGLE_RUN_NOTE],
+            sections=[PageSection("Results by side", self.caption().splitlines(), table=table)],
+        )
+        return Page([finding])
 
 
 def _interval(result: SideResult) -> Interval:

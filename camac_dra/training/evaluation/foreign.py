@@ -21,17 +21,19 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment, draw_seed, group_of
 from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
+from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy, action_mode_notes
-from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_integer
+from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
-from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.model import MOST_LIKELY
 
 # Maps the unwrapped environment and the observations by agent to actions by agent. It also receives the infos
@@ -362,6 +364,34 @@ class ForeignComparison(ComparisonResult):
             for row, means in zip(self.rows, kinds, strict=True)
         ]
         return ["policy", "return per agent [95 %]", *shown, "team", "steps"], rows
+
+    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
+        """Rank the policies by their return per agent."""
+        trained, *others = self.rows
+        verdict = self.verdict
+        best = next(row for row in others if row.name == verdict.rival)
+        trained_return = trained.per_agent.mean()
+        best_return = best.per_agent.mean()
+        headings, rows = self.cells()
+        intervals = enumerate(map(mean_interval, self.rows))
+        dots = [
+            make_dot_entry(interval.estimate, (interval.low, interval.high), is_main_series=index == 0)
+            for index, interval in intervals
+        ]
+        table = PageTable("Return per test episode", headings, rows, trained.name, dots=dots)
+        relation = {"win": "earns", "tie": "ties with", "loss": "earns more:"}[verdict.outcome]
+        finding = Finding(
+            f"{title}: {self.num_episodes} test episodes, not seen in training",
+            [
+                f"Trained agents earn {trained_return:.4g}.",
+                f"The {best.name} baseline {relation} {best_return:.4g}.",
+            ],
+            f"The trained agents earn {trained_return:.4g} each per episode, "
+            f"against {best_return:.4g} for {best.name}.",
+            [SINGLE_RUN_NOTE],
+            sections=[PageSection("Results by policy", self.caption().splitlines(), table=table)],
+        )
+        return Page([finding])
 
 
 def compare_foreign(

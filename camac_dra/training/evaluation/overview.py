@@ -14,10 +14,9 @@ from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_tasks import Task
-from camac_dra.training.evaluation.baselines import baseline_result
-from camac_dra.training.evaluation.comparison import held_out_measures, score_of
-from camac_dra.training.evaluation.episodes import EvaluationResult, validation_episodes
+from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.episodes import validation_episodes
+from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
@@ -51,7 +50,7 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     """
     training = config.training
     interval = config.training.evaluation_interval
-    if config.environment.factory is not None or after >= total:
+    if after >= total:
         return False
     if _PREVIEWS * validation_episodes(config) > _MAX_SHARE * training.num_episodes:
         return False
@@ -83,9 +82,9 @@ def write_verdict(verdict: Verdict, folder: Path) -> None:
 
 
 def write_reference(
-    config: Config, rule: str, run: Path, steps: Sequence[int], background: BaselineProcess | None = None
+    task: Task, rule: str, run: Path, steps: Sequence[int], background: BaselineProcess | None = None
 ) -> None:
-    """Evaluate the heuristic ``rule`` on the validation episodes, and log its results to TensorBoard.
+    """Log the validation metrics of the baseline ``rule`` to TensorBoard, if the task provides them.
 
     The same results are logged at each of ``steps``, so they appear as horizontal reference lines next to the
     training curves. The log is written to a subfolder of the run directory ``run``.
@@ -96,12 +95,13 @@ def write_reference(
     for earlier in run.glob(f"{_RIVAL_PREFIX}*"):  # an earlier comparison may have had another rival
         shutil.rmtree(earlier, ignore_errors=True)
     try:
-        with time_limit(config.training.evaluation_time_limit):
-            result = baseline_result(Task(rule, validation=True), config, background)
+        with time_limit(task.config.training.evaluation_time_limit):
+            metrics = task.validate_rival(rule, background)
     except OutOfTimeError:
         return
-    assert isinstance(result, EvaluationResult)
-    scalars = overview_scalars({**result.means(), "score": score_of(result, config)})
+    if metrics is None:
+        return
+    scalars = overview_scalars(metrics)
     folder = run / f"{_RIVAL_PREFIX}{rule}"
     with output_errors(folder):
         folder.mkdir(exist_ok=True)

@@ -7,8 +7,13 @@ from typing import Any
 
 from rich.table import Table
 
+from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.utils.reporting.page import Page
 from camac_dra.utils.reporting.progress import make_result_table
+from camac_dra.utils.schema import Config
+
+SINGLE_RUN_NOTE = "This is a single training run; another may do slightly better or worse."
 
 
 class ComparisonResult(ABC):
@@ -41,6 +46,13 @@ class ComparisonResult(ABC):
     @abstractmethod
     def caption(self) -> str:
         """Return the text below the table."""
+
+    @abstractmethod
+    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
+        """Return a page with one finding on the evaluated ``policy``, in the run called ``title``.
+
+        `build_comparison_page` adds the learning curve, the commands and the settings.
+        """
 
     def table(self) -> Table:
         """Return the comparison as a terminal table, with the evaluated policy highlighted."""

@@ -133,6 +133,13 @@ class Verdict:
         return f"{lead:+z.1f}" if self.unit == _POINTS else f"{lead:+z.4g}"
 
 
+def deploy_advice(verdict: Verdict | None) -> list[str]:
+    """Return a report's advice to deploy the rival, if there is a command for that."""
+    if verdict is None or (command := verdict.deploy_command()) is None:
+        return []
+    return [f"To run {verdict.rival} instead: {command}"]
+
+
 def ranking_heading(verdict: Verdict | None) -> str:
     """Return the heading of a report's table of all policies."""
     if verdict is None:

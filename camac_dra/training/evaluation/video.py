@@ -30,11 +30,6 @@ def record_episode(policy: JointPolicy, problem: EnvironmentConfig, seed: int) -
     Raises:
         ConfigurationError: the environment cannot render a picture.
     """
-    if problem.factory is None:
-        raise ConfigurationError(
-            "--video: needs an environment.factory that can render. For the built-in problems, the report "
-            "shows an episode"
-        )
     with closing(_rendering_environment(ForeignFactory.of(problem), seed)) as env:
         env.reset()
         policy.seed(seed)

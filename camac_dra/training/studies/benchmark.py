@@ -25,16 +25,9 @@ from typing import Any
 from ray import tune
 from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 
-from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.baselines import select_heuristics
-from camac_dra.training.evaluation.comparison import (
-    evaluate_against_baselines,
-    evaluate_and_score,
-)
-from camac_dra.training.evaluation.competition import baselines_against_random, find_sides, side_metrics
-from camac_dra.training.evaluation.foreign import run_foreign_baselines
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
@@ -293,28 +286,10 @@ def execute_run(
 
 
 def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
-    """Evaluate all baselines on the held-out episodes, and return a summary of their results.
-
-    On the built-in allocation problem, the optimum is computed as well.
-    """
+    """Evaluate all baselines on the held-out episodes, and return a summary of their results."""
     run_dir.mkdir(parents=True, exist_ok=True)
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
-    if config.environment.factory is None:
-        random = heuristics_of(config.environment.held_out())["random"]()
-        others = [name for name in select_heuristics(config) if name != random.name]
-        summary = evaluate_against_baselines(random, config, others).to_dict()
-    else:
-        episodes = config.training.evaluation_episodes
-        seed = config.training.evaluation_seed
-        rows: list[dict[str, Any]] = [
-            {"name": rule.name, "measures": rule.means()}
-            for rule in run_foreign_baselines(config.environment, episodes, seed)
-        ]
-        if find_sides(config.environment):
-            results = baselines_against_random(config.environment, episodes, seed)
-            for row in rows:
-                row["measures"] |= side_metrics(results[row["name"]])
-        summary = {"optimum": None, "rows": rows}
+    summary = task_for(config).baselines()
     tune.report({row["name"]: earned(row["measures"]) for row in summary["rows"]})
     return summary
 
@@ -330,7 +305,7 @@ def _train(config: Config) -> dict[str, Any]:
         training = config.training
         episodes = training.evaluation_episodes
         seed = training.evaluation_seed
-        measures, _ = evaluate_and_score(policy, config.held_out(), episodes, seed, isolated=True)
+        measures, _ = task_for(config.held_out()).score(policy, episodes, seed, isolated=True)
     return {
         "status": status.value,
         "episodes": counters.episodes,

@@ -1,0 +1,373 @@
+"""The result of a comparison on the allocation problem, with its table and its part of the report.
+
+The table fits an 80-column terminal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
+from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.models.acting import JointPolicy, action_mode_notes
+from camac_dra.training.evaluation.episodes import Reference, Row, best_simple_rule
+from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
+from camac_dra.training.evaluation.savings import AGENTS, Savings
+from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict, deploy_advice, ranking_heading
+from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
+from camac_dra.utils.schema import Config, EnvironmentConfig
+
+_MIN_WAIT = 0.05  # in steps; shorter waits are negligible
+_MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
+_MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality gap
+_DECISION_LABELS = {"together": "agreed", "centrally": "central"}
+_OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
+_INTERVAL_NOTE = (
+    "The share of the optimum is computed over all episodes together. The confidence interval is for the "
+    "interquartile mean of the per-episode shares."
+)
+COLUMN_NOTES = (
+    "The demand is split into the shares that were served, lost (or late), and left waiting at the end. "
+    "Waits: mean number of steps that a unit of work waited. Fair: Jain's index, which is 1 if all agents "
+    "got the same share."
+)
+_CHART_NOTE = (
+    "100 % is the result of a planner with perfect foresight. The lines and the numbers in brackets "
+    "show 95 % confidence intervals."
+)
+
+
+@dataclass(frozen=True)
+class Comparison(ComparisonResult):
+    """The results of several policies on the same episodes of the resource allocation problem.
+
+    The first row belongs to the policy under evaluation, and the other rows to those it is compared with.
+    """
+
+    rows: dict[str, Row]  # by name, in input order
+    reference: Reference
+    num_episodes: int
+    seed: int
+    left_out: dict[str, str] = field(default_factory=dict)  # the reason for each method that timed out
+    run: str = "RUN"  # run directory of the evaluated policy
+    savings: Savings | None = None  # see `PricedComparison`
+    action_mode: str | None = None  # of the trained agents
+
+    @property
+    def simple_rule(self) -> Row | None:
+        """The row of the `best_simple_rule` among the baselines, or None if there are no baselines."""
+        _, *others = self.rows.values()
+        rules = [row for row in others if row.name not in AGENTS]
+        return best_simple_rule(rules) if rules else None
+
+    @cached_property
+    def verdict(self) -> Verdict | None:
+        """The verdict against the best simple rule, or None if there are no baselines."""
+        run = self.run if is_trained(next(iter(self.rows.values()))) else None
+        return self._decide([name for name in self.left_out if name not in AGENTS], run)
+
+    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
+        if (rival := self.simple_rule) is None:
+            return None
+        first = next(iter(self.rows.values()))
+        leads = np.subtract(first.scores, rival.scores)
+        optimum = 0.0 if self.reference.optimum is None else float(self.reference.optimum.mean())
+        return Verdict.of(first.name, rival.name, leads, optimum=optimum, left_out=left_out, run=run)
+
+    def evaluation(self) -> dict[str, Any]:
+        """Return the ``evaluation`` section of ``metrics.json``.
+
+        The section includes the evaluated policy's result as a fraction of the optimum.
+        """
+        first = next(iter(self.rows.values()))
+        return {
+            **{name: first.measures[name] for name in ("avg_reward", "std_reward", "success_rate")},
+            "share_of_oracle": first.share_of_oracle,
+            "episodes": self.num_episodes,
+            "seed": self.seed,
+        }
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the comparison as JSON-serialisable values."""
+        optimum = self.reference.optimum
+        return {
+            "num_episodes": self.num_episodes,
+            "seed": self.seed,
+            "optimum": None if optimum is None else float(optimum.mean()),
+            "optimum_gap": self.reference.gap,
+            "optimum_unknown_because": self.reference.unknown_because,
+            "left_out": self.left_out,
+            "action_mode": self.action_mode,
+            "verdict": None if self.verdict is None else self.verdict.to_dict(),
+            "rows": [row.to_dict() for row in self.rows.values()],
+        }
+
+    def caption(self) -> str:
+        """Return the text below the table: the verdict, followed by the footnotes."""
+        conclusion = [] if self.verdict is None else [answer(self), *advice(self), ""]
+        return "\n".join([*conclusion, notes(self)])
+
+    def cells(self) -> tuple[list[str], list[list[str]]]:
+        """Return the comparison table's column headings, and one row of cells per policy.
+
+        By default, the last columns show general queue metrics, such as the shares of work served and lost.
+        If the scenario defines its own metrics, those are shown instead.
+        """
+        scenario_metrics = next(iter(self.rows.values())).figures
+        result_heading = "earned" if self.reference.optimum is None else "of optimum [95 %]"
+        headings = ["policy", "decides", result_heading]
+        headings += [name.replace("_", " ") for name in scenario_metrics] or [
+            "served",
+            "lost",
+            "left",
+            "waits",
+            "fair",
+        ]
+        return headings, [_format_row(row) for row in self.rows.values()]
+
+    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
+        """Rank the policies. If the scenario has queues, one episode is run again as an example."""
+        problem = config.environment.held_out()
+        row = self.rows[policy.name]
+        sections, tables = self._example_episode(config, policy)
+        unseen = ", not seen in training" if is_trained(row) else ""
+        finding = Finding(
+            f"{title}: {describe_problem(problem)}, in {self.num_episodes} test episodes of "
+            f"{problem.max_episode_length} steps{unseen}",
+            _headline(self, row),
+            answer(self),
+            [
+                *deploy_advice(self.verdict),
+                *advice(self),
+                *([SINGLE_RUN_NOTE] if is_trained(row) and row.runs == 1 else []),
+            ],
+            [*_key_metrics(row)],
+            [_ranking_section(self, row), *sections],
+        )
+        return Page([finding], tables=tables)
+
+    def _example_episode(
+        self, config: Config, policy: RequestPolicy
+    ) -> tuple[list[PageSection], dict[str, str]]:
+        from camac_dra.training.evaluation.episode_report import episode_sections  # loads pandas
+
+        if (rule := self.simple_rule) is None:
+            return [], {}
+        return episode_sections(config, policy, rule.name, self.seed)
+
+
+# Tables
+
+
+def format_result(row: Row) -> str:
+    """Format a policy's share of the optimum or, if that is unknown, its efficiency."""
+    share = row.share_of_oracle
+    return f"{row.measures['efficiency']:.4g}" if share is None else f"{100 * share:.1f} %"
+
+
+def _format_row(row: Row) -> list[str]:
+    measures = row.measures
+    result = format_result(row)
+    if row.share_of_oracle is not None and row.interval is not None:
+        result += f" [{100 * row.interval.low:.0f}, {100 * row.interval.high:.0f}]"
+    label = row.name if row.runs == 1 else f"{row.name} ({row.runs} runs)"
+    first = [label, _DECISION_LABELS.get(row.decides, row.decides), result]
+    if row.figures:
+        return first + [f"{measures[name]:.4g}" for name in row.figures]
+    return [*first, *_format_shares(measures), f"{measures['waited']:.1f}", f"{measures['jain']:.2f}"]
+
+
+def _format_shares(measures: Mapping[str, float]) -> list[str]:
+    """Format the percentages of the demand that were served, lost and left waiting.
+
+    The three percentages are rounded so that they add up to 100.
+    """
+    lost, waiting = (round(100 * measures[name]) for name in ("lost_share", "waiting_share"))
+    return [f"{share} %" for share in (100 - lost - waiting, lost, waiting)]
+
+
+def notes(comparison: Comparison) -> str:
+    """Return the footnotes of the comparison table as one text.
+
+    The footnotes define the columns, and give the optimum's value or the reason why it is unknown. They end
+    with the `remarks` on how the policies were evaluated.
+    """
+    lines = [describe_optimum(comparison.reference)]
+    definitions = [_OPTIMUM_NOTE] if comparison.reference.optimum is not None else []
+    if any(row.interval is not None for row in comparison.rows.values()):
+        definitions.append(_INTERVAL_NOTE)
+    if not next(iter(comparison.rows.values())).figures:
+        definitions.append(COLUMN_NOTES)
+    lines = [" ".join(definitions), *lines] if definitions else lines
+    return "\n".join([*lines, *remarks(comparison)])
+
+
+def remarks(comparison: Comparison) -> list[str]:
+    """Return the table's footnotes about how the policies were evaluated.
+
+    The footnotes say whether actions were sampled, which baselines had information that the agents lacked,
+    and which baselines were left out for lack of time.
+    """
+    extra_information = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
+    return [
+        *action_mode_notes(comparison.action_mode),
+        *(
+            f"{name} knows {information}; the agents do not."
+            for name, information in extra_information.items()
+        ),
+        *(
+            f"{name} is left out: {reason} (training.evaluation_time_limit)."
+            for name, reason in comparison.left_out.items()
+        ),
+    ]
+
+
+def describe_optimum(reference: Reference) -> str:
+    """Return a sentence with the value of the optimum, or the reason why it is unknown."""
+    if reference.optimum is None:
+        return f"No optimum: {reference.unknown_because}"
+    optimum = f"The optimum is {reference.optimum.mean():.4g} per episode"
+    if reference.gap > _MAX_UNREPORTED_GAP:
+        return f"{optimum}, an upper bound that is at most {100 * reference.gap:.1f} % too high."
+    return f"{optimum}."
+
+
+def answer(comparison: Comparison) -> str:
+    """Return the evaluated policy's result, its rival's result and the verdict."""
+    row = next(iter(comparison.rows.values()))
+    subject = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
+    scale = "per episode" if row.share_of_oracle is None else "of the best possible result"
+    result = f"{subject} {format_result(row)} {scale}"
+    if comparison.verdict is None:
+        return f"{result}."
+    rival = comparison.rows[comparison.verdict.rival]
+    rule = f"the best {'simple' if is_trained(row) else 'other'} rule ({rival.name}: {rival.description})"
+    return f"{result}, against {format_result(rival)} for {rule}. {comparison.verdict.text()}"
+
+
+def advice(comparison: Comparison) -> list[str]:
+    """Return advice for the user if trained agents do not beat their rival."""
+    row = next(iter(comparison.rows.values()))
+    verdict = comparison.verdict
+    if verdict is None or verdict.outcome == "win" or not is_trained(row):
+        return []
+    baseline = comparison.rows[verdict.rival]
+    if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - NEGLIGIBLE_SHARE:
+        explanation = (
+            "Perhaps capacity was never scarce in the held-out period, for example because it was a weekend."
+            if baseline.measures.get("success_rate", 1.0) >= _MIN_SUCCESS_RATE
+            else "Capacity was so scarce in the held-out period that no policy can do better."
+        )
+        explanation += (
+            " If capacities were guessed, put the real ones into environment.resource_limits and train again."
+        )
+        waited = baseline.measures.get("waited", 0.0)
+        if waited >= _MIN_WAIT and baseline.name in {rule.name for rule in PATIENCE_HEURISTICS}:
+            explanation = (
+                "Only the order of service matters here. Learning can pay off if the price varies: "
+                "see init --price."
+            )
+        elif waited >= _MIN_WAIT:
+            explanation = (
+                f"Work waited {waited:.1f} steps on average, but the order of service did not matter. If "
+                "all agents have equal weight and can wait indefinitely, any rule that leaves no capacity "
+                "idle is optimal. If some agents matter more or cannot wait, set environment.weights and "
+                "environment.backlog_limit."
+            )
+        return [
+            f"There is nothing to learn here: {baseline.name} does as well as perfect foresight.",
+            explanation,
+        ]
+    agreement_tip = (
+        "" if row.decides == "together" else (" enable an agreement protocol (coordination.protocol),")
+    )
+    return [
+        f"To beat the rule, train longer (training.num_episodes),{agreement_tip} try another "
+        "model.type, or give agents more information (environment.observation_type).",
+    ]
+
+
+def is_trained(row: Row) -> bool:
+    """Return whether a row of the comparison table describes trained agents rather than a heuristic."""
+    return row.name == JointPolicy.name
+
+
+# The report
+
+
+def describe_problem(problem: EnvironmentConfig) -> str:
+    """Return a phrase such as ``3 agents share cpu and memory``."""
+    names = problem.resource_ids
+    alone = problem.num_agents == 1
+    resources = f"{len(names)} resources"
+    if len(names) <= 3:
+        resources = " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))
+    return f"one agent uses {resources}" if alone else f"{problem.num_agents} agents share {resources}"
+
+
+def _headline(comparison: Comparison, row: Row) -> list[str]:
+    """Return the headline sentences on the evaluated policy and its rival, the winner first."""
+    verdict = comparison.verdict
+    subject = "Trained agents reach" if is_trained(row) else f"{row.name} reaches"
+    result = f"{subject} {format_result(row)}{' per episode' if row.share_of_oracle is None else ''}."
+    if verdict is None:
+        return [result]
+    if verdict.outcome == "tie":
+        return [result, verdict.tie_headline("a simple rule")]
+    rival_result = format_result(comparison.rows[verdict.rival])
+    if verdict.outcome == "loss":
+        return [f"A simple rule reaches {rival_result}.", result]
+    rule = "simple rule" if is_trained(row) else "other rule"
+    return [result, f"The best {rule}{'' if verdict.beats_all else ' tried here'} reaches {rival_result}."]
+
+
+def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
+    """Yield the report's key metrics as (value, caption) pairs.
+
+    If the scenario defines no metrics of its own, the key metrics are the shares of the demand that were
+    served, lost and left waiting.
+    """
+    measures = row.measures
+    if row.figures:
+        yield from ((f"{measures[name]:.4g}", name.replace("_", " ")) for name in row.figures[:3])
+        return
+    for name, caption in (
+        ("served_share", "of the demand was served"),
+        ("lost_share", "was lost or late"),
+        ("waiting_share", "was still waiting at the end"),
+    ):
+        yield f"{100 * measures[name]:.0f} %", caption
+
+
+def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
+    """Return the section that ranks all policies, best first."""
+    headings, cells = comparison.cells()
+    rows = sorted(
+        zip(comparison.rows.values(), cells, strict=True), key=lambda pair: -pair[0].measures["efficiency"]
+    )
+    unknown = comparison.reference.unknown_because
+    text = [f"The optimum is not known: {unknown}" if unknown else _CHART_NOTE]
+    return PageSection(
+        ranking_heading(comparison.verdict),
+        [*text, *([] if evaluated.figures else [COLUMN_NOTES]), *remarks(comparison)],
+        table=PageTable(
+            "Results by policy",
+            ["policy", headings[2].replace("of optimum", "reached"), *headings[3:]],
+            [[row.name, *row_cells[2:]] for row, row_cells in rows],
+            evaluated.name,
+            {row.name: row.description or "the learned policy" for row, _ in rows},
+            [
+                make_dot_entry(
+                    row.measures["efficiency"] if row.share_of_oracle is None else row.share_of_oracle,
+                    () if row.interval is None else (row.interval.low, row.interval.high),
+                    is_main_series=row is evaluated,
+                )
+                for row, _ in rows
+            ],
+        ),
+    )

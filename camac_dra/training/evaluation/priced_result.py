@@ -1,0 +1,68 @@
+"""The result of a comparison on a price trace, which is judged and shown by the policies' savings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from rich.table import Table
+
+from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.training.evaluation.allocation_result import (
+    Comparison,
+    describe_optimum,
+    describe_problem,
+    remarks,
+)
+from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
+from camac_dra.training.evaluation.savings import Savings
+from camac_dra.training.evaluation.savings_text import cautions, is_agents, savings_table, span
+from camac_dra.training.evaluation.verdict import Verdict, deploy_advice
+from camac_dra.utils.reporting.page import Finding, Page
+from camac_dra.utils.schema import Config
+
+
+@dataclass(frozen=True, kw_only=True)
+class PricedComparison(Comparison):
+    """Results on a price trace. The verdict's rival is the rule or planner that saves the most."""
+
+    savings: Savings
+
+    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
+        return self.savings.verdict(left_out, run)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the comparison as JSON-serialisable values."""
+        return {**super().to_dict(), "savings": self.savings.to_dict()}
+
+    def table(self) -> Table:
+        """Return the savings as a table for the terminal."""
+        unknown = [] if self.reference.optimum is not None else [describe_optimum(self.reference)]
+        return savings_table(self.savings, self.verdict, self.seed, [*unknown, *remarks(self)])
+
+    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
+        """Chart the savings, from the ledgers that the comparison already holds."""
+        from camac_dra.training.evaluation import savings_report  # loads pandas
+
+        problem = config.environment.held_out()
+        savings = self.savings
+        verdict = self.verdict
+        unknown = self.reference.unknown_because
+        notes = [*([f"The optimum is not known: {unknown}"] if unknown else []), *remarks(self)]
+        finding = Finding(
+            f"{title}: {describe_problem(problem)}, in {span(savings)}",
+            savings_report.headline(savings, verdict),
+            savings_report.lead(savings, verdict),
+            [
+                *cautions(savings),
+                *deploy_advice(verdict),
+                *([SINGLE_RUN_NOTE] if is_agents(savings.subject) else []),
+            ],
+            [*savings_report.facts(savings)],
+            savings_report.sections(savings, verdict, problem, notes),
+        )
+        tables = savings_report.tables(savings, problem)
+        if not problem.observes_slack:  # existing scripts for these agents read this table
+            tables |= self._example_episode(config, policy)[1]
+        return Page([finding], savings.at_once.ledger.assumptions, tables=tables)

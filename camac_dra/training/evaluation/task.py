@@ -1,0 +1,137 @@
+"""`Task`: all that training and evaluation do differently for each kind of problem."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from camac_dra.utils.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from camac_dra.environment.heuristic import Heuristic, RequestPolicy
+    from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
+    from camac_dra.models.acting import JointPolicy
+    from camac_dra.training.evaluation.baseline_process import BaselineProcess
+    from camac_dra.training.evaluation.baseline_tasks import Task as BaselineTask
+    from camac_dra.training.evaluation.competition import Champion
+    from camac_dra.training.evaluation.result import ComparisonResult
+    from camac_dra.utils.schema import Config
+
+
+@dataclass(frozen=True)
+class Task(ABC):
+    """A configured problem: how to build its environment, score a policy, and compare it with baselines.
+
+    A new kind of problem is a subclass with an entry in `tasks.KINDS`. The baselines start before torch is
+    loaded, so a subclass imports modules that need torch inside its methods.
+
+    Attributes:
+        config: the full configuration.
+        has_previews: whether validation is cheap enough for extra points on TensorBoard's curves.
+        uses_champion: whether `score` needs the run's best policy so far.
+    """
+
+    config: Config
+    has_previews: ClassVar[bool] = False
+    uses_champion: ClassVar[bool] = False
+
+    # Training
+
+    @abstractmethod
+    def make_env(self, num_envs: int, seed: int) -> VectorMultiAgentEnvironment:
+        """Return the training environment, as the configured learner sees it.
+
+        Raises:
+            ConfigurationError: the environment cannot be created, or does not suit the settings.
+        """
+
+    @abstractmethod
+    def score(
+        self,
+        policy: RequestPolicy,
+        num_episodes: int,
+        seed: int,
+        champion: Champion | None = None,
+        *,
+        isolated: bool = False,
+    ) -> tuple[dict[str, float], float]:
+        """Evaluate a policy, and return its mean metrics and the score by which checkpoints are ranked.
+
+        Benchmarks need the metric ``efficiency`` or ``return_per_agent``. ``isolated`` is that of
+        `run_policy`.
+        """
+
+    @abstractmethod
+    def describe(self) -> str:
+        """Return the phrase that follows ``Training 3 agents``, such as ``on 2 resources``."""
+
+    def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
+        """Return the progress bar's remark on the latest training reward and validation, if there are any."""
+        parts = [] if reward is None else [f"reward {reward:.4g}"]
+        if validation is not None:
+            parts.append(f"validation {validation['score']:.4g}")
+        return "  ".join(parts)
+
+    def check_env(self, env: VectorMultiAgentEnvironment) -> None:  # noqa: B027 (optional)
+        """Raise `ConfigurationError` if the configured model cannot learn in ``env``, from `make_env`."""
+
+    def check_summed_rewards(self, setting: str) -> None:  # noqa: B027 (optional)
+        """Raise `ConfigurationError` if agents cannot learn from summed rewards, as ``setting`` demands."""
+
+    # The final comparison
+
+    @abstractmethod
+    def compare(
+        self,
+        policy: RequestPolicy,
+        heuristics: Sequence[str],
+        run: str,
+        learning: RequestPolicy | None,
+        background: BaselineProcess | None,
+    ) -> ComparisonResult:
+        """Compare a policy with the baselines on the held-out episodes; see `evaluate_against_baselines`."""
+
+    @abstractmethod
+    def baselines(self) -> dict[str, Any]:
+        """Evaluate only the baselines on the held-out episodes, and return a benchmark's ``result.json``.
+
+        It holds the ``optimum`` or None, and ``rows`` with the ``name`` and the ``measures`` of each
+        baseline. One of them must be named ``random``.
+        """
+
+    @abstractmethod
+    def describe_baselines(self, heuristics: Sequence[str]) -> str:
+        """Return the phrase that follows ``Comparing with``."""
+
+    def heuristics(self) -> Mapping[str, type[Heuristic]]:
+        """Return the heuristics that ``--heuristics`` may select, by name."""
+        return {}
+
+    def default_heuristics(self) -> list[str]:
+        """Return the names of the heuristics to compare with if the user selects none."""
+        return list(self.heuristics())
+
+    def baseline_steps(self, heuristics: Sequence[str]) -> list[BaselineTask]:
+        """Return the steps of `compare` that can be cached and computed during training, in order."""
+        return []
+
+    def validate_rival(self, name: str, background: BaselineProcess | None) -> dict[str, float] | None:
+        """Return a baseline's metrics and ``score`` on the validation episodes, or None if unsupported.
+
+        Raises:
+            OutOfTimeError: the active time limit is exceeded.
+        """
+        return None
+
+    def record_video(self, policy: JointPolicy) -> bytes:
+        """Return a held-out episode as the contents of a GIF file.
+
+        Raises:
+            ConfigurationError: the environment cannot render a picture.
+        """
+        raise ConfigurationError(
+            "--video: needs an environment.factory that can render. For the built-in problems, the report "
+            "shows an episode"
+        )

@@ -1,0 +1,43 @@
+"""The kinds of problem. `task_for` is the only place where training asks which kind it faces."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from camac_dra.training.evaluation.task import Task
+from camac_dra.training.evaluation.tasks.allocation import AllocationTask
+from camac_dra.training.evaluation.tasks.competitive import CompetitiveTask
+from camac_dra.training.evaluation.tasks.priced import PricedTask
+from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
+from camac_dra.utils.schema import Config, EnvironmentConfig
+
+
+def _is_competitive(problem: EnvironmentConfig) -> bool:
+    if problem.factory is None:
+        return False
+    from camac_dra.training.evaluation.competition import find_sides  # loads torch
+
+    return bool(find_sides(problem))
+
+
+KINDS: dict[type[Task], Callable[[EnvironmentConfig], bool]] = {
+    CompetitiveTask: _is_competitive,
+    ThirdPartyTask: lambda problem: problem.factory is not None,
+    PricedTask: lambda problem: problem.held_out().dynamics.has_price_trace,
+    AllocationTask: lambda problem: True,
+}
+"""Each kind of problem with the test that recognises it. The first match counts."""
+
+
+def task_for(config: Config, *, probe: bool = True) -> Task:
+    """Return the task of the configured problem.
+
+    Recognising a competitive game takes some episodes of random play, once per process. Without ``probe``,
+    no episode runs, and such a game counts as a `ThirdPartyTask`. Its environment and heuristics are the
+    same, but its scores are not.
+
+    Raises:
+        ConfigurationError: the environment fails while it is probed, or cannot be split into sides.
+    """
+    kinds = (kind for kind in KINDS if probe or kind is not CompetitiveTask)
+    return next(kind for kind in kinds if KINDS[kind](config.environment))(config)

@@ -1,0 +1,147 @@
+"""The built-in resource allocation problem, whose baselines are heuristics and the optimum."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from camac_dra.coordination.agreement import make_agreement
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
+from camac_dra.training.evaluation.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, run_baselines
+from camac_dra.training.evaluation.baseline_tasks import OPTIMUM
+from camac_dra.training.evaluation.baseline_tasks import Task as BaselineTask
+from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
+from camac_dra.training.evaluation.task import Task
+from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
+from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.time_limit import check_time_left, duration, time_limit
+
+if TYPE_CHECKING:
+    from camac_dra.training.evaluation.allocation_result import Comparison
+    from camac_dra.training.evaluation.competition import Champion
+
+
+class AllocationTask(Task):
+    """Agents share resources in one of this package's scenarios."""
+
+    has_previews = True
+
+    def make_env(self, num_envs: int, seed: int) -> VectorEnvironment:
+        """Return the environment with the configured agreement protocol and training rewards."""
+        config = self.config
+        training = config.training
+        # Members of a population run the same episodes.
+        members = training.population or 1
+        alike = 1 if num_envs % members else members
+        env = VectorEnvironment(config.environment, num_envs, seed, make_agreement(config), alike=alike)
+        env.set_deferral_price(training.deferral_price)
+        env.set_rewards_by_resource(bool(training.factored_credit))
+        return env
+
+    def score(
+        self,
+        policy: RequestPolicy,
+        num_episodes: int,
+        seed: int,
+        champion: Champion | None = None,
+        *,
+        isolated: bool = False,
+    ) -> tuple[dict[str, float], float]:
+        """Score a policy by the metric that training maximises."""
+        result = evaluate(policy, self.config, num_episodes, seed)
+        return result.means(), self._score_of(result)
+
+    def _score_of(self, result: EvaluationResult) -> float:
+        environment = self.config.environment
+        rewards_efficiency = environment.reward_function == "efficiency" and environment.reward_fn is None
+        return result.means()["efficiency" if rewards_efficiency else "reward"]
+
+    def describe(self) -> str:
+        """Return the number of resources."""
+        count = self.config.environment.num_resources
+        return f"on {count} resource{'s' * (count > 1)}"
+
+    def compare(
+        self,
+        policy: RequestPolicy,
+        heuristics: Sequence[str],
+        run: str,
+        learning: RequestPolicy | None,
+        background: BaselineProcess | None,
+    ) -> Comparison:
+        """Compare a policy with the ``heuristics`` and the optimum.
+
+        The policy is evaluated first. Its online learning, the baselines and its starting weights follow in
+        this order, and share ``evaluation_time_limit``. Those that run out of time are left out.
+        """
+        from camac_dra.models.acting import JointPolicy
+        from camac_dra.training.evaluation.allocation_result import Comparison
+        from camac_dra.training.evaluation.savings import LEARNING, UNTRAINED
+        from camac_dra.training.online_learning import LearningPolicy, learns_online, untrained_policy
+
+        held_out = self.config.held_out()
+        training = self.config.training
+        episodes = training.evaluation_episodes
+        seed = training.evaluation_seed
+        seconds = training.evaluation_time_limit
+        results = [evaluate(policy, held_out, episodes, seed)]
+        left_out = {}
+        if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
+            learning = LearningPolicy(policy)
+
+        def add_variant(name: str, variant: RequestPolicy) -> None:
+            try:
+                with time_limit(seconds / 2):
+                    check_time_left()
+                    results.append(replace(evaluate(variant, held_out, episodes, seed), name=name))
+            except OutOfTimeError as error:
+                left_out[name] = str(error)
+
+        with time_limit(seconds):
+            if learning is not None:
+                add_variant(LEARNING, learning)
+            baselines = run_baselines(self, heuristics, background)
+            if (untrained := untrained_policy(policy)) is not None:
+                add_variant(UNTRAINED, untrained)
+        results += [result for result in baselines.results if result.name != policy.name]
+        rows = {result.name: summarise([result], baselines.reference) for result in results}
+        mode = policy.action_mode if isinstance(policy, JointPolicy) else None
+        comparison = Comparison(
+            rows, baselines.reference, episodes, seed, left_out | baselines.left_out, run, action_mode=mode
+        )
+        return self._extend(comparison, results, baselines)
+
+    def _extend(
+        self, comparison: Comparison, results: Sequence[EvaluationResult], baselines: BaselineResults
+    ) -> Comparison:
+        """Return ``comparison`` with all that a subclass derives from the policies' ``results``."""
+        return comparison
+
+    def baselines(self) -> dict[str, Any]:
+        """Compare random requests with the default heuristics and the optimum."""
+        check_requirements(self.config, estimate_evaluation)
+        random = self.heuristics()["random"]()
+        others = [name for name in self.default_heuristics() if name != random.name]
+        return self.compare(random, others, "RUN", learning=None, background=None).to_dict()
+
+    def describe_baselines(self, heuristics: Sequence[str]) -> str:
+        """Return the number of heuristics and their time limit."""
+        seconds = self.config.training.evaluation_time_limit
+        return f"{len(heuristics)} heuristics and the optimum, within {duration(seconds)},"
+
+    def heuristics(self) -> Mapping[str, type[Heuristic]]:
+        """Return the heuristics that support the held-out episodes."""
+        return heuristics_of(self.config.environment.held_out())
+
+    def baseline_steps(self, heuristics: Sequence[str]) -> list[BaselineTask]:
+        """Return the optimum, followed by the heuristics."""
+        return [OPTIMUM, *map(BaselineTask, dict.fromkeys(heuristics))]
+
+    def validate_rival(self, name: str, background: BaselineProcess | None) -> dict[str, float]:
+        """Evaluate the heuristic called ``name`` on the validation episodes."""
+        result = baseline_result(BaselineTask(name, validation=True), self.config, background)
+        assert isinstance(result, EvaluationResult)
+        return {**result.means(), "score": self._score_of(result)}

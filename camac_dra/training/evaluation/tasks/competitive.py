@@ -1,0 +1,78 @@
+"""Third-party games with opposing sides, where returns in self-play say nothing about strength."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
+from camac_dra.utils.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from camac_dra.environment.heuristic import RequestPolicy
+    from camac_dra.training.evaluation.baseline_process import BaselineProcess
+    from camac_dra.training.evaluation.competition import Champion, CompetitiveComparison
+
+
+class CompetitiveTask(ThirdPartyTask):
+    """Each side plays against random actions, and against the run's best policy so far."""
+
+    uses_champion = True
+
+    def check_summed_rewards(self, setting: str) -> None:
+        """Reject ``setting``, because the sides' rewards would cancel out."""
+        raise ConfigurationError(
+            f"{setting} adds up the rewards of all agents, but this game is competitive. Use actor_critic or "
+            "dqn with individual rewards, or set environment.competitive to false"
+        )
+
+    def score(
+        self,
+        policy: RequestPolicy,
+        num_episodes: int,
+        seed: int,
+        champion: Champion | None = None,
+        *,
+        isolated: bool = False,
+    ) -> tuple[dict[str, float], float]:
+        """Score a policy by its `competitive_metrics`."""
+        from camac_dra.training.evaluation.competition import competitive_metrics
+
+        trained = self._trained(policy)
+        metrics = self._play(trained, num_episodes, seed, isolated=isolated).means()
+        metrics |= competitive_metrics(trained, champion, self.config.environment, num_episodes, seed)
+        score = metrics.pop("score")
+        return metrics, score
+
+    def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
+        """Show the return against random play instead of the training reward."""
+        if validation is not None and "against_random" in validation:
+            return f"return against random {validation['against_random']:.4g}"
+        return super().describe_progress(None, validation)
+
+    def compare(
+        self,
+        policy: RequestPolicy,
+        heuristics: Sequence[str],
+        run: str,
+        learning: RequestPolicy | None,
+        background: BaselineProcess | None,
+    ) -> CompetitiveComparison:
+        """Compare a trained policy with the baselines, by each side's results against random play."""
+        from camac_dra.training.evaluation.competition import compare_sides
+
+        self_play = super().compare(policy, heuristics, run, learning, background)
+        return compare_sides(self._trained(policy), self_play, self.config.environment)
+
+    def baselines(self) -> dict[str, Any]:
+        """Add each side's return against random play to the metrics of the baselines."""
+        from camac_dra.training.evaluation.competition import baselines_against_random, side_metrics
+
+        summary = super().baselines()
+        training = self.config.training
+        results = baselines_against_random(
+            self.config.environment, training.evaluation_episodes, training.evaluation_seed
+        )
+        for row in summary["rows"]:
+            row["measures"] |= side_metrics(results[row["name"]])
+        return summary

@@ -1,0 +1,60 @@
+"""The allocation problem on a price trace, where policies are judged by their savings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from camac_dra.environment.dynamics.queue_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
+from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic
+from camac_dra.models.heuristics.rules import GreedyAgreed
+from camac_dra.training.evaluation.baseline_results import BaselineResults
+from camac_dra.training.evaluation.baseline_tasks import Task as BaselineTask
+from camac_dra.training.evaluation.episodes import EvaluationResult
+from camac_dra.training.evaluation.tasks.allocation import AllocationTask
+from camac_dra.utils.schema import EnvironmentConfig
+
+if TYPE_CHECKING:
+    from camac_dra.training.evaluation.allocation_result import Comparison
+
+
+class PricedTask(AllocationTask):
+    """Agents postpone work to cheaper steps. Savings are measured against the `at_once_rule`."""
+
+    def default_heuristics(self) -> list[str]:
+        """Return the heuristics that suit prices, the fastest first. The general ones ignore the price."""
+        if not self.config.environment.dynamics.has_price_trace:  # only the held-out data has prices
+            return super().default_heuristics()
+        problem = self.config.environment.held_out()
+        names = [at_once_rule(problem).name, FixedQuotas.name, QuotasLent.name]
+        if len(set(problem.weights or ())) > 1:
+            names.append(WorthFirst.name)
+        supported = self.heuristics()
+        return [name for name in (*names, *PRICE_HEURISTICS) if name in supported]
+
+    def baseline_steps(self, heuristics: Sequence[str]) -> list[BaselineTask]:
+        """Put the `at_once_rule` first, even if it is not among the ``heuristics``."""
+        at_once = BaselineTask(at_once_rule(self.config.environment.held_out()).name)
+        return [at_once, *(step for step in super().baseline_steps(heuristics) if step != at_once)]
+
+    def _score_of(self, result: EvaluationResult) -> float:
+        """Rank agents that forecast by the ledger, whose ranking does not depend on the price's offset."""
+        if self.config.model.bidding == "forecast" and result.ledger is not None:
+            return result.ledger.score
+        return super()._score_of(result)
+
+    def _extend(
+        self, comparison: Comparison, results: Sequence[EvaluationResult], baselines: BaselineResults
+    ) -> Comparison:
+        from camac_dra.training.evaluation.priced_result import PricedComparison
+        from camac_dra.training.evaluation.savings import Savings
+
+        if baselines.at_once is None:  # it ran out of time
+            return comparison
+        savings = Savings.of(results, baselines.at_once, baselines.reference)
+        return PricedComparison(**{**vars(comparison), "savings": savings})
+
+
+def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:
+    """Return the baseline heuristic that runs all work as soon as capacity allows."""
+    return GreedyAgreed if problem.patience is None else LeastSlack

@@ -1,0 +1,148 @@
+"""The environment of ``environment.factory``, whose baselines are random actions and the user's own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from camac_dra.training.evaluation.task import Task
+from camac_dra.training.rollout.monitors import mean_without_outlier
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.algorithms import spec_for
+
+if TYPE_CHECKING:
+    from camac_dra.environment.foreign import ThirdPartyEnvironment
+    from camac_dra.environment.foreign.training_view import TrainingView
+    from camac_dra.environment.heuristic import RequestPolicy
+    from camac_dra.models.acting import JointPolicy
+    from camac_dra.training.evaluation.baseline_process import BaselineProcess
+    from camac_dra.training.evaluation.competition import Champion
+    from camac_dra.training.evaluation.foreign import EpisodeReturns, ForeignComparison
+
+
+class ThirdPartyTask(Task):
+    """Agents maximise their returns in a PettingZoo, Gymnasium or VMAS environment."""
+
+    def make_env(self, num_envs: int, seed: int) -> TrainingView:
+        """Return the factory's environment, with the observations and rewards that the learner needs."""
+        from camac_dra.environment.foreign import ForeignFactory
+        from camac_dra.environment.foreign.pictures import Picture
+        from camac_dra.environment.foreign.training_view import TrainingView
+        from camac_dra.training.algorithms.learner import learner_class_for
+
+        learner = learner_class_for(self.config)
+        config = learner.configure(self.config)
+        env = ForeignFactory.of(config.environment)(num_envs, seed, states=learner.uses_global_state)
+        return TrainingView(
+            env,
+            agent_ids=_adds_agent_ids(config, env),
+            team_reward=config.training.team_reward,
+            picture=Picture.of(env.single_observation_space) if config.reads_pictures else None,
+        )
+
+    def check_env(self, env: Any) -> None:
+        """Reject models that cannot learn a turn-based game, and try a reset."""
+        model = self.config.model
+        if env.turn_based and spec_for(model.type).team_value:
+            raise ConfigurationError(
+                f"model.type: {model.type!r} needs agents that act at the same time, but this game is "
+                "turn-based. Use dqn or actor_critic with training.team_reward"
+            )
+        if env.turn_based and model.recurrent_size is not None:
+            warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")
+        env.reset(self.config.training.seed)
+
+    def score(
+        self,
+        policy: RequestPolicy,
+        num_episodes: int,
+        seed: int,
+        champion: Champion | None = None,
+        *,
+        isolated: bool = False,
+    ) -> tuple[dict[str, float], float]:
+        """Score a policy by its mean return per agent."""
+        episodes = self._play(self._trained(policy), num_episodes, seed, isolated=isolated)
+        return episodes.means(), mean_without_outlier(episodes.per_agent)
+
+    def describe(self) -> str:
+        """Return the factory, and the id or scenario among its options."""
+        environment = self.config.environment
+        name = environment.factory_options.get("id") or environment.factory_options.get("scenario")
+        return f"of {environment.factory}" + (f" ({name})" if name else "")
+
+    def compare(
+        self,
+        policy: RequestPolicy,
+        heuristics: Sequence[str],
+        run: str,
+        learning: RequestPolicy | None,
+        background: BaselineProcess | None,
+    ) -> ForeignComparison:
+        """Compare a trained policy with random actions and ``environment.baselines``."""
+        from camac_dra.training.evaluation.foreign import compare_foreign
+
+        training = self.config.training
+        return compare_foreign(
+            self._trained(policy),
+            self.config.environment,
+            training.evaluation_episodes,
+            training.evaluation_seed,
+        )
+
+    def baselines(self) -> dict[str, Any]:
+        """Evaluate random actions and ``environment.baselines``."""
+        from camac_dra.training.evaluation.foreign import run_foreign_baselines
+
+        training = self.config.training
+        results = run_foreign_baselines(
+            self.config.environment, training.evaluation_episodes, training.evaluation_seed
+        )
+        return {"optimum": None, "rows": [{"name": row.name, "measures": row.means()} for row in results]}
+
+    def describe_baselines(self, heuristics: Sequence[str]) -> str:
+        """Return the names of the baselines."""
+        return " and ".join(["random actions", *self.config.environment.baselines])
+
+    def record_video(self, policy: JointPolicy) -> bytes:
+        """Render an episode in which ``policy`` controls all agents."""
+        from camac_dra.training.evaluation.video import record_episode
+
+        return record_episode(policy, self.config.environment, self.config.training.evaluation_seed)
+
+    def _play(self, policy: JointPolicy, num_episodes: int, seed: int, *, isolated: bool) -> EpisodeReturns:
+        from camac_dra.environment.foreign import ForeignFactory
+        from camac_dra.training.evaluation.foreign import run_policy
+
+        factory = ForeignFactory.of(self.config.environment)
+        return run_policy(policy, factory, num_episodes, seed, isolated=isolated)
+
+    @staticmethod
+    def _trained(policy: RequestPolicy) -> JointPolicy:
+        """Return ``policy``, or reject it if it is a heuristic, which needs the allocation problem."""
+        from camac_dra.models.acting import JointPolicy
+
+        if not isinstance(policy, JointPolicy):
+            raise ConfigurationError(
+                f"--policy: {policy.name} cannot be used with environment.factory. Evaluate a --checkpoint "
+                "instead; its table includes random actions"
+            )
+        return policy
+
+
+def _adds_agent_ids(config: Config, env: ThirdPartyEnvironment) -> bool:
+    from camac_dra.models.factory import has_network_class
+
+    shape = env.single_observation_space.shape
+    keeps_axes = len(shape) > 1 and (env.shows_rows or has_network_class(config.model))
+    if config.training.agent_ids is None:
+        num_policies = {"shared": 1, "by_group": len(set(env.agent_groups)), "per_agent": len(env.agent_ids)}
+        return not keeps_axes and num_policies[config.training.policies] < len(env.agent_ids)
+    if config.training.agent_ids and keeps_axes:
+        raise ConfigurationError(
+            f"training.agent_ids: cannot be true, because observations keep their shape {shape} with "
+            f"model.type {config.model.type!r}. Use training.policies per_agent instead"
+        )
+    return config.training.agent_ids
