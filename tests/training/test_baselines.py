@@ -20,7 +20,7 @@ from camac_dra.run import main
 from camac_dra.training.evaluation import baseline_cache, baseline_results, baseline_tasks, baselines
 from camac_dra.training.evaluation.baseline_cache import FOLDER_VARIABLE, cache_file
 from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result
-from camac_dra.training.evaluation.baseline_tasks import Task
+from camac_dra.training.evaluation.baseline_tasks import BaselineTask
 from camac_dra.training.evaluation.baselines import baselines_in_background
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.tasks import task_for
@@ -201,7 +201,9 @@ def test_background_results_equal_computed_ones(
     monkeypatch.setattr(baselines, "MIN_BACKGROUND_CELLS", 0)
     names = list(HEURISTICS)
     expected = plain(run_baselines(config, names))
-    validation = Task(evaluate_against_baselines(Greedy(), config, names).verdict.rival, validation=True)
+    validation = BaselineTask(
+        evaluate_against_baselines(Greedy(), config, names).verdict.rival, validation=True
+    )
     curve = baseline_result(validation, config)
     forbid_computing(monkeypatch)
     with baselines_in_background(config, names) as background:
@@ -239,13 +241,13 @@ def test_wait_has_a_deadline_and_the_process_ends_with_the_block(spare_core: Non
 def test_process_loads_no_torch_and_ends_when_its_parent_is_killed(root: Path) -> None:
     program = """
 import sys, time
-from camac_dra.training.evaluation.baseline_process import BaselineProcess, Task
+from camac_dra.training.evaluation.baseline_process import BaselineProcess, BaselineTask
 from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.utils.config.config_loader import build_config
 config = build_config(None, {"training.evaluation_episodes": 100, "training.evaluation_time_limit": 1e6})
 assert select_heuristics(config) and not select_heuristics(build_config("tictactoe"))
 assert "torch" not in sys.modules, "the baselines must start before torch loads"
-child = BaselineProcess.start(config, [Task("receding_horizon")] * 100)
+child = BaselineProcess.start(config, [BaselineTask("receding_horizon")] * 100)
 while child.current_task is None and child._child.process.poll() is None:
     time.sleep(0.01)
 print(child.pid, flush=True)

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
-from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, Task, is_complete, run_task
+from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, BaselineTask, is_complete, run_task
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
@@ -46,7 +46,7 @@ class _Delivery:
 class _Progress:
     """The child's message that it has begun a task or, if there is a delivery, has finished it."""
 
-    task: Task
+    task: BaselineTask
     delivery: _Delivery | None = None
 
 
@@ -60,17 +60,17 @@ class BaselineProcess:
 
     def __init__(self, child: ChildProcess, job: bytes, problem: str | None) -> None:
         self.pid = child.process.pid
-        self.current_task: Task | None = None
+        self.current_task: BaselineTask | None = None
         self._child = child
         self._problem = problem
-        self._deliveries: dict[Task, _Delivery] = {}
+        self._deliveries: dict[BaselineTask, _Delivery] = {}
         self._warned: dict[Any, Any] = {}
         self._changed = threading.Condition()
         self._reader = threading.Thread(target=self._exchange, args=(job,), name="baselines", daemon=True)
         self._reader.start()
 
     @classmethod
-    def start(cls, config: Config, tasks: Sequence[Task]) -> BaselineProcess | None:
+    def start(cls, config: Config, tasks: Sequence[BaselineTask]) -> BaselineProcess | None:
         """Start a child that works on ``tasks``, or return None if the system cannot start a process."""
         config = config.model_copy(update={"model": ModelConfig()})  # a custom model may not be importable
         job = pickle.dumps((config, list(tasks), logging.getLogger("camac_dra").getEffectiveLevel()))
@@ -85,7 +85,7 @@ class BaselineProcess:
             return None
         return cls(child, job, problem)
 
-    def result(self, task: Task, config: Config) -> Result | None:
+    def result(self, task: BaselineTask, config: Config) -> Result | None:
         """Return a task's result, after waiting for it if the child is working on that task.
 
         The task's warnings and log records are emitted in this process. Returns None if the child has not
@@ -142,7 +142,7 @@ def serve(receive: Callable[[], bytes], send: Callable[[object], None]) -> None:
     logging.getLogger("camac_dra").setLevel(log_level)
     log = LogCollector("")
     keep_freed_memory()
-    results: dict[Task, Result] = {}
+    results: dict[BaselineTask, Result] = {}
     with time_limit(config.training.evaluation_time_limit):
         for task in _work_order(tasks, results):
             send(_Progress(task))
@@ -151,7 +151,7 @@ def serve(receive: Callable[[], bytes], send: Callable[[object], None]) -> None:
                 send(_Progress(task, delivery))
 
 
-def _work_order(tasks: Sequence[Task], results: dict[Task, Result]) -> Iterator[Task]:
+def _work_order(tasks: Sequence[BaselineTask], results: dict[BaselineTask, Result]) -> Iterator[BaselineTask]:
     """Yield the optimum, the heuristics from last to first, and the validation of the best one.
 
     The parent works from first to last, so the two meet. The slowest heuristics tend to come last.
@@ -161,12 +161,12 @@ def _work_order(tasks: Sequence[Task], results: dict[Task, Result]) -> Iterator[
     yield from (task for task in reversed(tasks) if task != OPTIMUM)
     finished = [result for result in map(results.get, tasks) if isinstance(result, EvaluationResult)]
     if ledgers := {result.name: result.ledger for result in finished if result.ledger is not None}:
-        yield Task(strongest(ledgers), validation=True)
+        yield BaselineTask(strongest(ledgers), validation=True)
     elif rows := [summarise([result], Reference(None)) for result in finished]:
-        yield Task(best_simple_rule(rows).name, validation=True)
+        yield BaselineTask(best_simple_rule(rows).name, validation=True)
 
 
-def _attempt(task: Task, config: Config, log: LogCollector) -> _Delivery | None:
+def _attempt(task: BaselineTask, config: Config, log: LogCollector) -> _Delivery | None:
     """Run a task, and return None if it fails or runs out of time."""
     log.take()  # drops the records of a failed task
     try:

@@ -7,8 +7,7 @@ from dataclasses import dataclass
 
 from camac_dra.training.evaluation.baseline_cache import Result
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, run_task
-from camac_dra.training.evaluation.baseline_tasks import Task as BaselineTask
+from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, BaselineTask, run_task
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.errors import OutOfTimeError

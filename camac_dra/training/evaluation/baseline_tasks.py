@@ -20,18 +20,18 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 
 
 @dataclass(frozen=True)
-class Task:
+class BaselineTask:
     """The evaluation of one heuristic, on the held-out episodes or on the validation episodes."""
 
     name: str
     validation: bool = False
 
 
-OPTIMUM = Task("")
+OPTIMUM = BaselineTask("")
 """The computation of the optimum of the held-out episodes."""
 
 
-def run_task(task: Task, config: Config) -> Result:
+def run_task(task: BaselineTask, config: Config) -> Result:
     """Return a task's result from the cache, or compute and cache it.
 
     The optimum may use half of ``evaluation_time_limit``. If that limit is zero, the cache is not read.
@@ -49,7 +49,7 @@ def run_task(task: Task, config: Config) -> Result:
     return result
 
 
-def is_cached(task: Task, config: Config) -> bool:
+def is_cached(task: BaselineTask, config: Config) -> bool:
     """Return whether the cache has a file for a task."""
     file = _cache_file(task, config)
     return file is not None and os.path.isfile(file)
@@ -60,11 +60,11 @@ def is_complete(result: Result) -> bool:
     return not isinstance(result, Reference) or result.optimum is not None
 
 
-def _cache_file(task: Task, config: Config) -> Path | None:
+def _cache_file(task: BaselineTask, config: Config) -> Path | None:
     return cache_file(config, repr(task)) if config.training.evaluation_time_limit else None
 
 
-def _compute(task: Task, config: Config) -> Result:
+def _compute(task: BaselineTask, config: Config) -> Result:
     training = config.training
     if task == OPTIMUM:
         with time_limit(training.evaluation_time_limit / 2):

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
     from camac_dra.models.acting import JointPolicy
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
-    from camac_dra.training.evaluation.baseline_tasks import Task as BaselineTask
+    from camac_dra.training.evaluation.baseline_tasks import BaselineTask
     from camac_dra.training.evaluation.competition import Champion
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.utils.schema import Config

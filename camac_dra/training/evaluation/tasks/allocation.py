@@ -11,8 +11,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, run_baselines
-from camac_dra.training.evaluation.baseline_tasks import OPTIMUM
-from camac_dra.training.evaluation.baseline_tasks import Task as BaselineTask
+from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, BaselineTask
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation

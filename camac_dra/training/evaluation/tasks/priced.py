@@ -9,7 +9,7 @@ from camac_dra.environment.dynamics.queue_heuristics import FixedQuotas, LeastSl
 from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic
 from camac_dra.models.heuristics.rules import GreedyAgreed
 from camac_dra.training.evaluation.baseline_results import BaselineResults
-from camac_dra.training.evaluation.baseline_tasks import Task as BaselineTask
+from camac_dra.training.evaluation.baseline_tasks import BaselineTask
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.utils.schema import EnvironmentConfig
