@@ -63,7 +63,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         fixtures = getattr(item, "fixturenames", ())
         # A group runs in one process, so that its tests share their server or their module's fixtures.
         server = next((name for name in ("kubernetes", "slurm") if f"{name}_session" in fixtures), None)
-        item.add_marker(pytest.mark.xdist_group(server or item.nodeid.partition("::")[0]))
+        group = "heavy" if item.get_closest_marker("heavy") else server or item.nodeid.partition("::")[0]
+        item.add_marker(pytest.mark.xdist_group(group))
         if "ray_session" in fixtures:
             item.add_marker("ray")
         if server:
@@ -74,10 +75,26 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(skip)
         if item.get_closest_marker("cluster") and not config.getoption("--cluster"):
             item.add_marker(pytest.mark.skip(reason="on real nodes: make test-cluster"))
-    # The control plane runs only until a test does not need it.
-    items.sort(key=lambda item: "kubernetes_session" not in getattr(item, "fixturenames", ()))
-    # At the end of the run, this test would leave the other processes idle.
-    items.sort(key=lambda item: item.get_closest_marker("longest") is None)
+    _sort_for_speed(items)
+
+
+def _sort_for_speed(items: list[pytest.Item]) -> None:
+    """Order the tests so that no process is idle at the end, and no server runs longer than necessary.
+
+    Kubernetes stops after its last test, and Ray, which runs to the end, starts as late as possible.
+    """
+
+    def uses(item: pytest.Item, fixture: str) -> bool:
+        return fixture in getattr(item, "fixturenames", ())
+
+    files_with_ray = {item.path for item in items if uses(item, "ray_session")}
+    items.sort(
+        key=lambda item: (
+            item.get_closest_marker("heavy") is None,
+            not uses(item, "kubernetes_session"),
+            item.path in files_with_ray,
+        )
+    )
 
 
 def pytest_collection_finish() -> None:

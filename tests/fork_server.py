@@ -29,6 +29,7 @@ from tests.tools import forked_worker
 ROOT = Path(__file__).resolve().parent.parent
 PRELOADED = (
     "camac_dra.training.experiment",
+    "ray",  # but not RLlib, which seeds Ray's generator of ids: all workers would then draw the same ones
     "pandas",  # RLlib imports this and the following
     "scipy.signal",
     "torch._dynamo",
@@ -108,7 +109,6 @@ def serve(listener: socket.socket) -> None:
 def _preload() -> None:
     for name in PRELOADED:
         importlib.import_module(name)
-    assert "ray" not in sys.modules, "workers that inherit Ray's random generator draw the same task ids"
     gc.freeze()  # a collection in a worker would copy the shared pages
 
 

@@ -89,3 +89,15 @@ def test_a_leaked_actor_fails_the_test_that_leaked_it(
     with pytest.raises(pytest.fail.Exception, match=r"left 1 Ray actors alive: .*Leaky"):
         next(fixture)
     ray_cluster.kill(leaked)
+
+
+def test_forked_workers_draw_different_task_ids(ray_cluster: Any) -> None:
+    class Worker:
+        def draw(self) -> str:
+            import ray
+
+            return ray.TaskID.for_fake_task(ray.JobID.from_int(1)).hex()
+
+    workers = [ray_cluster.remote(Worker).remote() for _ in range(2)]
+    first, second = ray_cluster.get([worker.draw.remote() for worker in workers], timeout=120)
+    assert first != second

@@ -172,7 +172,7 @@ def test_run_saves_a_checkpoint_and_exits_cleanly_on_a_signal(
 
 
 @pytest.mark.slow
-@pytest.mark.longest
+@pytest.mark.heavy
 @pytest.mark.timeout(MAIN_JOB_TIMEOUT + TIMEOUT)
 def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path: Path) -> None:
     def out(*arguments: str) -> str:

@@ -5,14 +5,19 @@ from __future__ import annotations
 import csv
 import json
 import secrets
+import shutil
 import subprocess
+import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
 from tensorboard.backend.event_processing.event_file_loader import LegacyEventFileLoader
 
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.schema import Config
 from tests.cluster.nodes import HEAD, PROJECT, Nodes, eventually
+from tests.training.small_runs import train
 
 RUN = "python -m camac_dra.run"
 ON_CLUSTER = f"--address {HEAD}"
@@ -140,8 +145,12 @@ class Deploy(Job):
 
 def train_to_deploy(nodes: Nodes, node: int = 1) -> None:
     """Create ``runs/trained`` on a node by training twelve agents under distributed consensus."""
-    problem = "--environment.num_agents 12 --coordination.protocol distributed_consensus"
-    short_run = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
-    code, output = nodes.run(node, f"{RUN} {problem} {short_run} --training.name trained")
-    if code:
-        raise RuntimeError(output)
+    problem = {"environment.num_agents": 12, "coordination.protocol": "distributed_consensus"}
+    copy_trained_run(nodes, node, "trained", build_config(None, {**problem, "training.num_episodes": 8}))
+
+
+def copy_trained_run(nodes: Nodes, node: int, name: str, config: Config) -> None:
+    """Train in this process, without a comparison, and copy the run to ``runs/NAME`` on a node."""
+    with tempfile.TemporaryDirectory() as folder:
+        _, run = train(config.with_value("training.output_dir", folder))
+        shutil.copytree(run, nodes.home(node) / PROJECT / "runs" / name)

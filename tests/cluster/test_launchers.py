@@ -11,7 +11,7 @@ import yaml
 from tests.cluster.jobs import RUN
 from tests.cluster.nodes import PROJECT, ROOT, eventually
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
 OPTIONS = (
     "--config rllib_configs/test.yaml --num_workers 3 --training.num_episodes 48 "

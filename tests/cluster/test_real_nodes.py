@@ -10,10 +10,11 @@ import time
 import pytest
 
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
-from tests.cluster.jobs import ON_CLUSTER, RUN, Deploy, Job, Training, train_to_deploy
+from camac_dra.utils.config.config_loader import build_config
+from tests.cluster.jobs import ON_CLUSTER, RUN, Deploy, Job, Training, copy_trained_run, train_to_deploy
 from tests.cluster.nodes import PROJECT, eventually
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
 TINY = "--config test --training.evaluation_time_limit 0"
 SCRAPE = """python -c 'from urllib.request import urlopen; print(urlopen("http://10.77.0.1:8080").read())'"""
@@ -169,10 +170,9 @@ def test_deployed_agents_restart_elsewhere_when_their_node_is_lost(cluster):
 
 
 def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
-    short_run = "--training.num_episodes 1 --training.evaluation_time_limit 0 --training.report false"
-    code, output = cluster.run(1, f"{RUN} --config gpu_carbon {short_run} --training.name carbon")
-    assert code == 0, output
+    copy_trained_run(cluster, 1, "carbon", build_config("gpu_carbon", {"training.num_episodes": 1}))
     with Deploy(cluster, "--learn --steps 100000 --protocol centralized", run="carbon") as deploy:
+        deploy.undisturbed()  # the start has its own deadline
         deploy.undisturbed(100)
         assert cluster.run(2, "pgrep -f '^ray::AgentActor'")[0] == 0
         cluster.do("cut", 2)
