@@ -29,7 +29,6 @@ from tests.tools import forked_worker
 ROOT = Path(__file__).resolve().parent.parent
 PRELOADED = (
     "camac_dra.training.experiment",
-    "ray",  # but not RLlib, which seeds Ray's generator of ids: all workers would then draw the same ones
     "pandas",  # RLlib imports this and the following
     "scipy.signal",
     "torch._dynamo",
@@ -97,11 +96,13 @@ def serve(listener: socket.socket) -> None:
         with connection, connection.makefile() as reader:
             _, outputs, _, _ = socket.recv_fds(connection, 1, 2)
             line = reader.readline()
-            is_complete = line.endswith("\n")  # Ray may have killed the client
-            if is_complete and os.fork() == 0:
-                listener.close()
-                _run_worker(*outputs, **json.loads(line))
-                return
+            if line.endswith("\n"):  # Ray may have killed the client
+                request = json.loads(line)
+                _preload_ray(request["environ"])
+                if os.fork() == 0:
+                    listener.close()
+                    _run_worker(*outputs, **request)
+                    return
         for output in outputs:
             os.close(output)
 
@@ -110,6 +111,17 @@ def _preload() -> None:
     for name in PRELOADED:
         importlib.import_module(name)
     gc.freeze()  # a collection in a worker would copy the shared pages
+
+
+def _preload_ray(environ: dict[str, str]) -> None:
+    """Import Ray once, in a worker's environment, from which it reads its settings.
+
+    RLlib must stay out: it seeds Ray's generator of ids, so that all workers would draw the same ones.
+    """
+    if "ray" not in sys.modules:
+        os.environ.update(environ)
+        importlib.import_module("ray")
+        gc.freeze()
 
 
 def _run_worker(stdout: int, stderr: int, argv: list[str], environ: dict[str, str]) -> None:

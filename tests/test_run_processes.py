@@ -188,12 +188,13 @@ def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path
         return done.stdout
 
     shown = out()
-    assert "720 are enough" in shown.splitlines()[0]
-    assert (tmp_path / "runs" / "plan_gpu_teams" / "report.html").exists()
-    assert "\nReal: " in shown
-    assert "\nAssumed: " in shown
+    assert shown.startswith("12 held-out weeks")
     assert "t CO2" in shown
+    assert (tmp_path / "runs" / "plan_gpu_teams" / "report.html").exists()
     (comparison,) = tmp_path.glob("runs/*/comparison.json")
+    page = " ".join(comparison.with_name("report.html").read_text().split())
+    for detail in ("720 are enough", "Real: ", "Assumed: "):
+        assert detail in page
     stored = json.loads(comparison.read_text())
     rows = {row["name"]: row for row in stored["savings"]["rows"]}
     assert rows["learning"]["share"] >= 0.88

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from textwrap import fill
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from camac_dra.cli.deploy import deployment_exit_code, format_learned_line
-from camac_dra.cli.output import format_command
+from camac_dra.cli.output import curves_command, format_command
 from camac_dra.cli.session import prepare_session
-from camac_dra.cli.train import format_run_summary, run_training
+from camac_dra.cli.train import run_training
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.reporting.page import PageSection
 
 if TYPE_CHECKING:
+    from camac_dra.deployment.runtime.report import Deployed
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
 
@@ -21,26 +23,20 @@ MAIN_JOB = "gpu_carbon"  # the main job's configuration
 
 
 def run_main_job() -> int:
-    """Run the built-in example from start to finish, and return the exit code.
+    """Train agents, deploy them on Ray and compare them with baselines; return the exit code.
 
-    The job plans the capacity, trains agents, deploys the agents on Ray, and compares them with baselines.
+    The screen shows the progress, the table, the verdict and the next step. All else is in the report.
     """
-    from camac_dra.planning.report import CapacityPlan
-
-    plan = CapacityPlan.of_options({"file": EXAMPLE})
-    print(plan.headline())
-    print(f"Plan:        {plan.write(None, None, format_command('plan', EXAMPLE))}\n", flush=True)
     config = build_config(MAIN_JOB)
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     display = prepare_session(quiet=False)
+    display.shows_remarks = False
     from camac_dra.deployment.runtime.deploy import Request, deploy
     from camac_dra.deployment.runtime.deployment import Options
-    from camac_dra.deployment.trial import RecordedGrants, assumptions
+    from camac_dra.deployment.trial import RecordedGrants
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.experiment import Experiment, SessionOptions
-    from camac_dra.utils.reporting.progress import show
 
-    print(*assumptions(config), "", sep="\n", flush=True)
     names = select_heuristics(config)
     with (
         baselines_in_background(config, names) as background,
@@ -52,30 +48,65 @@ def run_main_job() -> int:
         log = experiment.run.path / "deployed"
         request = Request(experiment.best_checkpoint(), options=options, log_dir=log, learn=True)
         deployed = deploy(config, request, display.say)
-        display.say(deployed.text())
         if not deployed.finished:
+            display.say(deployed.text())
             print(format_learned_line(deployed))
             return deployment_exit_code(deployed)
-        display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks\n")
+        display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks")
         comparison = experiment.evaluate_against_baselines(
             names, learning=RecordedGrants(deployed.grants), background=background
         )
-        show(comparison.table())
-        _print_day_ahead_saving(experiment, comparison)
-        print(format_run_summary(experiment), format_learned_line(deployed), sep="\n")
+        display.say("Planning the capacity and writing the report\n")
+        report = _write_report(experiment, comparison, deployed)
+        _show_result(comparison)
+        print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n\n{_next_step()}")
     return 0
 
 
-def _print_day_ahead_saving(experiment: Experiment, comparison: ComparisonResult) -> None:
-    """Print what the trained agents would save if they knew the next day's carbon."""
-    from camac_dra.models.policy_loading import load_policy
-    from camac_dra.training.evaluation.comparison import Comparison
-    from camac_dra.training.evaluation.day_ahead import day_ahead_saving, describe_day_ahead
-    from camac_dra.utils.reporting.progress import WIDTH
+def _show_result(comparison: ComparisonResult) -> None:
+    from camac_dra.training.evaluation.priced_result import PricedComparison
+    from camac_dra.training.evaluation.savings_text import brief_savings_table
+    from camac_dra.utils.reporting.progress import show
 
-    assert isinstance(comparison, Comparison)
-    if comparison.savings is None:  # the baselines ran out of time
-        return
+    if isinstance(comparison, PricedComparison):
+        show(brief_savings_table(comparison.savings, comparison.verdict))
+    else:  # the baselines ran out of time
+        show(comparison.table())
+    print("This is a simulation of work that can pause. The report lists its assumptions.\n")
+
+
+def _next_step() -> str:
+    options = ("--patience", "12h", "--price", "carbon.csv", "--output", "my.yaml")
+    return f"Next, try your own demand and prices:\n  {format_command('init', 'demand.csv', *options)}"
+
+
+def _write_report(experiment: Experiment, comparison: ComparisonResult, deployed: Deployed) -> Path:
+    """Extend the run's report by the saving with published carbon, the deployment and the capacity plan."""
+    from camac_dra.models.policy_loading import load_policy
+    from camac_dra.training.evaluation.day_ahead import day_ahead_saving, describe_day_ahead
+    from camac_dra.training.evaluation.priced_result import PricedComparison
+
     policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
-    saving = day_ahead_saving(policy, experiment.config, comparison.savings)
-    print(f"\n{fill(describe_day_ahead(saving), WIDTH)}\n")
+    appendix = []
+    if isinstance(comparison, PricedComparison):
+        saving = day_ahead_saving(policy, experiment.config, comparison.savings)
+        appendix.append(PageSection("The saving with tomorrow's carbon known", [describe_day_ahead(saving)]))
+    return experiment.write_report(policy, comparison, [*appendix, _deployment(deployed), _capacity_plan()])
+
+
+def _deployment(deployed: Deployed) -> PageSection:
+    assert deployed.learned is not None
+    heading = f"The agents made {deployed.summary.decisions:,} decisions as Ray actors"
+    saved = f"They are saved in {deployed.learned.checkpoint}; pass it as --checkpoint to evaluate or deploy."
+    return PageSection(heading, [saved, *deployed.problem_lines()], table=deployed.metrics_table())
+
+
+def _capacity_plan() -> PageSection:
+    """Plan the capacity for the same teams, and write the plan's own report."""
+    from camac_dra.planning.report import CapacityPlan
+
+    plan = CapacityPlan.of_options({"file": EXAMPLE})
+    path = plan.write(None, None, format_command("plan", EXAMPLE))
+    return PageSection(
+        "The capacity that these teams need", [plan.headline(), f"The full plan is in {path}."]
+    )

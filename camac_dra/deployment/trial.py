@@ -43,14 +43,6 @@ class RecordedGrants:
         return self._grants[env.state.time][None]
 
 
-def assumptions(config: Config) -> tuple[str, ...]:
-    """Return notes for the user about the simulation in which the agents are evaluated.
-
-    The notes say which inputs of the simulation come from real data and which are assumed.
-    """
-    return getattr(VectorEnvironment(config.environment.held_out()).dynamics, "assumptions", ())
-
-
 def compare_trial(
     config: Config, request: Request, grants: Sequence[np.ndarray], command: str
 ) -> ComparisonResult:

@@ -51,6 +51,7 @@ from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.machine import available_cores, provenance
+from camac_dra.utils.reporting.page import PageSection
 from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, data_files, option_digests
@@ -305,13 +306,7 @@ class Experiment:
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, render_as_text(comparison.table()))
         if self.config.training.report:
-            from camac_dra.training.evaluation.report import build_comparison_page
-
-            scores = [(row["episodes"], comparable_score(row)) for row in self.loop.history.evaluations]
-            arguments = ["--config", str(self.run.path / CONFIG), "--training.name", "null"]  # a new run
-            again = f"python -m camac_dra.run {shell.join(arguments)}"
-            page = build_comparison_page(self.config, policy, comparison, self.run.path.name, scores, [again])
-            page.write(self.run.path / REPORT)
+            self.write_report(policy, comparison)
             with closing(EventWriter(self.run.path)) as events:
                 events.add_text("report", render_as_text(comparison.table()))
         self.loop.write_final({**comparison.evaluation(), "checkpoint": best.name})
@@ -320,6 +315,20 @@ class Experiment:
             steps = [0, self.algorithm.counters.env_steps]
             write_reference(self.loop.task, verdict.rival, self.run.path, steps, background)
         return comparison
+
+    def write_report(
+        self, policy: RequestPolicy, comparison: ComparisonResult, appendix: Sequence[PageSection] = ()
+    ) -> Path:
+        """Write the HTML report of the run's ``comparison`` of ``policy``, and return its path."""
+        from camac_dra.training.evaluation.report import build_comparison_page
+
+        scores = [(row["episodes"], comparable_score(row)) for row in self.loop.history.evaluations]
+        arguments = ["--config", str(self.run.path / CONFIG), "--training.name", "null"]  # a new run
+        again = f"python -m camac_dra.run {shell.join(arguments)}"
+        page = build_comparison_page(
+            self.config, policy, comparison, self.run.path.name, scores, [again], appendix=appendix
+        )
+        return page.write(self.run.path / REPORT)
 
     def best_checkpoint(self) -> Path:
         """Return the folder of the checkpoint with the highest validation score.

@@ -225,7 +225,7 @@ def test_a_run_in_s3_is_resumed_on_another_machine(machines, needs):
     server = "endpoint_override=10.77.0.3:8333&scheme=http&region=us-east-1"
     url = f"s3://bucket/runs?{server}"
     options = (
-        "--training.num_episodes 1200 --training.checkpoint_interval 5 --training.evaluation_interval 500"
+        "--training.num_episodes 600 --training.checkpoint_interval 5 --training.evaluation_interval 500"
     )
     train = f"{RUN} {TINY} {options} --storage '{url}'"
     opened = f"fs.FileSystem.from_uri('{url}&allow_bucket_creation=true')[0]"

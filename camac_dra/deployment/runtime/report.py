@@ -77,8 +77,20 @@ class Deployed:
         lines = [format_summary(self.summary)]
         if self.learned is not None:
             lines.append(f"Learning:    {self.learned.text()}")
-        lines += [f"Problem:     {problem} ({times} times)" for problem, times in self.problems.items()]
+        lines += [f"Problem:     {problem}" for problem in self.problem_lines()]
         return "\n".join(lines)
+
+    def problem_lines(self) -> list[str]:
+        """Return each error from the agents or the plant, with its count."""
+        return [f"{problem} ({times} times)" for problem, times in self.problems.items()]
+
+    def metrics_table(self) -> PageTable:
+        """Return the summary as a table for a report."""
+        lines = summary_lines(self.summary)
+        lines.pop("Estimate", None)  # a report leads with it
+        if self.learned is not None:
+            lines["Learning"] = self.learned.text()
+        return PageTable("Totals over all decisions", ("metric", "value"), [*lines.items()])
 
     def page(self, title: str, again: str, configuration: str) -> Page:
         """Return the deployment's HTML report.
@@ -87,12 +99,10 @@ class Deployed:
         repeat the run.
         """
         summary = self.summary
-        lines = summary_lines(self.summary)
-        if self.learned is not None:
-            lines["Learning"] = self.learned.text()
+        lines = summary_lines(summary)
         answer = f"The agents made {summary.decisions:,} decisions."
         lead = "No real system was changed." if self.simulated else "The grants were applied to the plant."
-        if estimate := lines.pop("Estimate", None):
+        if estimate := lines.get("Estimate"):
             gain = summary.shadow_gain * summary.decisions / max(abs(summary.reward), 1e-12)
             verdict = "as well" if abs(gain) < _TIE_TOLERANCE else "better" if gain > 0.0 else "worse"
             answer = f"The agents would have done {verdict}."
@@ -102,7 +112,7 @@ class Deployed:
                 else "the plant"
             )
             lead = f"{estimate[0].upper()}{estimate[1:]}. The agents are compared with {reference}."
-        cautions = [f"{problem} ({times} times)" for problem, times in self.problems.items()]
+        cautions = self.problem_lines()
         if self.failure is not None:
             cautions.insert(0, f"The deployment ended early: {self.failure}")
         if summary.fallbacks:
@@ -120,11 +130,9 @@ class Deployed:
         sections = [
             self._resource_section(name, index) for index, name in enumerate(scarcest[:MAX_REPORT_RESOURCES])
         ]
-        table = PageTable("Totals over all decisions", ("metric", "value"), [*lines.items()])
+        sections.append(PageSection("All metrics", table=self.metrics_table()))
         subject = f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
-        finding = Finding(
-            subject, [answer], lead, cautions, facts, [*sections, PageSection("All metrics", table=table)]
-        )
+        finding = Finding(subject, [answer], lead, cautions, facts, sections)
         return Page([finding], (), {"Command used for this run:": [again]}, configuration)
 
     def _resource_section(self, name: str, index: int) -> PageSection:

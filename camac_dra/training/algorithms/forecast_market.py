@@ -21,6 +21,7 @@ class ForecastMarket(Learner[Actor]):
     """Fits the forecasters to the sampled days, each of which is one minibatch. Rewards play no part."""
 
     on_gpu = False
+    reads_rewards = False
 
     def make_policy(self, generator: torch.Generator) -> Actor:
         """Return the forecasters with their starting weights."""

@@ -126,6 +126,7 @@ class Learner(ABC, Generic[PolicyT]):
     reused_iterations: ClassVar[int] = 0  # number of earlier iterations whose fragments are reused
     default_num_epochs: ClassVar[int] = 1  # used if ``training.num_epochs`` is not set
     uses_global_state: ClassVar[bool] = False  # whether fragments include the environment's ``state()``
+    reads_rewards: ClassVar[bool] = True  # False if it learns from observations alone
     sums_rewards: ClassVar[bool] = False  # whether it adds up all agents' rewards, in the step that paid them
 
     def __init__(

@@ -38,6 +38,7 @@ class SlackMarket(Learner[Actor]):
     sharing = "experience"
     whole_episodes = True
     on_gpu = False
+    reads_rewards = False
     default_num_epochs = 3
 
     def make_policy(self, generator: torch.Generator) -> Actor:

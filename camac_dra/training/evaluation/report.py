@@ -24,6 +24,7 @@ def build_comparison_page(
     scores: Sequence[tuple[int, float]] = (),
     again: Sequence[str] = (),
     caveats: Sequence[str] = (),
+    appendix: Sequence[PageSection] = (),
 ) -> Page:
     """Build the HTML report page that compares a policy with its baselines.
 
@@ -36,13 +37,14 @@ def build_comparison_page(
         again: commands that reproduce the report.
         caveats: warnings to the reader about the policy. They are shown before the warnings that are
             derived from ``comparison``.
+        appendix: further sections, shown last.
     """
     page = comparison.report(config, policy, title)
     (finding,) = page.findings
     finding = replace(
         finding,
         cautions=[*caveats, *finding.cautions],
-        sections=[*finding.sections, *_learning_sections(scores)],
+        sections=[*finding.sections, *_learning_sections(scores), *appendix],
     )
     return replace(
         page,

@@ -46,6 +46,14 @@ def savings_table(savings: Savings, verdict: Verdict | None, seed: int, remarks:
     )
 
 
+def brief_savings_table(savings: Savings, verdict: Verdict | None) -> Table:
+    """Return the terminal table of savings with the conclusion alone, for a run that has a report."""
+    caption = "\n".join([*conclusion(savings, verdict), *cautions(savings)])
+    return make_result_table(
+        *cells(savings), full_name(savings.subject), title=span(savings), caption=caption
+    )
+
+
 def footnotes(savings: Savings) -> list[str]:
     """Return the definitions of the table's columns."""
     ledger = savings.at_once.ledger

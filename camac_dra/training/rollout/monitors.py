@@ -26,10 +26,12 @@ MAX_CLIPPED_FRAGMENTS = 2
 class ExperienceMonitor:
     """The checks of one env runner. Its ``clipper`` is part of the state needed to resume exactly."""
 
-    def __init__(self, config: Config, agent_ids: Sequence[str], worker_index: int) -> None:
+    def __init__(
+        self, config: Config, agent_ids: Sequence[str], worker_index: int, reads_rewards: bool
+    ) -> None:
         """``worker_index`` is 0 in the learner's process, and 1 or more in workers."""
         self.clipper = RewardClipper()
-        self._constancy = ConstancyMonitor(config, agent_ids)
+        self._constancy = ConstancyMonitor(config, agent_ids, reads_rewards)
         self._agent_ids = agent_ids
         self._worker_index = worker_index
 
@@ -63,7 +65,8 @@ class ConstancyMonitor:
     A constant reward counts as changing if the returns differ, as with one point per step of survival.
     """
 
-    def __init__(self, config: Config, agent_ids: Sequence[str]) -> None:
+    def __init__(self, config: Config, agent_ids: Sequence[str], reads_rewards: bool) -> None:
+        self._reads_rewards = reads_rewards
         training = config.training
         early = int(EARLY_SHARE * training.num_episodes / max(1, training.num_workers))
         self._episodes_due = min(MAX_EARLY_EPISODES, max(MIN_EARLY_EPISODES, early))
@@ -102,7 +105,7 @@ class ConstancyMonitor:
                 "there is nothing to react to. Unless the game has no state, check what the environment "
                 "returns. Pictures may need render_mode: rgb_array in environment.factory_options"
             )
-        if unrewarded := self._rewards.agents() & self._returns.agents():
+        if self._reads_rewards and (unrewarded := self._rewards.agents() & self._returns.agents()):
             warnings.append(
                 f"The rewards of {self._names(unrewarded)} never changed in {self._episodes} episodes, so "
                 "there is nothing to learn from yet. Unless rewards are that rare, check their computation"

@@ -250,7 +250,7 @@ class EnvRunner:
             centralized_critic=config.training.critic == "centralized",
         )
         self._timed_out = False
-        self._monitor = ExperienceMonitor(config, team.agent_ids, worker_index)
+        self._monitor = ExperienceMonitor(config, team.agent_ids, worker_index, learner.reads_rewards)
         self._episodes.begin(self.env_seed)
 
     def _draw_seeds(self, env_steps: int) -> None:

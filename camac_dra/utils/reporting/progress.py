@@ -40,6 +40,8 @@ _MAX_WIDTH = 1000
 class Display:
     """Prints a line of training progress at regular intervals. Step counts are summed over environments."""
 
+    shows_remarks = True  # such as the latest reward
+
     def __init__(self, stream: TextIO | None = None, seconds: float = SECONDS_BETWEEN_LINES) -> None:
         """Set up a display that writes to ``stream``. If ``stream`` is None, nothing is printed.
 
@@ -67,7 +69,8 @@ class Display:
             return
         self._last_printed_at = now
         share = min(1.0, done / self._total)
-        self.say(f"{share:6.1%}  {remark}  {format_rate(rate)}  {format_clock_time(seconds_left)} left")
+        done_and_remark = f"{share:6.1%}  {remark}" if self.shows_remarks else f"{share:6.1%}"
+        self.say(f"{done_and_remark}  {format_rate(rate)}  {format_clock_time(seconds_left)} left")
 
     def end(self) -> None:
         """Stop showing progress."""
@@ -110,7 +113,7 @@ class BarDisplay(Display):
             self._progress.update(
                 self._task,
                 completed=done,
-                description=remark,
+                description=remark if self.shows_remarks else "",
                 rate=format_rate(rate),
                 left=format_clock_time(seconds_left),
                 refresh=True,

@@ -226,7 +226,9 @@ class TrainingConfig(Section):
         "Set the number of iterations between evaluations. If null, the policy is evaluated only at the end.",
         resumable=True,
     )
-    evaluation_episodes: Count = setting(20, "Set the number of held-out episodes per evaluation.")
+    evaluation_episodes: Count = setting(
+        20, "Set the number of episodes in each validation and in the final comparison."
+    )
     evaluation_seed: Seed = setting(1_000_000, "The held-out episodes are generated from this seed.")
     report: bool = setting(True, "Write report.html after the final comparison.")
     evaluation_time_limit: NonNegative = setting(
