@@ -40,7 +40,7 @@ def test_main_job_trains_deploys_and_compares(
     )
     assert f" {report.relative_to(tmp_path)}\n" in result
     assert not re.search(r"reward|Jain|\bseed\b|Assumed", result + progress + caplog.text, re.IGNORECASE)
-    page = " ".join(html.unescape(report.read_text()).split())
+    page = " ".join(html.unescape(re.sub("<.*?>", "", report.read_text())).split())
     for detail in (
         "made 96 decisions",
         "over capacity 0 times",
