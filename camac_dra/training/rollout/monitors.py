@@ -27,7 +27,7 @@ class ExperienceMonitor:
     """The checks of one env runner. Its ``clipper`` is part of the state needed to resume exactly."""
 
     def __init__(
-        self, config: Config, agent_ids: Sequence[str], worker_index: int, reads_rewards: bool
+        self, config: Config, agent_ids: Sequence[str], worker_index: int, reads_rewards: bool = True
     ) -> None:
         """``worker_index`` is 0 in the learner's process, and 1 or more in workers."""
         self.clipper = RewardClipper()
