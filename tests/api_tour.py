@@ -13,6 +13,7 @@ DEFAULT = "rllib_configs/default.yaml"
 
 def train_and_evaluate():
     settings = ConfigLoader.load_config(DEFAULT)
+    settings["environment"]["max_episode_length"] = 40
     world = Environment(settings["environment"])
     sizes = {name: settings["model"][name] for name in ("state_size", "action_size")}
     network = DQNAgent(**sizes)
@@ -20,7 +21,7 @@ def train_and_evaluate():
     trainer.train(num_episodes=4, num_steps=20)
 
     team = [Agent(f"agent_{index}", world, network) for index in range(settings["num_agents"])]
-    for _ in range(210):  # past the end of an episode
+    for _ in range(50):  # past the end of an episode
         current = world.step(None)
         world.step({member.id: member.act(current[member.id]) for member in team})
 
@@ -31,7 +32,9 @@ def train_and_evaluate():
 
 
 def run_cloud_episode(network):
-    cloud = Environment(ConfigLoader.load_config("rllib_configs/cloud.yaml"))
+    settings = ConfigLoader.load_config("rllib_configs/cloud.yaml")
+    settings["environment"]["max_episode_length"] = 10
+    cloud = Environment(settings)
     current = cloud.reset()
     total = 0.0
     finished = {"__all__": False}

@@ -29,12 +29,16 @@ _PROPERTIES = {"device": CUDA, "is_cuda": True, "is_cpu": False}
 _CROSS_DEVICE = {"copy_", "expand_as", "view_as", "reshape_as", "_has_compatible_shallow_copy_type"}
 
 
-def _tensors(value: Any) -> Iterator[torch.Tensor]:
-    if isinstance(value, torch.Tensor):
-        yield value
-    elif isinstance(value, list | tuple | dict):
-        for item in value.values() if isinstance(value, dict) else value:
-            yield from _tensors(item)
+def _tensors(*values: Any) -> list[torch.Tensor]:
+    found = []
+    for value in values:
+        if isinstance(value, (list, tuple)):
+            found += _tensors(*value)
+        elif isinstance(value, dict):
+            found += _tensors(*value.values())
+        elif isinstance(value, torch.Tensor):
+            found.append(value)
+    return found
 
 
 class SimulatedCuda(TorchFunctionMode):
@@ -84,7 +88,9 @@ class SimulatedCuda(TorchFunctionMode):
             return self._transfer(name, args, kwargs)
         if kwargs.get("device") is not None:
             return self._create(func, args, kwargs)
-        if not any(map(self.holds, _tensors([args, kwargs]))):
+        tensors = _tensors(*args, *kwargs.values())
+        on_cpu = [tensor for tensor in tensors if not self.holds(tensor)]
+        if len(on_cpu) == len(tensors):
             return func(*args, **kwargs)
         if name == "__get__" and func.__self__.__name__ in _PROPERTIES:
             return _PROPERTIES[func.__self__.__name__]
@@ -93,16 +99,17 @@ class SimulatedCuda(TorchFunctionMode):
         if name in ("__getitem__", "__setitem__"):
             self._check_indexing(args)
         elif name not in _CROSS_DEVICE and name != "__deepcopy__":
-            self._check_operation(name, args, kwargs)
+            self._check_operation(name, args, kwargs, on_cpu)
         elif not self.holds(args[0]):
             return func(*args, **kwargs)
         return self._allocate(func(*args, **kwargs))
 
-    def _check_operation(self, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def _check_operation(
+        self, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], on_cpu: list[torch.Tensor]
+    ) -> None:
         if name in ("numpy", "__array__"):
             raise TypeError("can't convert cuda:0 device type tensor to numpy")
         self._check_generator(kwargs)
-        on_cpu = [tensor for tensor in _tensors([args, kwargs]) if not self.holds(tensor)]
         in_place = name.endswith("_") and not name.endswith("__")
         # A scalar on the CPU may be read, but not written to.
         if any(tensor.ndim or (in_place and tensor is args[0]) for tensor in on_cpu):
@@ -147,7 +154,8 @@ class SimulatedCuda(TorchFunctionMode):
         return self._allocate(result) if to_device else result
 
     def _allocate(self, result: Any) -> Any:
-        self._memory.update(tensor.untyped_storage() for tensor in _tensors(result))
+        for tensor in _tensors(result):
+            self._memory.add(tensor.untyped_storage())
         return result
 
 

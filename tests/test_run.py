@@ -7,7 +7,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -28,10 +28,12 @@ from tests.training.small_runs import metrics_of
 
 
 @pytest.fixture(autouse=True)
-def _restore_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def _restore_environment() -> Iterator[None]:
     """Restore the environment variables that commands set."""
-    for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
-        monkeypatch.setenv(name, os.environ.get(name, "0"))
+    with pytest.MonkeyPatch.context() as patch:  # the fixture would turn off the shared baselines
+        for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
+            patch.setenv(name, os.environ.get(name, "0"))
+        yield
 
 
 @pytest.fixture
@@ -222,6 +224,7 @@ def stations(tmp_path: Path) -> str:
             "num_envs": 1,
             "fragment_length": 8,
             "evaluation_episodes": 1,
+            "report": False,
             "output_dir": str(tmp_path),
             "name": "run",
         },

@@ -1,17 +1,22 @@
 """Fixtures for all RLlib tests."""
 
 import inspect
+import sys
+from types import SimpleNamespace
 
 import pytest
 
 
+def _two_frames():
+    """Return the first two entries of the caller's `inspect.stack`, without looking up their source."""
+    return [SimpleNamespace(frame=sys._getframe(1)), SimpleNamespace(frame=sys._getframe(2))]
+
+
 @pytest.fixture(autouse=True)
 def _fast_stack_inspection(monkeypatch):
-    """Tell `inspect` which frames have no source file.
+    """Spare RLlib's connectors a lookup of the source of every frame of the test runner.
 
-    Every RLlib connector calls `inspect.stack` when it is built. For each frame of the test runner that has
-    no file, that scans all loaded modules, which takes a third of the time of these tests.
+    Each connector calls `inspect.stack` when it is built, and reads only its caller's frame.
     """
-    for frame in inspect.stack(context=0):
-        if frame.filename.startswith("<"):
-            monkeypatch.setitem(inspect.modulesbyfile, frame.filename, "__main__")
+    fast = SimpleNamespace(**{**vars(inspect), "stack": _two_frames})
+    monkeypatch.setattr("ray.rllib.connectors.connector_v2.inspect", fast)

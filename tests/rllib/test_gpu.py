@@ -23,8 +23,8 @@ pytestmark = [
 
 RUNS = {
     "PPO": {**GRAPH, "model.type": "attention"},
-    "APPO": QUEUES,
-    "IMPALA": {**QUEUES, "environment.action_type": "multi_discrete"},
+    "APPO": {**QUEUES, "training.num_episodes": 8},
+    "IMPALA": {**QUEUES, "environment.action_type": "multi_discrete", "training.num_episodes": 8},
     "DQN": {**QUEUES, "training.batch_size": 4},
     "SAC": {**CONTINUOUS, "training.batch_size": 4},
 }
@@ -41,7 +41,7 @@ def assert_learned_on_the_gpu(cuda):
 @pytest.mark.parametrize("algorithm", RUNS)
 def test_gpu_run_trains_resumes_and_exports_only_cpu_tensors(algorithm, cuda, tmp_path, monkeypatch):
     monkeypatch.setattr(torch_learner, "get_device", lambda *_: CUDA)  # its torch.device(0) needs a driver
-    rllib = {"training.trainer": "rllib", "training.algorithm": algorithm, "training.num_episodes": 8}
+    rllib = {"training.trainer": "rllib", "training.algorithm": algorithm}
     config = build_config(None, {**SMALL, **RUNS[algorithm], **rllib, "training.output_dir": str(tmp_path)})
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
@@ -49,7 +49,7 @@ def test_gpu_run_trains_resumes_and_exports_only_cpu_tensors(algorithm, cuda, tm
         run = experiment.run.path
 
     cuda.optimizer_steps.clear()
-    with Experiment.resume(run, {"training.num_episodes": 16}) as experiment:
+    with Experiment.resume(run, {"training.num_episodes": 2 * config.training.num_episodes}) as experiment:
         assert experiment.train() is Status.COMPLETE
         assert_learned_on_the_gpu(cuda)
         policy = experiment.algorithm.joint_policy()

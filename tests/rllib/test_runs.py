@@ -24,7 +24,12 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
-TINY = {"environment.max_episode_length": 5, "training.fragment_length": 5, "training.batch_size": 20}
+TINY = {
+    "environment.max_episode_length": 5,
+    "training.fragment_length": 5,
+    "training.batch_size": 20,
+    "training.num_epochs": 1,
+}
 PRICED = {
     "environment": {
         "agent_names": ["vc3sl / large", "vc6YE / large"],

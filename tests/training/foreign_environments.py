@@ -29,9 +29,10 @@ class Signals(ParallelEnv):
         self._length = length
         self._careless = careless
         self._sizes = {"stayer": 2, "leaver": 3}
+        self._shapes = {"stayer": (2,), "leaver": (4,)}
 
     def observation_space(self, agent: str) -> spaces.Space:
-        return spaces.Box(0.0, 1.0, (self._sizes[agent] + (agent == "leaver"),), np.float32)
+        return spaces.Box(0.0, 1.0, self._shapes[agent], np.float32)
 
     def action_space(self, agent: str) -> spaces.Space:
         return spaces.Discrete(self._sizes[agent])
@@ -55,7 +56,7 @@ class Signals(ParallelEnv):
         self._asked = {agent: int(self._rng.integers(self._sizes[agent])) for agent in self.possible_agents}
         seen = {}
         for agent in self.agents:
-            seen[agent] = np.zeros(self.observation_space(agent).shape, np.float32)
+            seen[agent] = np.zeros(self._shapes[agent], np.float32)
             seen[agent][self._asked[agent]] = 1.0
             if agent == "leaver":
                 seen[agent][-1] = self._rng.random()

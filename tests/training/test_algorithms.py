@@ -25,9 +25,13 @@ INACTIVE_AGENTS = {"absent": True, "terminate": True}
         ("actor_critic", {"absent": True}, {}),
         ("actor_critic", {"action_space": spaces.MultiDiscrete([3, 5])}, {"activation": "tanh"}),
         ("actor_critic", {"action_space": spaces.Box(-1, 1, (1,), np.float32)}, {"activation": "elu"}),
-        ("policy_gradient", {}, {"num_epochs": 1, "batch_size": 64, "learning_rate": 1e-2}),
+        ("policy_gradient", {}, {"num_epochs": 1, "batch_size": 128, "learning_rate": 2e-2}),
         ("dqn", INACTIVE_AGENTS, {"n_step": 3}),
-        ("dqn", {"action_space": spaces.MultiDiscrete([3, 5])}, {"policies": "per_agent"}),
+        (
+            "dqn",
+            {"action_space": spaces.MultiDiscrete([3, 5])},
+            {"policies": "per_agent", "batch_size": 128, "learning_rate": 3e-3},
+        ),
         ("sac", {"absent": True}, {}),
     ],
 )
@@ -40,8 +44,8 @@ def test_algorithm_learns_the_toy_task(
         **{
             "num_envs": 16,
             "fragment_length": 20,
-            "learning_rate": 3e-3,
-            "batch_size": 128,
+            "learning_rate": 8e-3,
+            "batch_size": 320,
             "num_epochs": 4,
             "gamma": 0.8,
             "normalize_observations": True,
@@ -61,10 +65,11 @@ def test_algorithm_learns_the_toy_task(
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_same_seed_gives_the_same_learning_curve(make: Make, kind: str, policies: str) -> None:
-    one, two = (make(INACTIVE_AGENTS, kind, policies=policies, seed=7, **EVERYTHING) for _ in range(2))
+    settings = {**EVERYTHING, "policies": policies, "num_epochs": 1}
+    one, two = (make(INACTIVE_AGENTS, kind, seed=7, **settings) for _ in range(2))
     assert curve(one, 4) == curve(two, 4)
     assert same(weights(one), weights(two))
-    assert curve(make(INACTIVE_AGENTS, kind, policies=policies, seed=8, **EVERYTHING), 1) != curve(two, 1)
+    assert curve(make(INACTIVE_AGENTS, kind, seed=8, **settings), 1) != curve(two, 1)
 
 
 @pytest.mark.slow

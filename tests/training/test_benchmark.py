@@ -267,7 +267,15 @@ def test_third_party_environment_can_be_benchmarked(
     scenario.write_text(
         "environment: {factory: tests.training.foreign_environments.Signals, max_episode_length: 5}\n"
     )
-    overrides = {**TINY, "training.trainer": trainer, "training.evaluation_episodes": 4}
+    overrides = {
+        **TINY,
+        "model.hidden_sizes": [8],
+        "training.trainer": trainer,
+        "training.num_envs": 4,
+        "training.fragment_length": 10,
+        "training.num_epochs": 1,
+        "training.evaluation_episodes": 4,
+    }
     runs = grid([str(scenario)], [OWN], 2, tmp_path / "all", overrides)
     configs = {run.name: as_yaml(run.config) for run in runs}
     monkeypatch.setattr(benchmark.tune, "report", lambda figures: None)

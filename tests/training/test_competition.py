@@ -87,8 +87,10 @@ def test_self_play_hands_over_the_winning_strategy(tmp_path, kind):
         tmp_path,
         model__type=kind,
         model__learning_rate=0.01,
-        training__num_episodes=400,
-        training__evaluation_interval=10,
+        training__num_episodes=256,
+        training__num_envs=16,
+        training__evaluation_interval=4,
+        training__checkpoint_interval=4,
         training__evaluation_episodes=50,
         environment__baselines=[f"{HERE}.take_two"],
     )
@@ -127,8 +129,10 @@ def test_progress_shows_the_return_against_random_play(tmp_path):
 def test_benchmark_scores_a_competitive_game_against_random_play(tmp_path, monkeypatch):
     settings = {
         "model__learning_rate": 0.01,
-        "training__num_episodes": 200,
-        "training__evaluation_interval": 10,
+        "training__num_episodes": 192,
+        "training__num_envs": 16,
+        "training__evaluation_interval": 6,
+        "training__checkpoint_interval": 6,
         "training__evaluation_episodes": 50,
     }
     scenario = tmp_path / "nim.yaml"

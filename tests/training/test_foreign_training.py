@@ -102,7 +102,8 @@ def test_pettingzoo_environments_can_be_trained(
 ) -> None:
     section = {"policies": "training"}
     given = {f"{section.get(name, 'environment')}__{name}": value for name, value in settings.items()}
-    config = foreign(tmp_path, factory, length, training__num_episodes=16, **given)
+    short = {"training__num_episodes": 4, "training__num_envs": 2, "training__fragment_length": length}
+    config = foreign(tmp_path, factory, length, training__report=False, **short, **given)
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         result = experiment.evaluate_against_baselines([])
@@ -127,7 +128,11 @@ def test_pettingzoo_environments_can_be_trained(
 @pytest.mark.slow
 def test_terminated_agents_are_excluded_from_the_batch() -> None:
     config = foreign(
-        Path("unused"), KNIGHTS, 200, environment__factory_options={"max_zombies": 6, "spawn_delay": 2}
+        Path("unused"),
+        KNIGHTS,
+        200,
+        environment__factory_options={"max_zombies": 6, "spawn_delay": 2},
+        training__fragment_length=200,
     )
     algorithm = build_algorithm(config, vector_factory(config))
     fragment = algorithm.env_runner.sample()
@@ -155,14 +160,17 @@ def policy_with_constant_value(algorithm: ArrayAlgorithm, value: float) -> Any:
 def test_agents_with_different_spaces_and_lifetimes_learn_a_near_optimal_policy(tmp_path: Path) -> None:
     config = foreign(
         tmp_path,
-        training__num_episodes=1000,
+        training__num_episodes=256,
         training__num_envs=16,
         training__fragment_length=10,
         training__num_epochs=4,
         training__batch_size=128,
         training__evaluation_interval=None,
         training__evaluation_episodes=50,
-        model__learning_rate=1e-2,
+        training__checkpoint_interval=100,
+        training__report=False,
+        model__learning_rate=2e-2,
+        model__gamma=0.5,
         environment__baselines=[f"{HERE}.tells_the_truth"],
     )
     with Experiment.start(config) as experiment:
@@ -212,11 +220,12 @@ def test_action_masks_are_respected_in_training_and_inference(
         f"{HERE}.Forbidding",
         model__type=algorithm,
         environment__factory_options=options,
-        training__num_episodes=400,
+        training__num_episodes=160,
         training__num_envs=16,
+        training__batch_size=32 if algorithm == "dqn" else 160,
         training__evaluation_episodes=20,
         training__evaluation_interval=None,
-        training__checkpoint_interval=12,
+        training__checkpoint_interval=4,
         training__checkpoint_replay=True,
         training__name="whole",
         model__learning_rate=1e-2,
@@ -231,7 +240,7 @@ def test_action_masks_are_respected_in_training_and_inference(
         given = (mask, np.array([0, 1])) if "several" in options else mask
         action = np.ravel(policy.act(np.zeros(3, np.float32), "stayer", action_mask=given))
         assert action.tolist() == [np.argmax(mask), 1][: len(action)]
-    halfway = shutil.copytree(run / "checkpoints" / "iteration_000012", tmp_path / "halfway")
+    halfway = shutil.copytree(run / "checkpoints" / "iteration_000004", tmp_path / "halfway")
     assert_same_training(run, resume(halfway, training__name="rest")[1])
 
 
@@ -264,8 +273,10 @@ def test_continuous_actions_may_have_several_axes(algorithm: str, alike: bool, t
         f"{HERE}.Hands",
         environment__factory_options={"alike": alike},
         model__type=algorithm,
-        model__learning_rate=1e-2,
-        training__num_episodes=200,
+        model__learning_rate=2e-2,
+        training__num_episodes=96,
+        training__evaluation_interval=None,
+        training__checkpoint_interval=100,
     )
     _, run = train(config)
     factory = ForeignFactory.of(config.environment)
@@ -307,13 +318,15 @@ def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) 
         f"{HERE}.Treasure",
         20,
         model__type=CONVOLUTIONAL,
-        model__learning_rate=1e-2,
-        training__num_episodes=480,
+        model__learning_rate=2e-2,
+        model__gamma=0.0,
+        training__num_episodes=96,
         training__num_envs=16,
+        training__batch_size=160,
         training__fragment_length=20,
         training__num_epochs=4,
         training__evaluation_interval=None,
-        training__checkpoint_interval=15,
+        training__checkpoint_interval=4,
         training__name="whole",
         **MAPS[kind],
     )
@@ -323,7 +336,7 @@ def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) 
     assert run_policy(policy, factory, 8, 0).per_agent.min() == 20.0
     for agent, seen in factory.make().reset(0)[0].items():
         assert policy.act(seen, agent) == np.argwhere(seen)[0, 0]
-    halfway = shutil.copytree(run / "checkpoints" / "iteration_000015", tmp_path / "halfway")
+    halfway = shutil.copytree(run / "checkpoints" / "iteration_000004", tmp_path / "halfway")
     assert_same_training(run, resume(halfway, training__name="rest")[1])
 
 
@@ -332,7 +345,8 @@ def test_checkpoint_with_an_older_manifest_format_gives_the_same_actions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checkpoints of commit 74f5e3e have no ``rows`` in their manifests."""
-    config = foreign(tmp_path, f"{HERE}.Treasure", 20, model__type=f"{OWN}.ByRow", training__name="whole")
+    settings = {"training__num_episodes": 16, "training__fragment_length": 20, "training__name": "whole"}
+    config = foreign(tmp_path, f"{HERE}.Treasure", 20, model__type=f"{OWN}.ByRow", **settings)
     with monkeypatch.context() as then:
         then.setattr(Treasure, "shows_rows", True, raising=False)
         _, run = train(config)

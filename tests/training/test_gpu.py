@@ -32,6 +32,7 @@ SMALL = {
     "training.num_episodes": 4,
     "training.num_envs": 2,
     "training.fragment_length": 4,
+    "training.num_epochs": 1,
     "training.num_gpus": 1.0,
     "training.evaluation_interval": None,
     "training.evaluation_episodes": 1,
@@ -45,7 +46,7 @@ CONTINUOUS = {**QUEUES, "environment.action_type": "continuous"}
 MASKS = {"environment.factory": "tests.training.foreign_environments.Forbidding"}
 UNEQUAL = {"environment.factory": "tests.training.foreign_environments.Signals"}
 PADDED_MASKS = {**MASKS, "environment.factory_options": {"several": True, "in_infos": True}}
-REPLAY = {"training.batch_size": 8, "training.num_epochs": 1}
+REPLAY = {"training.batch_size": 8}
 
 # Each entry is a built-in configuration and its overrides.
 RUNS: dict[str, tuple[str, dict[str, Any]]] = {
@@ -73,7 +74,7 @@ RUNS: dict[str, tuple[str, dict[str, Any]]] = {
     "sac": ("sac", {**CONTINUOUS, **REPLAY}),
     "auction": ("cloud", {"model.type": "auction", "training.gae_lambda": 1.0}),
     "market": ("market", {**QUEUES, **REPLAY}),
-    "slack_market": ("market", {**QUEUES, "environment.patience": 2, "training.num_epochs": 1}),
+    "slack_market": ("market", {**QUEUES, "environment.patience": 2}),
     "evolution": ("evolution", {**QUEUES, "training.population": 2}),
 }
 

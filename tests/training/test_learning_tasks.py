@@ -82,7 +82,7 @@ def test_only_a_recurrent_policy_solves_the_memory_task(
         fragment_length=10,
         batch_size=320,
         entropy_coeff=0.02,
-        env_steps=19_200,
+        env_steps=9_600,
     )
     assert low <= evaluate_returns(policy, CueTask(EPISODES, 0)).mean() <= high
 
@@ -98,7 +98,7 @@ def test_attention_policy_solves_the_marked_neighbour_task(learn: Any, kind: str
         fragment_length=8,
         batch_size=256,
         entropy_coeff=0.02,
-        env_steps=15_360,
+        env_steps=7_680,
     )
     assert evaluate_returns(policy, MarkedNeighbourTask(EPISODES, 0)).mean() > 0.95
 

@@ -147,14 +147,21 @@ def test_shipped_pong_shows_the_ball():
         {
             "model__type": "sac",
             "environment__factory_options": {"continuous": True, "shape": [6, 6, 1]},
-            "training__num_epochs": 8,
+            "training__num_episodes": 128,
+            "training__num_epochs": 4,
         },
     ],
     ids=["ppo", "centralized", "recurrent", "vdn", "sac"],
 )
 def test_agents_learn_from_pictures(tmp_path, settings):
-    longer = {"training__num_episodes": 160, "training__evaluation_interval": None}
-    config = foreign(tmp_path, LAMPS, 4, model__gamma=0.0, **longer, **settings)
+    common = {
+        "environment__factory_options": {"shape": [8, 10, 3]},
+        "model__gamma": 0.0,
+        "training__num_episodes": 64,
+        "training__evaluation_interval": None,
+        "training__checkpoint_interval": 100,
+    }
+    config = foreign(tmp_path, LAMPS, 4, **{**common, **settings})
     policy = load_policy(train(config)[1])
     game = Lamps(**config.environment.factory_options)
     game.reset()
@@ -216,6 +223,7 @@ def test_benchmark_configurations_train_and_evaluate(tmp_path, name):
     short = {"num_episodes": 4, "total_envs": 2, "fragment_length": 6, "evaluation_episodes": 2}
     options = [word for key, value in short.items() for word in (f"--training.{key}", str(value))]
     options += ["--environment.max_episode_length", "6", "--training.output_dir", str(tmp_path)]
+    options += ["--training.num_epochs", "1", "--training.report", "false"]
     assert main(["--config", name, "--quiet", "--training.name", "run", *options]) == 0
     assert "trained" in (tmp_path / "run" / "comparison.txt").read_text()
     assert load_policy(tmp_path / "run").team.own_spaces is not None

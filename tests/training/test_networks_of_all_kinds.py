@@ -103,7 +103,8 @@ def config_of(kind: str, folder: Path, **training: Any) -> Config:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", list(KINDS))
 def test_saving_and_loading_preserves_the_behaviour_of_every_network_type(kind: str, tmp_path: Path) -> None:
-    with Experiment.start(config_of(kind, tmp_path / "runs", name="whole")) as experiment:
+    config = config_of(kind, tmp_path / "runs", name="whole", num_episodes=10, num_epochs=1)
+    with Experiment.start(config) as experiment:
         algorithm = experiment.algorithm
         untrained = algorithm.joint_policy()
         before = untrained.actors[0].inference_weights()
@@ -111,11 +112,11 @@ def test_saving_and_loading_preserves_the_behaviour_of_every_network_type(kind: 
         trained = algorithm.joint_policy()
         assert same(untrained.actors[0].inference_weights(), before)  # the earlier snapshot is unchanged
         assert not same(trained.actors[0].inference_weights(), before)
-        # The second fragment begins mid-episode, with a non-zero hidden state.
+        # The next fragment begins mid-episode, with a non-zero hidden state.
         assert_learning_sees_what_sampling_saw(algorithm, algorithm.env_runner.sample())
     whole = experiment.run.path
     assert_same_actions(trained, load_policy(whole), experiment.config)
-    halfway = shutil.copytree(whole / "checkpoints" / "iteration_000004", tmp_path / "halfway")
+    halfway = shutil.copytree(whole / "checkpoints" / "iteration_000002", tmp_path / "halfway")
     assert_same_training(whole, resume(halfway, training__name="rest")[1])
 
 

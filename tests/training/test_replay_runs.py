@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pickle
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -31,10 +32,12 @@ KINDS = {
 
 
 @pytest.fixture(autouse=True)
-def _restore_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def _restore_environment() -> Iterator[None]:
     """Restore the environment variables that commands set."""
-    for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
-        monkeypatch.setenv(name, os.environ.get(name, "0"))
+    with pytest.MonkeyPatch.context() as patch:  # the fixture would turn off the shared baselines
+        for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
+            patch.setenv(name, os.environ.get(name, "0"))
+        yield
 
 
 @pytest.mark.slow

@@ -77,7 +77,7 @@ def final_distance(make: Make, kind: str, reward_unit: float) -> float:
     """Return the agents' distance from their targets after a short training."""
     settings = {**EVERYTHING, "num_envs": 16, "batch_size": 128, "learning_rate": 0.01, "env_steps": 4000}
     algorithm = make({"reward_unit": reward_unit}, kind, InOtherUnits, **settings)
-    points = curve(algorithm, 20)
+    points = curve(algorithm, 15)  # the learning rate is zero from the 13th on
     return float(np.mean([episode["distance"] for episodes, _ in points[-3:] for episode in episodes]))
 
 

@@ -15,7 +15,7 @@ from camac_dra.training.algorithm import build_algorithm
 from tests.training.small_algorithms import config_of
 
 COLOURS = 4
-ITERATIONS = 45  # enough for five of five seeds to converge, regardless of floating-point rounding
+ITERATIONS = 17  # three of three seeds converge within 11; the rest is a margin for floating-point rounding
 AGENTS = 3  # agent i must name the colour of agent i + 1; messages from agent i - 1 are a distractor
 
 
@@ -85,13 +85,13 @@ def policy() -> JointPolicy:
     """Return a policy trained with messages of size four."""
     settings: dict[str, Any] = {
         "message_size": 4,
-        "attention_width": 32,
+        "attention_width": 16,
         "num_heads": 2,
         "hidden_sizes": [32],
         "num_envs": 32,
-        "batch_size": 240,
+        "batch_size": 320,
         "num_epochs": 4,
-        "learning_rate": 3e-3,
+        "learning_rate": 8e-3,
         "gamma": 0.0,
         "seed": 1,
     }

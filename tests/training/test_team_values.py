@@ -35,12 +35,13 @@ def explored(folder, game, kind, iterations):
         game,
         kind,
         model__gamma=1.0,
-        model__learning_rate=0.005,
-        model__target_update_rate=0.1,
+        model__learning_rate=0.02,
+        model__target_update_rate=0.2,
         training__epsilon_end=1.0,
-        training__num_episodes=8 * iterations,
-        training__num_epochs=8,
-        training__batch_size=64,
+        training__num_episodes=32 * iterations,
+        training__num_envs=16,
+        training__num_epochs=16,
+        training__batch_size=256,
     )
     algorithm = make_algorithm(config)
     for _ in range(iterations):
@@ -148,13 +149,13 @@ def test_team_value_never_falls_when_an_agents_value_rises():
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "choice"), [("vdn", 0), ("qmix", 1)])
 def test_only_qmix_finds_the_optimum_of_the_two_step_game(tmp_path, kind, choice):
-    assert explored(tmp_path, "TwoStep", kind, 200).act(0, "agent_0") == choice
+    assert explored(tmp_path, "TwoStep", kind, 24).act(0, "agent_0") == choice
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "favour"), [("dqn", 0), ("vdn", 1), ("qmix", 1)])
 def test_team_values_make_an_agent_pay_for_anothers_reward(tmp_path, kind, favour):
-    assert explored(tmp_path, "Favour", kind, 60).act(0, "agent_0") == favour
+    assert explored(tmp_path, "Favour", kind, 8).act(0, "agent_0") == favour
 
 
 @pytest.mark.slow

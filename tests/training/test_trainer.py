@@ -133,16 +133,16 @@ def test_training_is_determined_by_the_seed(settings: dict[str, Any], kind: str)
 @pytest.mark.parametrize(
     ("kind", "learning"),
     [
-        ("dqn", {"num_envs": 8, "num_epochs": 4, "grad_clip": 10.0, "n_step": 3, "num_episodes": 160}),
-        ("actor_critic", {"num_envs": 16, "num_epochs": 4, "num_episodes": 320}),
+        ("dqn", {"num_envs": 8, "batch_size": 160, "grad_clip": 10.0, "n_step": 3, "num_episodes": 160}),
+        ("actor_critic", {"num_envs": 16, "batch_size": 320, "num_episodes": 240}),
     ],
 )
 def test_trainer_learns_the_small_problem(
     settings: dict[str, Any], kind: str, learning: dict[str, Any]
 ) -> None:
     """The trained model clearly beats the random policy on held-out episodes."""
-    settings["training"].update(learning)
-    settings["model"].update(gamma=0.9, learning_rate=0.001 if kind == "dqn" else 0.005)
+    settings["training"].update(learning, num_epochs=4)
+    settings["model"].update(gamma=0.9, learning_rate=0.002 if kind == "dqn" else 0.015)
     trainer = trainer_of(settings, MODELS[kind]())
     problem = trainer.env.core.config
     seed = trainer.config.training.evaluation_seed

@@ -119,7 +119,8 @@ PENALIZING_ENVS: dict[str, Callable[[], Any]] = {
 @pytest.mark.parametrize("model", [policy, dqn])
 @pytest.mark.parametrize("name", PENALIZING_ENVS)
 def test_trainer_uses_the_rewards_returned_by_an_overridden_step_method(name: str, model: Any) -> None:
-    trainer = Trainer(PENALIZING_ENVS[name](), model(), {"training": {"num_epochs": 1, "num_envs": 2}})
+    training = {"num_epochs": 1, "num_envs": 2, "evaluation_episodes": 2}
+    trainer = Trainer(PENALIZING_ENVS[name](), model(), {"training": training})
     fragments = record_fragments(trainer)
     total = PENALTY * AGENTS * STEPS
     assert trainer.train(4)["episode_rewards"] == [total] * 4

@@ -86,7 +86,7 @@ def test_padded_neighbour_rows_do_not_change_actions(tmp_path: Path) -> None:
 def test_incompatible_environment_is_rejected(
     kind: str, sections: dict[str, Any], changes: dict[str, Any], message: str, tmp_path: Path
 ) -> None:
-    config, run = trained(kind, tmp_path, **sections)
+    config, run = trained(kind, tmp_path, num_epochs=1, **sections)
     with pytest.raises(CheckpointError, match=f"belongs to another environment: .*{message}"):
         load_policy_for(run, changed(config, **changes))
 
