@@ -16,7 +16,7 @@ so there are no import cycles.
 - ``cells/``: parsers for headings, numbers, timestamps and time zones.
 
 ``strict_csv`` belongs to no layer. It reads the trace files of scenarios. These files have fixed columns, so
-the columns' roles need not be inferred.
+the columns' roles need not be inferred. ``trace_cache`` keeps what was read from the small ones.
 """
 
 from camac_dra.tables.columns import Kind

@@ -54,7 +54,7 @@ class Trace:
             TraceError: the file is unreadable or empty, or a required column is missing or duplicated.
         """
         self._path = path
-        self._file = TextFile(Path(_resolve_path(path)), MAX_BYTES)
+        self._file = TextFile(Path(resolve_path(path)), MAX_BYTES)
         self._part: pd.DataFrame | None = None  # the cells, if this is one of the `parts`
         self._header = self._find_header(required)
         self.columns = _canonical_headings(self._header.names, [*required, *optional])
@@ -333,7 +333,7 @@ def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> li
     ]
 
 
-def _resolve_path(path: str) -> str:
+def resolve_path(path: str) -> str:
     """Return the local path of a file or of a ``builtin:`` name."""
     if not path.startswith(BUILTIN):
         return local_copy(path)

@@ -6,7 +6,7 @@ in the selected period, A timestamps in the whole demand trace, T past steps.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -21,11 +21,13 @@ from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
 from camac_dra.environment.dynamics_api import take_rows
 from camac_dra.environment.state import Past
 from camac_dra.tables.strict_csv import Trace
+from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import TraceError, format_some_names
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import ALWAYS, ReplayConfig
 
+_DEMAND_COLUMNS = ("timestamp", "agent_id", "resource_type", "amount")
 _RESOURCES = "environment.num_resources and resource_limits"
 _SAVING_ASSUMPTIONS = (
     "Assumed: work can be divided and paused, and idle units cost nothing. Whole jobs save less."
@@ -65,9 +67,16 @@ class ReplayDynamics(Queues):
         super().__init__(problem, constraints, num_envs)
         config = self.settings
         pool = slice(problem.constraints.num_groups)  # the groups that share the pool
-        trace = Trace(config.demand, ("timestamp", "agent_id", "resource_type", "amount"))
-        all_demand = self._load_demand(trace)  # (A, N * R)
-        demand = self._select_period(trace, all_demand)  # (S, N * R)
+        times, table, aware = read_cached(
+            [config.demand],
+            _read_demand,
+            config.demand,
+            problem.agent_ids,
+            problem.resource_ids,
+            constraints.access,
+        )
+        all_demand = pd.DataFrame(table, times, copy=False)  # (A, N * R)
+        demand = self._select_period(all_demand)  # (S, N * R)
         self._all_times = all_demand.index  # (A,)
         first = self._all_times.get_indexer(demand.index[:1])[0]
         self._period = slice(first, first + len(demand))
@@ -97,7 +106,6 @@ class ReplayDynamics(Queues):
             self.timezone = ZoneInfo(config.timezone)
         self.times = demand.index
         if isinstance(self.times, pd.DatetimeIndex):
-            aware = trace.has_utc_offset("timestamp")
             self.times = self.times.tz_convert(self.timezone) if aware else self.times.tz_localize(None)
         self._all_published = self._load_published(base)  # (A, R)
         self._publication = self._make_publication()
@@ -186,39 +194,7 @@ class ReplayDynamics(Queues):
             )
         return Publication(self._all_published[self._period], self.times, config.price_published)
 
-    def _load_demand(self, trace: Trace) -> pd.DataFrame:
-        """Return a demand table with one row per timestamp and one column per (agent, resource) pair."""
-        config = self.settings
-        problem = self.problem
-        access = self.constraints.access
-
-        def cell_of(part: Trace) -> np.ndarray:
-            agent = part.places("agent_id", problem.agent_ids, "environment.agent_prefix or agent_names")
-            resource = part.places("resource_type", problem.resource_ids, _RESOURCES)
-            if access is not None:
-                forbidden = (access[agent, resource] == 0.0) & (part.numbers("amount") > 0.0)
-                rule = "must be 0, because environment.constraints deny this agent access to this resource"
-                part.refuse(forbidden, "amount", rule)
-            return agent * self.num_resources + resource
-
-        width = self.num_agents * self.num_resources
-        times, table = _pivot(trace, lambda part: part.numbers("amount"), cell_of, width)
-        absent = np.isnan(table)
-        missing = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 1))  # (R,)
-        if missing.any():
-            names = ", ".join(np.array(problem.resource_ids)[missing])
-            raise TraceError(
-                f"{config.demand}: has no rows for these resources: {names}. Add rows with amount 0, or "
-                "remove the resources from environment.num_resources and resource_limits"
-            )
-        idle = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 2))  # (N,)
-        if idle.any():
-            names = format_some_names(np.array(problem.agent_ids)[idle])
-            trace.warn(f"there are no rows for {names}, so their demand is 0.")
-        table[absent] = 0.0
-        return pd.DataFrame(table, times, copy=False)
-
-    def _select_period(self, trace: Trace, demand: pd.DataFrame) -> pd.DataFrame:
+    def _select_period(self, demand: pd.DataFrame) -> pd.DataFrame:
         """Return the rows of ``demand`` whose timestamps lie between the settings ``start`` and ``end``.
 
         Raises:
@@ -249,7 +225,7 @@ class ReplayDynamics(Queues):
         if len(gaps):
             before, after = demand.index[gaps[0] : gaps[0] + 2]
             rule = f"must be exactly one step ({step}) after the previous timestamp ({before})"
-            for part in trace.parts():
+            for part in Trace(config.demand, _DEMAND_COLUMNS).parts():
                 part.refuse(part.moments("timestamp") == after, "timestamp", rule)
         return demand
 
@@ -269,17 +245,7 @@ class ReplayDynamics(Queues):
         if path is None:
             return out
         names = self.problem.resource_ids
-        listed = np.zeros(len(names), bool)  # (R,)
-
-        def resource_of(part: Trace) -> np.ndarray:
-            resources = part.places("resource_type", names, _RESOURCES)
-            listed[resources] = True
-            return resources
-
-        trace = Trace(path, ("timestamp", "resource_type", column))
-        times, table = _pivot(
-            trace, lambda part: part.numbers(column, least, optional), resource_of, len(names)
-        )
+        times, table, listed = read_cached([path], _read_by_resource, path, column, names, least, optional)
         out[:, listed] = pd.DataFrame(table[:, listed], times).reindex(self._all_times)
         missing = np.argwhere(np.isnan(out[self._period]))
         if len(missing) and not optional:
@@ -289,6 +255,56 @@ class ReplayDynamics(Queues):
                 "The file must cover every timestamp of the demand trace"
             )
         return out
+
+
+def _read_demand(
+    path: str, agent_ids: Sequence[str], resource_ids: Sequence[str], access: np.ndarray | None
+) -> tuple[pd.Index, np.ndarray, bool]:
+    """Return the A timestamps of a demand trace, its table (A, N * R), and whether it has UTC offsets."""
+
+    def cell_of(part: Trace) -> np.ndarray:
+        agent = part.places("agent_id", agent_ids, "environment.agent_prefix or agent_names")
+        resource = part.places("resource_type", resource_ids, _RESOURCES)
+        if access is not None:
+            forbidden = (access[agent, resource] == 0.0) & (part.numbers("amount") > 0.0)
+            rule = "must be 0, because environment.constraints deny this agent access to this resource"
+            part.refuse(forbidden, "amount", rule)
+        return agent * len(resource_ids) + resource
+
+    trace = Trace(path, _DEMAND_COLUMNS)
+    width = len(agent_ids) * len(resource_ids)
+    times, table = _pivot(trace, lambda part: part.numbers("amount"), cell_of, width)
+    absent = np.isnan(table)
+    never_listed = absent.all(axis=0).reshape(len(agent_ids), -1)  # (N, R)
+    missing = never_listed.all(axis=0)  # (R,)
+    if missing.any():
+        names = ", ".join(np.array(resource_ids)[missing])
+        raise TraceError(
+            f"{path}: has no rows for these resources: {names}. Add rows with amount 0, or "
+            "remove the resources from environment.num_resources and resource_limits"
+        )
+    idle = never_listed.all(axis=1)  # (N,)
+    if idle.any():
+        names = format_some_names(np.array(agent_ids)[idle])
+        trace.warn(f"there are no rows for {names}, so their demand is 0.")
+    table[absent] = 0.0
+    return times, table, isinstance(times, pd.DatetimeIndex) and trace.has_utc_offset("timestamp")
+
+
+def _read_by_resource(
+    path: str, column: str, names: Sequence[str], least: float, optional: bool
+) -> tuple[pd.Index, np.ndarray, np.ndarray]:
+    """Return a trace's timestamps, its ``column`` by time and resource, and the resources (R,) with rows."""
+    listed = np.zeros(len(names), bool)
+
+    def resource_of(part: Trace) -> np.ndarray:
+        resources = part.places("resource_type", names, _RESOURCES)
+        listed[resources] = True
+        return resources
+
+    trace = Trace(path, ("timestamp", "resource_type", column))
+    times, table = _pivot(trace, lambda part: part.numbers(column, least, optional), resource_of, len(names))
+    return times, table, listed
 
 
 def _pivot(

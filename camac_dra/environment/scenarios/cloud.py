@@ -39,6 +39,7 @@ from camac_dra.environment.scenarios.cloud_workload import (
     shuffled_indices,
 )
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import Count, File, NonNegative, Positive, Probability, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -209,7 +210,8 @@ class Cloud(Dynamics):
         # Features are zero-padded to match models with a fixed input size.
         self.num_features = max(len(FEATURES), problem.observation_size)
         options = self.settings
-        self._workload = Workload.read(options.hosts, options.pods)
+        files = (options.hosts, options.pods)
+        self._workload = read_cached(files, Workload.read, *files)
         if options.stay == "trace" and self._workload.stay is None:
             raise TraceError(
                 f"{options.pods}: stay='trace' needs the columns creation_time and deletion_time "

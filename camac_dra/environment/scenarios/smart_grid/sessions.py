@@ -19,6 +19,7 @@ from camac_dra.environment.dynamics import Offer, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.environment.scenarios.smart_grid.heuristics import SESSION_HEURISTICS
 from camac_dra.environment.scenarios.smart_grid.session_table import read_prices, read_sessions
+from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SessionsConfig
@@ -110,15 +111,20 @@ class SessionsDynamics(Queues):
         """
         super().__init__(problem, constraints, num_envs)
         config = self.settings
-        self.table = table = read_sessions(
-            config, problem.capacities, self.episode_length, problem.agent_names
+        self.table = table = read_cached(
+            [config.sessions],
+            read_sessions,
+            config,
+            problem.capacities,
+            self.episode_length,
+            problem.agent_names,
         )
         if len(table.stations) != self.num_agents:
             raise ConfigurationError(
                 f"environment.num_agents: must be {len(table.stations)}, the number of stations in "
                 f"{config.sessions}, got {self.num_agents}. Set agent_names to select a subset of stations"
             )
-        prices, leads = read_prices(config, table.midnights, self.episode_length)
+        prices, leads = read_cached([config.price], read_prices, config, table.midnights, self.episode_length)
         # (D, H + 1, 1 + F), price and forecasts in each step; the last step is repeated
         self._prices = config.price_base + config.price_scale * np.concatenate(
             [prices, prices[:, -1:]], axis=1
