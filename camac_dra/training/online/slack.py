@@ -27,6 +27,7 @@ import torch
 from camac_dra.environment.observations.slack import NUM_COLUMNS, pool_load
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
+from camac_dra.training.algorithms.update_rules import OPTIMIZERS
 from camac_dra.training.online.learner import AgentLearner, LearnerState, OnlineSettings, Update
 
 _HISTORY_DAYS = 28
@@ -37,7 +38,8 @@ _MIN_TRIAL_DAYS = 2
 _MAX_HISTORY = 2048  # steps, unless deadlines need more
 _GRADIENT_STEPS = 6
 _BATCH_SIZE = 64
-_MOMENTS = ("exp_avg", "exp_avg_sq")  # Adam's state keys
+_ADAM = OPTIMIZERS["adam"]
+_ADAM_OPTIONS = {**_ADAM.options, "eps": 1e-8}
 _MAX_LOAD = 0.85  # mean arrivals over capacity during the trial
 _MAX_LOSS_RATIO = 1.1  # candidate's loss over the acting network's loss
 
@@ -57,10 +59,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         self._agents = list(agents)
         self._trained = copy.deepcopy(self.acting)
         self._candidate = copy.deepcopy(self._trained)
-        self._optimizer = torch.optim.Adam(self._candidate.parameters(), settings.learning_rate, fused=True)
-        for part in self._candidate.parameters():  # initialise Adam eagerly, so its state always exists
-            moments = {name: torch.zeros_like(part) for name in _MOMENTS}
-            self._optimizer.state[part] = {"step": torch.zeros(()), **moments}
+        self._adam_states = {part: _ADAM.initial_state(part) for part in self._candidate.parameters()}
         slacks = self._trained.num_slacks
         length = max(min(_HISTORY_DAYS * settings.day, _MAX_HISTORY), 4 * slacks)
         self._trial_steps = max(_TRIAL_DAYS * settings.day, 3 * slacks)
@@ -158,11 +157,18 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
 
         for batch in torch.arange(rows.shape[1]).split(_BATCH_SIZE):
             pause()
-            self._optimizer.zero_grad()
-            loss_of(self._candidate, batch).sum().backward()
-            self._optimizer.step()
+            self._gradient_step(loss_of(self._candidate, batch).sum())
         with torch.no_grad():
             return torch.where(known.any(1), loss_of(self._candidate), math.nan), loss_of(self.acting)
+
+    def _gradient_step(self, loss: torch.Tensor) -> None:
+        self._candidate.zero_grad()
+        loss.backward()
+        parameters = list(self._adam_states)
+        gradients = [part.grad for part in parameters]
+        states = list(self._adam_states.values())
+        with torch.no_grad():
+            _ADAM.function(parameters, gradients, states, lr=self._settings.learning_rate, **_ADAM_OPTIONS)
 
     def _shrink_targets(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
         """Blend the regression ``targets`` (n, rows, K) with the offline-trained network's predictions.
@@ -203,8 +209,8 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         if diverged.any():
             _copy_rows(self.acting, self._candidate, diverged)
             for part in parameters:
-                for name in _MOMENTS:
-                    self._optimizer.state[part][name][diverged] = 0.0
+                for name in _ADAM.moments:
+                    self._adam_states[part][name][diverged] = 0.0
 
     def get_state(self) -> LearnerState:
         """Return a copy of the state. Do not call this during an update."""
@@ -214,7 +220,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         history = np.full((count, length, self._trained.num_resources, NUM_COLUMNS), np.nan, np.float32)
         if observed:
             np.stack(observed, axis=1, out=history[:, length - len(observed) :])
-        optimizer_steps = int(next(iter(self._optimizer.state.values()))["step"])
+        optimizer_steps = int(next(iter(self._adam_states.values()))["step"])
         return {
             **super().get_state(),
             "history": history,
@@ -224,7 +230,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
     def set_state(self, state: LearnerState) -> None:
         """Restore the networks, optimisers and histories."""
         super().set_state(state)
-        for moments in self._optimizer.state.values():
+        for moments in self._adam_states.values():
             moments["step"].fill_(int(state["optimizer_steps"].max()))
         shape = (len(self._agents), -1, self._trained.num_resources, NUM_COLUMNS)
         rows = state["history"].reshape(shape).swapaxes(0, 1).copy()  # (T, n, R, C)
@@ -244,7 +250,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
             for name, tensor in network.state_dict().items()
         }
         for name, part in self._candidate.named_parameters():
-            tensors |= {f"{moment}.{name}": self._optimizer.state[part][moment] for moment in _MOMENTS}
+            tensors |= {f"{moment}.{name}": self._adam_states[part][moment] for moment in _ADAM.moments}
         return tensors
 
 
