@@ -114,8 +114,13 @@ def test_chunked_reading_keeps_values_and_line_numbers(
         Trace(str(tmp_path / "trace.csv"), ["when"])
 
 
+# A child's ru_maxrss starts at the size of its parent, which would hide any growth.
+PEAK = """
+def peak_bytes():
+    return int(open("/proc/self/status").read().partition("VmHWM:")[2].split()[0]) * 1024
+"""
 GROWTH = """
-import resource, sys
+import sys
 from camac_dra.tables import strict_csv
 from camac_dra.utils.tabular import text
 
@@ -123,7 +128,7 @@ def peak(path):
     text._CHUNK = 2**17
     trace = strict_csv.Trace(path, ["when"])
     arrays = [trace.times("when"), trace.text("who"), trace.numbers("much")]
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    return peak_bytes()
 
 small, large = map(peak, sys.argv[1:])
 print(large - small)
@@ -131,18 +136,18 @@ print(large - small)
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="relies on the unit of ru_maxrss on Linux")
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_csv_text_is_not_kept_in_memory(tmp_path: Path) -> None:
     row = f"2024-03-01T08:00:00+01:00,{'somebody with a long name' * 12},1.5\n"
     for name, number in (("small", 5_000), ("large", 100_000)):
         (tmp_path / name).write_text("when,who,much\n" + row * number)
-    command = [sys.executable, "-c", GROWTH, str(tmp_path / "small"), str(tmp_path / "large")]
+    command = [sys.executable, "-c", PEAK + GROWTH, str(tmp_path / "small"), str(tmp_path / "large")]
     grown = int(subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout)
     assert grown < 100 * 100_000  # bytes; the text has 330 a row
 
 
 REPLAY = """
-import resource, sys
+import sys
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -158,7 +163,7 @@ def peak(path):
         dynamics={"kind": "replay", "replay": {"demand": path}},
     )
     make_dynamics(problem, Constraints.from_config(problem), 1)
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    return peak_bytes()
 
 small, large = map(peak, sys.argv[1:])
 print(large - small)
@@ -166,11 +171,11 @@ print(large - small)
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="relies on the unit of ru_maxrss on Linux")
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_replay_keeps_only_the_demand_in_memory(tmp_path: Path) -> None:
     for name, steps in (("small", 20), ("large", 600)):
         rows = (f"{step},agent_{agent},cpu,{step}\n" for step in range(steps) for agent in range(500))
         (tmp_path / name).write_text("timestamp,agent_id,resource_type,amount\n" + "".join(rows))
-    command = [sys.executable, "-c", REPLAY, str(tmp_path / "small"), str(tmp_path / "large")]
+    command = [sys.executable, "-c", PEAK + REPLAY, str(tmp_path / "small"), str(tmp_path / "large")]
     grown = int(subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout)
     assert grown < 30 * 300_000  # bytes; each amount has 8
