@@ -6,6 +6,7 @@ import argparse
 import importlib
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -48,6 +49,7 @@ def test_target_is_met_only_if_every_seed_meets_it(script, limit, verdict):
 def test_finished_run_is_repeated_only_if_its_settings_change(script, tmp_path, monkeypatch):
     args = argparse.Namespace(only=["penalty_game"], quick=True, jobs=1, benchmarl=None)
     (first,) = script.run_missing(args, tmp_path)["penalty_game"]
+    monkeypatch.setattr(script, "ProcessPoolExecutor", lambda *_, **__: ThreadPoolExecutor(1))
     (path,) = tmp_path.iterdir()
     path.write_text(json.dumps({**first, "score": -1}))
     assert script.run_missing(args, tmp_path)["penalty_game"][0]["score"] == -1

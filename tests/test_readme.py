@@ -5,9 +5,12 @@ from __future__ import annotations
 import argparse
 import re
 import shlex
+from collections.abc import Iterator
+from contextlib import chdir
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -138,9 +141,18 @@ def test_documented_commands_have_valid_arguments(
     assert len(validated) == len(documented)
 
 
-def test_readme_commands_succeed_when_run_in_order(
-    ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def folder_with_fake_slurm(tmp_path: Path) -> Iterator[None]:
+    """Avoid ``monkeypatch``, which would turn off the cache of baselines."""
+    with (
+        patch.object(plants, "SCHEDULERS", {"slurm": lambda target, shadow: FakeScheduler()}),
+        chdir(tmp_path),
+    ):
+        yield
+
+
+@pytest.mark.usefixtures("folder_with_fake_slurm")
+def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: Path) -> None:
     """Run the README's commands, and then the first deployments of the operators' pages."""
     times = [f"2026-01-{1 + hour // 24:02}T{hour % 24:02}:00" for hour in range(240)]
     rows = [
@@ -153,8 +165,6 @@ def test_readme_commands_succeed_when_run_in_order(
     (tmp_path / "carbon.csv").write_text("\n".join(["time,carbon", *prices]))
     log = [f"maps|{time}:00|02:00:00|03:00:00|8" for time in times[::7]]
     (tmp_path / "jobs.txt").write_text("\n".join(["Account|Submit|Elapsed|Timelimit|AllocCPUS", *log]))
-    monkeypatch.setattr(plants, "SCHEDULERS", {"slurm": lambda target, shadow: FakeScheduler()})
-    monkeypatch.chdir(tmp_path)
 
     def trained() -> Path:
         return next(path.parent for path in Path("runs").glob("*/checkpoints"))

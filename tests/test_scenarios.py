@@ -64,8 +64,9 @@ def test_the_same_seed_gives_the_same_episodes(name: str) -> None:
             seen += [result.observations, result.rewards]
         return np.concatenate([part.ravel() for part in seen])
 
-    np.testing.assert_array_equal(played(1), played(1))
-    assert not np.array_equal(played(1), played(2))
+    first = played(1)
+    np.testing.assert_array_equal(first, played(1))
+    assert not np.array_equal(first, played(2))
 
 
 @pytest.mark.slow
@@ -107,7 +108,7 @@ def test_scenarios_ship_with_the_installed_package(root: Path, tmp_path: Path) -
         shutil.copytree(root / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(root / name, source)
-    pip = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--no-build-isolation"]
+    pip = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--no-compile", "--no-build-isolation"]
     subprocess.run([*pip, "--target", str(installed), str(source)], check=True, timeout=120)
     shutil.rmtree(source)
     program = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import threading
+import time
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ class Recipient:
             aside = self._path.with_suffix(".new")
             aside.write_text(json.dumps({"received": self._received, "marks": marks}))
             aside.rename(self._path)
+            time.sleep(0.05)  # so that crashes fall between saving and acknowledging, and saves are few
             self._bus.acknowledge(self._agent_id, marks)
 
     def pid(self) -> int:

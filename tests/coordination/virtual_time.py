@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import heapq
 import itertools
 import threading
@@ -18,7 +19,7 @@ class VirtualTime:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self._sleepers: list[tuple[float, int, threading.Semaphore]] = []
+        self._sleepers: list[tuple[float, int, threading.Lock]] = []
         self._numbers = itertools.count()
 
     def clock(self) -> float:
@@ -35,7 +36,7 @@ class VirtualTime:
         """Start all functions at the same virtual time, and return their results."""
         results: dict[int, Any] = {}
 
-        def work(number: int, turn: threading.Semaphore) -> None:
+        def work(number: int, turn: threading.Lock) -> None:
             turn.acquire()
             try:
                 results[number] = functions[number]()
@@ -50,8 +51,9 @@ class VirtualTime:
             thread.join()
         return [results[number] for number in range(len(functions))]
 
-    def _queue(self, seconds: float) -> threading.Semaphore:
-        turn = threading.Semaphore(0)
+    def _queue(self, seconds: float) -> threading.Lock:
+        turn = threading.Lock()
+        turn.acquire()
         heapq.heappush(self._sleepers, (self.now + max(0.0, seconds), next(self._numbers), turn))
         return turn
 
@@ -75,9 +77,8 @@ class VirtualBus:
 
     def publish(self, sender: str, topic: str, message: Any, *, version: int) -> None:
         """Publish a value, which becomes visible after a short delay."""
-        self._published[sender, topic].append(
-            (self._time.now + HOP_SECONDS + self.late.get(sender, 0.0), version, message)
-        )
+        arrival = self._time.now + HOP_SECONDS + self.late.get(sender, 0.0)
+        bisect.insort(self._published[sender, topic], (arrival, version, message), key=lambda item: -item[1])
 
     def latest_many(
         self, keys: Sequence[tuple[str, str]], *, at_least: int | None = None, timeout: float = 0.0
@@ -94,7 +95,6 @@ class VirtualBus:
             self._time.sleep(min(POLL_SECONDS, end - self._time.now))
 
     def _newest(self, key: tuple[str, str]) -> tuple[int, Any] | None:
-        arrived = [
-            (version, message) for when, version, message in self._published[key] if when <= self._time.now
-        ]
-        return None if self.down or not arrived else max(arrived, key=lambda item: item[0])
+        newest_first = () if self.down else self._published[key]
+        arrived = ((version, message) for when, version, message in newest_first if when <= self._time.now)
+        return next(arrived, None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import threading
+from contextlib import chdir
 from pathlib import Path
 from typing import Any
 
@@ -289,18 +290,19 @@ def test_resume_rejects_an_online_learning_checkpoint(
 
 @pytest.mark.slow
 def test_evaluate_warns_about_data_leakage_after_online_learning(
-    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with open_store(trained, tmp_path) as store:
         assert store.is_fresh
         store.add(np.array([0]), make_progress(store, 0, 10))
     with open_store(trained, tmp_path) as store:
         assert not store.is_fresh
-    monkeypatch.chdir(tmp_path)
+    short = ["--heuristics", "none", "--environment.dynamics.replay.evaluation.episode_length", "24"]
     for checkpoint in (trained, tmp_path):
-        assert run.main(["evaluate", "--checkpoint", str(checkpoint), "--heuristics", "none"]) == 0
+        with chdir(tmp_path):
+            assert run.main(["evaluate", "--checkpoint", str(checkpoint), *short]) == 0
         screen = " ".join(capsys.readouterr().out.split())
-        page = Path(screen.rpartition("Report: ")[2]).read_text()
+        page = (tmp_path / screen.rpartition("Report: ")[2]).read_text()
         assert [ONLINE_LEARNING_CAVEAT in screen, ONLINE_LEARNING_CAVEAT in page] == [
             checkpoint == tmp_path
         ] * 2

@@ -101,8 +101,9 @@ def test_same_seed_gives_the_same_episodes_in_rllib() -> None:
             sampler.stop()
         return [episode.agent_episodes["agent_0"].get_observations(0).tolist() for episode in episodes]
 
-    assert first_observations(1) == first_observations(1)
-    assert first_observations(1) != first_observations(2)
+    first = first_observations(1)
+    assert first == first_observations(1)
+    assert first != first_observations(2)
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """The decisions of agents that bid from forecasts, and of the planner that has the same forecasts."""
 
+import pickle
 from dataclasses import replace
 
 import numpy as np
@@ -16,13 +17,24 @@ from tests.coordination.priced_plants import Service
 from tests.forecasting import DEMAND, PRICES, SPLIT, STEPS, forecast_problem, held_out_env, new_agents, play
 
 
+@pytest.fixture(scope="module")
+def played():
+    return {}
+
+
 @pytest.fixture(params=[pytest.param(name, marks=pytest.mark.slow) for name in ("agents", "planner")])
-def run(request, tmp_path):
-    def run(*arguments, **settings):
-        config = forecast_problem(tmp_path, *arguments, **settings)
+def run(request, tmp_path, played):
+    def make_policy(config):
         if request.param == "planner":
-            return play(make_heuristic("receding_horizon", config), config)
-        return play(LearningPolicy(new_agents(config)), config)
+            return make_heuristic("receding_horizon", config)
+        return LearningPolicy(new_agents(config))
+
+    def run(prices=PRICES, demand=DEMAND, published=None, **settings):
+        key = pickle.dumps((request.param, prices, demand, published, settings))
+        if key not in played:
+            config = forecast_problem(tmp_path, prices, demand, published, **settings)
+            played[key] = play(make_policy(config), config)
+        return played[key]
 
     return run
 

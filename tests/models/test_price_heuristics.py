@@ -18,6 +18,7 @@ from camac_dra.training.evaluation.episodes import evaluate, reference_points
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
+from tests.forecasting import held_out_env
 from tests.priced import priced
 
 GROUP = {"groups": [{"name": "rack", "agents": ["agent_0", "agent_1"], "limits": {"cpu": 9.0}}]}
@@ -68,8 +69,11 @@ def test_tuning_does_not_use_the_held_out_period(tmp_path: Path, name: str) -> N
     settings = []
     for later in ([3.0, 1.0] * 40, [3.0, *[50.0, 90.0, 70.0] * 26, 50.0]):
         config = priced(tmp_path, [3.0, 1.0] * 24 + later, np.full((128, 1), 4.0), 48)
-        settings.append(np.ravel(getattr(make_heuristic(name, config), "settings", 0)).tolist())
-        first_steps.append(usage_per_step(name, config)[0])
+        rule = make_heuristic(name, config)
+        settings.append(np.ravel(getattr(rule, "settings", 0)).tolist())
+        env = held_out_env(config)
+        rule.begin(env)
+        first_steps.append(env.grants_of(rule.requests(env)).sum().round(6))
     assert settings[0] == settings[1]
     assert first_steps == [0.0, 0.0]
 

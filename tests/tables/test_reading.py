@@ -230,7 +230,7 @@ def test_hours_repeated_or_skipped_by_daylight_saving_get_typical_demand(
 ) -> None:
     rows = year_of_demand(zone, minutes)
     twice, never = ZONES[zone]
-    rows["time"] = rows["time"].dt.strftime("%Y-%m-%d %H:%M")
+    rows["time"] = rows["time"].dt.tz_localize(None).astype(str).str[:16]  # faster than strftime
     if long:
         rows = rows.melt("time", var_name="team", value_name="amount")
     demand = demand_of(tmp_path, rows.to_csv(index=False))

@@ -114,6 +114,7 @@ def test_trained_policy_runs_on_a_larger_city(tmp_path: Path, capsys: pytest.Cap
         "training.evaluation_episodes": 4,
         "training.output_dir": str(tmp_path),
         "training.name": "run",
+        "training.report": "false",
     }
     options = [word for name, value in settings.items() for word in (f"--{name}", str(value))]
     assert main(["--config", "rllib_configs/edge.yaml", "--quiet", *options]) == 0

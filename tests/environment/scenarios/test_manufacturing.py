@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 from camac_dra.environment import VectorEnvironment
+from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.manufacturing import Manufacturing
 from camac_dra.models.heuristics import heuristics_of
@@ -111,6 +112,17 @@ def test_failure_interrupts_the_running_operation(tmp_path: Path) -> None:
     assert env.state.world["free"].tolist() == [[13.0, 5.0]]
 
 
+class SideBySide(Heuristic):
+    """Gives each dispatching rule an equal part of the batch."""
+
+    name = "side_by_side"
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        rules = Manufacturing.heuristics
+        parts = [np.split(rule().requests(env), len(rules))[index] for index, rule in enumerate(rules)]
+        return np.concatenate(parts)
+
+
 @pytest.mark.slow
 def test_dispatching_rule_makespans_match_job_shop_lib() -> None:
     rows = list(csv.DictReader(MAKESPANS.read_text().splitlines()))
@@ -120,9 +132,10 @@ def test_dispatching_rule_makespans_match_job_shop_lib() -> None:
         alike = [row for row, size in zip(rows, sizes, strict=True) if size == (orders, machines)]
         names = [row["instance"] for row in alike]
         config = problem(int(orders), int(machines), orders=PUBLISHED, instances=names)
-        for rule in Manufacturing.heuristics:
-            episodes = evaluate(rule(), config, len(names), seed=0).episodes
-            assert episodes["makespan"].tolist() == [float(row[rule.name]) for row in alike], rule.name
+        rules = Manufacturing.heuristics
+        episodes = evaluate(SideBySide(), config, len(rules) * len(names), seed=0).episodes
+        for rule, makespans in zip(rules, np.split(episodes["makespan"], len(rules)), strict=True):
+            assert makespans.tolist() == [float(row[rule.name]) for row in alike], rule.name
 
 
 @pytest.mark.slow
