@@ -38,6 +38,8 @@ $(bin)/python:
 	@$(PYTHON) -c $(new_enough) || { echo "$(PYTHON) is not a Python from 3.11 to 3.14" >&2; exit 2; }
 	@echo "Creating $(VENV) with $$($(PYTHON) --version)"
 	@$(PYTHON) -m venv $(VENV)
+	@# The pip that comes with Python 3.11 takes a minute longer to read the index pages.
+	@$(pip) "pip>=25"
 
 $(installed_torch): requirements.txt | $(bin)/python
 	@$(bin)/python install_torch.py --build $(TORCH_BUILD)

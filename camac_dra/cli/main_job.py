@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING
 from camac_dra.cli.deploy import deployment_exit_code, format_learned_line
 from camac_dra.cli.output import curves_command, format_command
 from camac_dra.cli.session import prepare_session
-from camac_dra.cli.train import run_training
+from camac_dra.cli.train import format_run_summary, run_training
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.page import PageSection
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.training.evaluation.priced_result import PricedComparison
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
+    from camac_dra.utils.reporting.progress import Display
 
 EXAMPLE = "gpu_teams"  # the main job's demand, by its example name in `plan`
 MAIN_JOB = "gpu_carbon"  # the main job's configuration
@@ -25,7 +27,7 @@ MAIN_JOB = "gpu_carbon"  # the main job's configuration
 def run_main_job() -> int:
     """Train agents, deploy them on Ray and compare them with baselines; return the exit code.
 
-    The screen shows the progress, the table, the verdict and the next step. All else is in the report.
+    The screen shows the progress, the table, the verdict and the next step. The report has the rest.
     """
     config = build_config(MAIN_JOB)
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
@@ -52,27 +54,29 @@ def run_main_job() -> int:
             display.say(deployed.text())
             print(format_learned_line(deployed))
             return deployment_exit_code(deployed)
-        display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks")
+        display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks\n")
         comparison = experiment.evaluate_against_baselines(
             names, learning=RecordedGrants(deployed.grants), background=background
         )
-        display.say("Planning the capacity and writing the report\n")
-        report = _write_report(experiment, comparison, deployed)
-        _show_result(comparison)
-        print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n\n{_next_step()}")
+        _show_result(experiment, comparison, deployed, display)
     return 0
 
 
-def _show_result(comparison: ComparisonResult) -> None:
+def _show_result(
+    experiment: Experiment, comparison: ComparisonResult, deployed: Deployed, display: Display
+) -> None:
     from camac_dra.training.evaluation.priced_result import PricedComparison
-    from camac_dra.training.evaluation.savings_text import brief_savings_table
     from camac_dra.utils.reporting.progress import show
 
-    if isinstance(comparison, PricedComparison):
-        show(brief_savings_table(comparison.savings, comparison.verdict))
-    else:  # the baselines ran out of time
+    if not isinstance(comparison, PricedComparison):  # the baselines ran out of time
         show(comparison.table())
-    print("This is a simulation of work that can pause. The report lists its assumptions.\n")
+        print(format_run_summary(experiment))
+        return
+    show(comparison.table(brief=True))
+    print("\nThis simulates work that can pause. The report lists the assumptions.\n", flush=True)
+    display.say("Completing the report")
+    report = _write_report(experiment, comparison, deployed)
+    print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n\n{_next_step()}")
 
 
 def _next_step() -> str:
@@ -80,18 +84,15 @@ def _next_step() -> str:
     return f"Next, try your own demand and prices:\n  {format_command('init', 'demand.csv', *options)}"
 
 
-def _write_report(experiment: Experiment, comparison: ComparisonResult, deployed: Deployed) -> Path:
+def _write_report(experiment: Experiment, comparison: PricedComparison, deployed: Deployed) -> Path:
     """Extend the run's report by the saving with published carbon, the deployment and the capacity plan."""
     from camac_dra.models.policy_loading import load_policy
     from camac_dra.training.evaluation.day_ahead import day_ahead_saving, describe_day_ahead
-    from camac_dra.training.evaluation.priced_result import PricedComparison
 
     policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
-    appendix = []
-    if isinstance(comparison, PricedComparison):
-        saving = day_ahead_saving(policy, experiment.config, comparison.savings)
-        appendix.append(PageSection("The saving with tomorrow's carbon known", [describe_day_ahead(saving)]))
-    return experiment.write_report(policy, comparison, [*appendix, _deployment(deployed), _capacity_plan()])
+    saving = day_ahead_saving(policy, experiment.config, comparison.savings)
+    day_ahead = PageSection("The saving with day-ahead carbon data", [describe_day_ahead(saving)])
+    return experiment.write_report(policy, comparison, [day_ahead, _deployment(deployed), _capacity_plan()])
 
 
 def _deployment(deployed: Deployed) -> PageSection:

@@ -17,7 +17,7 @@ from camac_dra.training.evaluation.allocation_result import (
 )
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.savings import Savings
-from camac_dra.training.evaluation.savings_text import cautions, is_agents, savings_table, span
+from camac_dra.training.evaluation.savings_text import cautions, footnotes, is_agents, savings_table, span
 from camac_dra.training.evaluation.verdict import Verdict, deploy_advice
 from camac_dra.utils.reporting.page import Finding, Page
 from camac_dra.utils.schema import Config
@@ -36,10 +36,12 @@ class PricedComparison(Comparison):
         """Return the comparison as JSON-serialisable values."""
         return {**super().to_dict(), "savings": self.savings.to_dict()}
 
-    def table(self) -> Table:
-        """Return the savings as a table for the terminal."""
+    def table(self, *, brief: bool = False) -> Table:
+        """Return the savings as a table for the terminal; if ``brief``, without the seed and footnotes."""
+        title = span(self.savings) if brief else f"{span(self.savings)}, seed {self.seed}"
+        definitions = [] if brief else footnotes(self.savings)
         unknown = [] if self.reference.optimum is not None else [describe_optimum(self.reference)]
-        return savings_table(self.savings, self.verdict, self.seed, [*unknown, *remarks(self)])
+        return savings_table(self.savings, self.verdict, title, [*definitions, *unknown, *remarks(self)])
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
         """Chart the savings, from the ledgers that the comparison already holds."""

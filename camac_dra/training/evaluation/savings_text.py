@@ -33,24 +33,13 @@ _HOW_AGENTS_LEARN = (
 _MIN_EXTRA_LATENESS = 0.001  # share of all work; less extra lateness is not reported
 
 
-def savings_table(savings: Savings, verdict: Verdict | None, seed: int, remarks: Sequence[str]) -> Table:
-    """Return the terminal table of savings, with the conclusion and the ``remarks`` below the table."""
+def savings_table(savings: Savings, verdict: Verdict | None, title: str, notes: Sequence[str]) -> Table:
+    """Return the terminal table of savings, with the conclusion and the ``notes`` below the table."""
     headings, rows = cells(savings)
     commands = [] if verdict is None else verdict.terminal_lines()
-    caption = "\n".join(
-        [*conclusion(savings, verdict), *cautions(savings), "", *footnotes(savings), *remarks]
-    )
-    title = f"{span(savings)}, seed {seed}"
+    caption = "\n".join([*conclusion(savings, verdict), *cautions(savings), "", *notes]).rstrip()
     return make_result_table(
         headings, rows, full_name(savings.subject), title=title, caption=caption, commands=commands
-    )
-
-
-def brief_savings_table(savings: Savings, verdict: Verdict | None) -> Table:
-    """Return the terminal table of savings with the conclusion alone, for a run that has a report."""
-    caption = "\n".join([*conclusion(savings, verdict), *cautions(savings)])
-    return make_result_table(
-        *cells(savings), full_name(savings.subject), title=span(savings), caption=caption
     )
 
 
