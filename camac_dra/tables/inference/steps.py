@@ -97,9 +97,8 @@ class Grid:
         grid = self.start + self.step * np.arange(count)
         if not self.dates:
             return [f"{time:.15g}" for time in grid]
-        stamps = pd.to_datetime(np.rint(grid * 1e3).astype("int64"), unit="ms")
-        form = "%Y-%m-%dT%H:%M:%S" if (grid == np.rint(grid)).all() else "%Y-%m-%dT%H:%M:%S.%f"
-        return list(stamps.strftime(form))
+        stamps = np.rint(grid * 1e3).astype("int64").astype("datetime64[ms]")
+        return np.datetime_as_string(stamps, "s" if (grid == np.rint(grid)).all() else "us").tolist()
 
     def gaps(self, empty: np.ndarray, total: np.ndarray) -> np.ndarray:
         """Return a mask (T,) of the steps whose demand is unknown because data is missing.

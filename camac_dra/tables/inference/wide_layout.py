@@ -40,6 +40,9 @@ _HOURS = r"(?i)^(?:h|he|hr|hour|stunde)?[ _]?(?P<h>\d{1,4})$"
 
 def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     """Unpivot a table whose headings are times into one row per time; return other tables unchanged."""
+    is_number = [column.kind is Kind.NUMBER for column in table.columns]
+    if sum(is_number) < _MIN_TIME_COLUMNS:
+        return table
     headings = normalize_notation(pa.array([column.name for column in table.columns]))
     clocks = [(column.values % DAY > 0.0).any() for column in table.columns if column.kind is Kind.TIME]
     dates = parse_timestamps(headings, day_first=day_first)
@@ -47,7 +50,7 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     weeks = None if clocks or others else _parse_week_headings(table, headings)
     others = others if weeks is None else (Kind.NUMBER, weeks)
     kind, values = others or (Kind.TIME, dates.seconds)  # (C,)
-    across = np.isfinite(values) & [column.kind is Kind.NUMBER for column in table.columns]
+    across = np.isfinite(values) & is_number
     if across.sum() < _MIN_TIME_COLUMNS:
         return table
     rows = len(table.lines)
