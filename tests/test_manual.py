@@ -35,9 +35,10 @@ def test_step_by_hand_matches_the_environment(tmp_path: Path) -> None:
     (table,) = [rows for rows in tables("problem.md") if rows[0][-1] == "because"]
     agents = table[0][1:-1]
     page = {name: [float(cell) for cell in cells] for name, *cells, _ in table[1:]}
-    (settings,) = re.findall(r"```yaml\n(.*?)```", (DOCS / "problem.md").read_text("utf-8"), re.DOTALL)
-    problem = yaml.safe_load(settings)
-    trace = tmp_path / "demand.csv"
+    text = (DOCS / "problem.md").read_text("utf-8")
+    (settings,) = re.findall(r"```yaml\n(.*?)```", text, re.DOTALL)
+    problem = yaml.safe_load(settings)["environment"]
+    trace = tmp_path / "trace.csv"
     demand = dict(zip(agents, page.pop("demand"), strict=True))
     rows = [f"{time},{agent},gpus,{amount}" for time in range(2) for agent, amount in demand.items()]
     trace.write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
@@ -49,6 +50,11 @@ def test_step_by_hand_matches_the_environment(tmp_path: Path) -> None:
         env.reset(seed=0)
         _, rewards, _, info = env.step(actions | changed_actions)
         return {agent: {"reward": rewards[agent], **info[agent]} for agent in agents}
+
+    (sentence,) = re.findall(r"Search observes .*", text)
+    features = [float(number) for number in re.findall(r"\d[\d.]*", sentence)]
+    observation = Environment(problem).reset(seed=0)["search"]
+    assert observation == pytest.approx(features + [0.0] * (64 - len(features)), abs=0.005)
 
     plain = step({})
     actual = {
@@ -90,6 +96,7 @@ def test_documented_keys_are_those_of_a_run_with_prices(tmp_path: Path) -> None:
     assert documented_keys("key") == [set(comparison), set(metrics)]
     parts = {
         "in `rows`": comparison["rows"][0],
+        "in `measures`": comparison["rows"][0]["measures"],
         "in `verdict`": comparison["verdict"],
         "in `savings`": comparison["savings"],
         "in `savings.rows`": comparison["savings"]["rows"][0],

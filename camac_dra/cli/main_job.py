@@ -54,7 +54,7 @@ def run_main_job() -> int:
             display.say(deployed.text())
             print(format_learned_line(deployed))
             return deployment_exit_code(deployed)
-        display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks\n")
+        display.say("Comparing with frozen agents, baselines and the optimum over the same period\n")
         comparison = experiment.evaluate_against_baselines(
             names, learning=RecordedGrants(deployed.grants), background=background
         )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass, fields
 from typing import Any
 
@@ -83,8 +82,9 @@ class ExperienceBuffer:
             raise ExperienceError(
                 f"state and next_state must have shape {shape}, got {state.shape} and {next_state.shape}"
             )
-        if not (math.isfinite(reward) and np.isfinite(state).all() and np.isfinite(next_state).all()):
-            raise ExperienceError(f"state, reward and next_state must be finite (the reward is {reward})")
+        for name, values in (("state", state), ("reward", np.array([reward])), ("next_state", next_state)):
+            if (faulty := values[~np.isfinite(values)]).size:
+                raise ExperienceError(f"{name} must be finite, got {faulty[0]}")
         discount = np.array([0.0 if done else 1.0], np.float32)
         self.extend(Transitions(state[None], action[None], np.array([reward]), next_state[None], discount))
 

@@ -66,8 +66,8 @@ def test_restored_buffer_draws_the_same_samples() -> None:
     [
         ((np.zeros(2), 0, 1.0), "must be .* got 3 entries"),
         ((np.zeros(3), 0, 1.0, np.zeros(3), False), r"must have shape \(2,\), got \(3,\) and \(3,\)"),
-        ((np.zeros(2), 0, np.nan, np.zeros(2), False), r"must be finite \(the reward is nan\)"),
-        ((np.full(2, np.inf), 0, 1.0, np.zeros(2), False), "must be finite"),
+        ((np.zeros(2), 0, np.nan, np.zeros(2), False), "reward must be finite, got nan"),
+        ((np.full(2, np.inf), 0, 1.0, np.zeros(2), False), "^state must be finite, got inf"),
     ],
 )
 def test_invalid_transition_is_rejected_and_not_stored(wrong: tuple[Any, ...], match: str) -> None:

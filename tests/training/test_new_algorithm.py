@@ -71,7 +71,12 @@ class Tiny(BaseModel):
         return self.layer(state)
 
 
-SOFT_Q = AlgorithmSpec("tests.training.soft_q.SoftQ", replay_buffer=True, stochastic=True)
+SOFT_Q = AlgorithmSpec(
+    "tests.training.soft_q.SoftQ",
+    required={"environment.action_type": "discrete"},
+    replay_buffer=True,
+    stochastic=True,
+)
 
 
 def add_row(monkeypatch: pytest.MonkeyPatch, name: str, spec: AlgorithmSpec) -> None:
