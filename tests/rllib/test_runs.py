@@ -50,8 +50,8 @@ PRICED = {
         ("PPO", PRICED),
         ("APPO", {"model.type": "gnn"}),
         ("IMPALA", {"environment.factory": "tests.training.foreign_environments.Signals"}),
-        ("DQN", {}),
-        ("SAC", {}),
+        ("DQN", {"training.num_envs": 8}),
+        ("SAC", {"training.num_envs": 8}),
     ],
 )
 def test_run_trains_and_resumes(

@@ -30,7 +30,8 @@ STRICT = f"{HERE}.Strict"
 def test_training_resuming_and_evaluation_support_box_actions_of_any_dtype(
     algorithm: str, box: list[Any], tmp_path: Path
 ) -> None:
-    config = foreign(tmp_path, STRICT, environment__factory_options={"box": box}, model__type=algorithm)
+    settings = {"model__type": algorithm, "training__num_epochs": 1, "training__report": False}
+    config = foreign(tmp_path, STRICT, environment__factory_options={"box": box}, **settings)
     _, stopped = train(config, SignalAfter(2))
     status, run = resume(stopped)
     assert status is Status.COMPLETE

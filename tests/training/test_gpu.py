@@ -70,7 +70,10 @@ RUNS: dict[str, tuple[str, dict[str, Any]]] = {
     "vdn": ("default", {**PADDED_MASKS, **REPLAY, "model.type": "vdn"}),
     "qmix": ("default", {**UNEQUAL, **REPLAY, "model.type": "qmix"}),
     "qmix_state": ("default", {"environment.factory": f"{HERE}.TwoStep", **REPLAY, "model.type": "qmix"}),
-    "pictures": ("default", {"environment.factory": f"{HERE}.Lamps"}),
+    "pictures": (
+        "default",
+        {"environment.factory": f"{HERE}.Lamps", "environment.factory_options": {"shape": [8, 10, 3]}},
+    ),
     "sac": ("sac", {**CONTINUOUS, **REPLAY}),
     "auction": ("cloud", {"model.type": "auction", "training.gae_lambda": 1.0}),
     "market": ("market", {**QUEUES, **REPLAY}),

@@ -293,9 +293,9 @@ def test_trained_agents_beat_coordinated_greedy_agents() -> None:
             "environment.max_episode_length": 50,
             "model.type": "market",
             "model.hidden_sizes": [64, 64],
-            "model.learning_rate": 0.005,
+            "model.learning_rate": 0.01,
             "training.num_episodes": 200,
-            "training.num_epochs": 10,
+            "training.num_epochs": 4,
             "training.batch_size": 512,
         },
     )
