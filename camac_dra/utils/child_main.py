@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any, BinaryIO
 
 Serve = Callable[[Callable[[], Any], Callable[[object], None]], None]  # takes `receive` and `send`
+_CUT_OFF = "pickle data was truncated"  # the pipe closed in the middle of a message
 
 
 def _take_pipes() -> tuple[BinaryIO, BinaryIO]:
@@ -37,11 +38,16 @@ def _load(module_name: str, file: str, function_name: str) -> Serve:
 
 def _read_until_closed(from_parent: BinaryIO, messages: queue.SimpleQueue[Any]) -> None:
     """Queue the parent's messages. The pipe closes when the parent ends, which ends this process at once."""
+    status = 0
     try:
         while True:
             messages.put(pickle.load(from_parent))
+    except Exception as error:  # noqa: BLE001 (unpickling can raise anything)
+        if not isinstance(error, EOFError) and str(error) != _CUT_OFF:
+            status = 1
+            traceback.print_exc()
     finally:
-        os._exit(0)
+        os._exit(status)
 
 
 def _main() -> None:

@@ -32,7 +32,7 @@ class ChildProcess:
         """Start the child, or raise `OSError`.
 
         Args:
-            serve: a module-level function. Its arguments are the child's ends of `send` and `receive`.
+            serve: a module-level function. Its arguments are the child's own ``receive`` and ``send``.
             variables: environment variables to set in the child.
             quiet: whether to discard the child's standard error.
         """

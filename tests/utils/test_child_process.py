@@ -1,6 +1,7 @@
 """A child process exchanges messages, starts without the package, and ends with its parent's pipe."""
 
 import os
+import pickle
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -38,6 +39,18 @@ def test_error_ends_the_child(capfd, quiet):
             child.receive()
         assert child.process.wait(DEADLINE) == 1
     assert ("ZeroDivisionError" in capfd.readouterr().err) is not quiet
+
+
+@pytest.mark.parametrize(
+    ("data", "status"),
+    [(b"", 0), (pickle.dumps("x" * 100)[:50], 0), (b"cno_such_module\nname\n.", 1)],
+    ids=["closed", "cut off", "unreadable"],
+)
+def test_only_an_unreadable_message_is_an_error(capfd, data, status):
+    with closing(ChildProcess(small_children.echo)) as child:
+        child.process.communicate(data, DEADLINE)
+        assert child.process.returncode == status
+    assert ("Traceback" in capfd.readouterr().err) is bool(status)
 
 
 def test_busy_child_exits_when_the_parents_pipe_closes():
