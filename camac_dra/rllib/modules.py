@@ -48,8 +48,9 @@ from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, b
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS
 from camac_dra.utils.schema.base import SCRIPT
-from camac_dra.utils.schema.model import ALGORITHMS, ENTITY_MODELS
+from camac_dra.utils.schema.model import ENTITY_MODELS
 
 NETWORK = "network"  # model_config key that holds the settings of the ``model`` section
 MEMORY = "memory"  # key of a recurrent network's hidden state
@@ -76,7 +77,7 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     defaults = Config().model
     kind = config.model.type
     training_settings = ("learning_rate", "gamma", "double", "dueling")
-    if kind in ALGORITHMS and kind not in _FULLY_CONNECTED_TYPES:
+    if kind in ALGORITHM_SPECS and kind not in _FULLY_CONNECTED_TYPES:
         raise ConfigurationError(
             f"model.type: {kind!r} is an algorithm, but network_spec expects a network type. Choose the "
             "algorithm through the RLlib configuration class instead. If you omit model.type, the network "

@@ -82,7 +82,6 @@ SOFT_Q = AlgorithmSpec(
 def add_row(monkeypatch: pytest.MonkeyPatch, name: str, spec: AlgorithmSpec) -> None:
     """Add an algorithm as if its row had been there when the package was imported."""
     monkeypatch.setitem(ALGORITHM_SPECS, name, spec)
-    monkeypatch.setitem(schema.ALGORITHMS, name, spec.learner)
 
 
 @pytest.mark.slow

@@ -36,8 +36,8 @@ from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.machine import gpu_problem
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import spec_for
-from camac_dra.utils.schema.model import ALGORITHMS, DEADLINE_MARKETS
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, spec_for
+from camac_dra.utils.schema.model import DEADLINE_MARKETS
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
 UpdateMetrics = dict[str, Any]  # numbers or scalar tensors, by name
@@ -250,7 +250,7 @@ class Learner(ABC, Generic[PolicyT]):
         """
         if _own_learner(config.model.type) is None:
             return config
-        names = {path: name for name, path in ALGORITHMS.items()}
+        names = {spec.learner: name for name, spec in ALGORITHM_SPECS.items()}
         paths = (f"{base.__module__}.{base.__qualname__}" for base in cls.__mro__)
         kind = next((names[path] for path in paths if path in names), "actor_critic")
         if not spec_for(kind).extensible:

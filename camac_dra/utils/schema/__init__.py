@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from camac_dra.utils.schema.algorithms import algorithms_with, spec_for
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, algorithms_with, spec_for
 from camac_dra.utils.schema.base import (
     ContradictionError,
     Count,
@@ -26,7 +26,6 @@ from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.environment import SUM_OVER_RESOURCES, EnvironmentConfig, Mechanism
 from camac_dra.utils.schema.foreign import ALL_FOREIGN
 from camac_dra.utils.schema.model import (
-    ALGORITHMS,
     DEADLINE_MARKETS,
     ENTITY_MODELS,
     KNOWN_MODELS,
@@ -340,13 +339,13 @@ class Config(Section):
         model = self.model
         algorithm = self.training.algorithm
         replays = RLLIB_TYPES.get(algorithm)
-        if model.type in ALGORITHMS and model.type != (replays or "actor_critic"):
+        if model.type in ALGORITHM_SPECS and model.type != (replays or "actor_critic"):
             problem = f"{model.type!r} is a built-in algorithm and cannot be used with RLlib's {algorithm!r}"
             yield (
                 "model.type",
                 f"{problem} (training.algorithm). Use {replays or 'actor_critic'} or a network type",
             )
-        if algorithm == "SAC" and model.type not in ALGORITHMS:
+        if algorithm == "SAC" and model.type not in ALGORITHM_SPECS:
             yield "model.type", f"must be sac with training.algorithm 'SAC', got {model.type!r}"
         if replays is not None and self.environment.factory is not None:
             yield (

@@ -19,7 +19,7 @@ class AlgorithmSpec:
         required: the values that it requires of other settings in the allocation problem, by path.
         replay_buffer: it has replay buffers and target networks, as a `ReplayLearner` does.
         q_learning: it reads DQN's settings, such as ``model.double`` and ``training.epsilon_start``.
-        team_value: it learns one value for the whole team, whose agents share a policy and act at once.
+        team_value: it learns one value for the team, whose agents share a policy and act simultaneously.
         advantages: it estimates advantages with a critic, and reads ``training.gae_lambda``.
         policy_loss: it puts those advantages into PPO's loss, which has an entropy bonus.
         discounts: it reads ``model.gamma``, ``training.normalize_returns`` and ``training.num_gpus``.
@@ -159,7 +159,6 @@ def algorithms_with(trait: str) -> list[str]:
     return [name for name, spec in ALGORITHM_SPECS.items() if getattr(spec, trait)]
 
 
-def algorithms_without(*traits: str) -> list[str]:
-    """Return the names of the algorithms that lack any of ``traits``, grouped by the first that they lack."""
-    names = (name for trait in traits for name, spec in ALGORITHM_SPECS.items() if not getattr(spec, trait))
-    return list(dict.fromkeys(names))
+def algorithms_without(trait: str) -> list[str]:
+    """Return the names of the algorithms for which an attribute of `AlgorithmSpec` is false."""
+    return [name for name, spec in ALGORITHM_SPECS.items() if not getattr(spec, trait)]

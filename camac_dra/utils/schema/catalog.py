@@ -15,7 +15,8 @@ from pydantic.json_schema import GenerateJsonSchema, NoDefault
 from pydantic_core.core_schema import WithDefaultSchema
 
 from camac_dra.utils.schema import About, Config, Section
-from camac_dra.utils.schema.model import ALGORITHMS, NETWORKS, required_settings
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS
+from camac_dra.utils.schema.model import NETWORKS, required_settings
 from camac_dra.utils.schema.yaml_format import inline_yaml
 
 Node = dict[str, Any]  # of a JSON schema
@@ -199,7 +200,7 @@ def _walk(node: Node, prefix: str) -> Iterator[tuple[str, Node]]:
 def settings_page() -> str:
     """Return ``docs/settings.md``: a table for each section, in the order of the schema."""
     fixed = ["## Fixed by model.type\n\nThese model types override other settings.\n"]
-    for kind in dict.fromkeys([*NETWORKS, "sac", "evolution", *ALGORITHMS]):  # in the page's order
+    for kind in [*NETWORKS, *ALGORITHM_SPECS]:
         values = [f"`{path}: {inline_yaml(value)}`" for path, value in required_settings(kind).items()]
         if values:
             fixed.append(f"- {kind}: {', '.join(values)}")

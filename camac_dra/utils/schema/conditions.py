@@ -56,7 +56,7 @@ class If(Enum):
     # The learner
     NOT_MARKET = "model.type", "is not", "market"
     DISCOUNTS = "model.type", "is not", lambda: algorithms_without("discounts")
-    FRAGMENTS = "model.type", "is not", lambda: algorithms_without("discounts", "fragments")
+    FRAGMENTS = "model.type", "is not", lambda: algorithms_without("fragments")
     MARKET = "model.type", "is", "market"
     NOT_FORECAST = "model.bidding", "is not", "forecast"
     NOT_EVOLUTION = "model.type", "is not", "evolution"
@@ -64,7 +64,7 @@ class If(Enum):
     DQN = "learns", "is", lambda: algorithms_with("q_learning")
     REPLAYS = "learns", "is", lambda: algorithms_with("replay_buffer")
     ADVANTAGES = "learns", "is not", lambda: algorithms_without("advantages")
-    POLICY_LOSS = "learns", "is not", lambda: algorithms_without("advantages", "policy_loss")
+    POLICY_LOSS = "learns", "is not", lambda: algorithms_without("policy_loss")
     NOT_SAC = "model.type", "is not", "sac"
     NOT_TEAM_VALUE = "model.type", "is not", lambda: algorithms_with("team_value")
     NOT_POLICY_GRADIENT = "model.type", "is not", "policy_gradient"

@@ -14,7 +14,6 @@ from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, algorithms_with, 
 from camac_dra.utils.schema.base import DOTTED, Count, Positive, Probability, Section, Text, setting
 from camac_dra.utils.schema.conditions import If
 
-ALGORITHMS = {name: spec.learner for name, spec in ALGORITHM_SPECS.items()}
 MOST_LIKELY = "most_likely"
 SAMPLED = "sampled"
 ACTION_MODES = (MOST_LIKELY, SAMPLED)
@@ -30,7 +29,7 @@ NETWORKS = {  # trained by PPO; to add one, write its module and list it here
     "communication": "camac_dra.models.networks.communication.CommunicationNetwork",
     "choice": "camac_dra.models.networks.choice.ChoiceNetwork",
 }
-KNOWN_MODELS = ChainMap(NETWORKS, ALGORITHMS)
+KNOWN_MODELS = ChainMap(NETWORKS, {name: spec.learner for name, spec in ALGORITHM_SPECS.items()})
 ENTITY_MODELS = ("attention", "gnn", "communication")  # observe one row per agent
 _OBSERVATION_TYPES = {**dict.fromkeys(ENTITY_MODELS, "graph"), "choice": "field"}  # that networks require
 
@@ -154,9 +153,11 @@ class ModelConfig(Section):
         if "<locals>" in self.type:
             remedy = "Define it at the top level of a module or script, so that a checkpoint can refer to it"
             yield "type", f"{self.type} is defined inside a function. {remedy}"
-        elif self.type not in KNOWN_MODELS and not re.fullmatch(DOTTED, self.type):
-            expected = f"must be one of {', '.join(KNOWN_MODELS)}, or the dotted path of a class"
-            yield "type", f"{expected}, got {self.type!r}.{did_you_mean(self.type, KNOWN_MODELS)}"
+        elif self.type not in (known := [*ALGORITHM_SPECS, *NETWORKS]) and not re.fullmatch(
+            DOTTED, self.type
+        ):
+            expected = f"must be one of {', '.join(known)}, or the dotted path of a class"
+            yield "type", f"{expected}, got {self.type!r}.{did_you_mean(self.type, known)}"
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
             expected = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
             yield "body", f"{expected}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
