@@ -22,7 +22,7 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class_for
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import LAG, Counters
-from camac_dra.training.rollout.interface import LocalRollout, Rollout
+from camac_dra.training.rollout.interface import CentralRollout, LocalRollout, Rollout
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
@@ -107,7 +107,6 @@ class ArrayAlgorithm:
     iteration in full.
 
     Attributes:
-        learner: the learner.
         counters: the training progress.
         episodes: metrics of the episodes that ended in the last iteration.
         returns: (episodes, N) per-agent returns of those episodes.
@@ -126,7 +125,7 @@ class ArrayAlgorithm:
         described in `build_algorithm`.
         """
         config = learner.configure(config)
-        self.learner = learner
+        self._learner = learner
         torch.set_num_threads(config.training.torch_threads)
         keep_freed_memory()
         self.counters = Counters()
@@ -159,6 +158,17 @@ class ArrayAlgorithm:
         return LearningWorkers(config, factory, learner, self._interrupted)
 
     @property
+    def learner(self) -> Learner:
+        """The learner. Assigning another one does not affect workers that learn."""
+        return self._learner
+
+    @learner.setter
+    def learner(self, learner: Learner) -> None:
+        self._learner = learner
+        if isinstance(self._rollout, CentralRollout):
+            self._rollout.learner = learner
+
+    @property
     def team(self) -> PolicyMapping:
         """The mapping from agents to policies."""
         return self.learner.team
@@ -168,10 +178,20 @@ class ArrayAlgorithm:
         """The local env runner, or None if there are workers."""
         return self._rollout.env_runner if isinstance(self._rollout, LocalRollout) else None
 
+    @env_runner.setter
+    def env_runner(self, env_runner: EnvRunner | None) -> None:
+        if env_runner is not None:
+            self._rollout = LocalRollout(self.learner, env_runner)
+
     @property
     def processes(self) -> Rollout | None:
         """The workers, or None if there are none."""
         return None if isinstance(self._rollout, LocalRollout) else self._rollout
+
+    @processes.setter
+    def processes(self, processes: Rollout | None) -> None:
+        if processes is not None:
+            self._rollout = processes
 
     def _actors(self) -> list[Actor]:
         return [copy_to_cpu(policy) for policy in self.learner.policies.values()]
@@ -218,7 +238,8 @@ class ArrayAlgorithm:
             start = {name: last_good[name] for name in ("weights", "generator")}
             self._iteration_starts.append({"learner": start, "env_runner": sampling})
         self._count(fragments)
-        self._rollout.finish_iteration(self.counters)
+        if not self._rollout.workers_learn:
+            self.send_weights()
         return {"learners": metrics, LAG: self.off_policy_lag}
 
     def _interrupted(self) -> bool:

@@ -53,6 +53,8 @@ class LearningWorkers(WorkerPool, Rollout):
     joins or is replaced starts from those.
     """
 
+    workers_learn = True
+
     def __init__(
         self, config: Config, factory: EnvironmentFactory, learner: Learner, interrupted: Callable[[], bool]
     ) -> None:
@@ -89,7 +91,7 @@ class LearningWorkers(WorkerPool, Rollout):
         return {"workers": list(self._sampling)}
 
     def set_sampling_state(self, state: dict[str, Any]) -> None:
-        """Restore a state from `get_sampling_state`, of equally many workers."""
+        """Restore a state from `get_sampling_state`, saved with the same number of workers."""
         self._sampling = tensors_to_arrays(state["workers"])
         self._current_runners.clear()
 
@@ -150,9 +152,6 @@ class LearningWorkers(WorkerPool, Rollout):
         self._failures = 0
         self._adopt(results, self._learner.env_steps if env_steps is None else env_steps)
         return _mean_metrics([result.metrics for result in results.values()])
-
-    def finish_iteration(self, counters: Counters) -> None:
-        """Do nothing: the workers have computed the new weights themselves."""
 
     def _form_group(self, workers: tuple[int, ...]) -> tuple[Membership, list[State]]:
         """Return a group of ``workers``, and by rank the optimiser states that its members must take over."""

@@ -13,10 +13,11 @@ from camac_dra.training.rollout.sampling import EnvRunner
 class Rollout(ABC):
     """A learner's env runners, wherever they sample and wherever the learning takes place.
 
-    An iteration calls `sample`, `learn` and, unless it is abandoned, `finish_iteration`.
+    An iteration calls `sample`, `learn` and, unless it is abandoned or the workers learn, `send_weights`.
     """
 
     resumable: ClassVar[bool] = True  # whether the env runners' state can be saved and restored
+    workers_learn: ClassVar[bool] = False  # whether `learn` leaves the env runners with the new weights
 
     @abstractmethod
     def sample(self, counters: Counters, learner_state: dict[str, Any]) -> list[Any]:
@@ -35,19 +36,15 @@ class Rollout(ABC):
         """
 
     @abstractmethod
-    def finish_iteration(self, counters: Counters) -> None:
-        """Make the env runners sample with the weights that `learn` has produced."""
-
-    @abstractmethod
     def send_weights(self, counters: Counters) -> None:
-        """Make the env runners sample with the learner's weights, after a change outside `learn`."""
+        """Make the env runners sample with the learner's weights."""
 
     def get_sampling_state(self) -> dict[str, Any] | None:
         """Return the env runners' state, without weights, or None if the rollout is not ``resumable``."""
         return None
 
     def set_sampling_state(self, state: dict[str, Any]) -> None:
-        """Restore a state from `get_sampling_state`, of equally many workers."""
+        """Restore a state from `get_sampling_state`, saved with the same number of workers."""
         raise NotImplementedError
 
     @abstractmethod
@@ -60,10 +57,10 @@ class Rollout(ABC):
 
 
 class CentralRollout(Rollout):
-    """A rollout whose learner trains in this process."""
+    """A rollout whose ``learner`` trains in this process."""
 
     def __init__(self, learner: Learner) -> None:
-        self._learner = learner
+        self.learner = learner
         self._fragments: list[Fragment] = []  # between `sample` and `learn`
 
     @abstractmethod
@@ -80,15 +77,11 @@ class CentralRollout(Rollout):
         """Train on the latest fragments, and release them."""
         fragments, self._fragments = self._fragments, []
         if env_steps is None:
-            self._learner.remember(*fragments)
+            self.learner.remember(*fragments)
             return {}
-        metrics = self._learner.learn(fragments, env_steps)
-        self._learner.check_weights_finite()
+        metrics = self.learner.learn(fragments, env_steps)
+        self.learner.check_weights_finite()
         return metrics
-
-    def finish_iteration(self, counters: Counters) -> None:
-        """Send the new weights."""
-        self.send_weights(counters)
 
 
 class LocalRollout(CentralRollout):
@@ -103,7 +96,7 @@ class LocalRollout(CentralRollout):
 
     def send_weights(self, counters: Counters) -> None:
         """Load the learner's weights into the env runner."""
-        self.env_runner.set_weights(self._learner.inference_weights(), counters)
+        self.env_runner.set_weights(self.learner.inference_weights(), counters)
 
     def get_sampling_state(self) -> dict[str, Any]:
         """Return the env runner's state."""

@@ -60,7 +60,7 @@ class SamplingProcesses(WorkerPool, CentralRollout):
 
     def send_weights(self, counters: Counters) -> None:
         """Sample future fragments with the learner's weights."""
-        self.set_weights(self._learner.inference_weights(), counters)
+        self.set_weights(self.learner.inference_weights(), counters)
 
     def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
         """Set the policy weights with which future fragments are sampled; see `EnvRunner.set_weights`."""
