@@ -99,14 +99,14 @@ def train_and_evaluate(experiment: Experiment, display: Display, background: Bas
     if code := run_training(experiment, display):
         return code
     from camac_dra.training.evaluation.baselines import select_heuristics
-    from camac_dra.training.evaluation.comparison import describe_baselines
+    from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.utils.reporting.progress import show
 
     config = experiment.config
     names = select_heuristics(config)
     episodes = config.training.evaluation_episodes
     display.say(
-        f"Comparing with {describe_baselines(config, names)} "
+        f"Comparing with {task_for(config).describe_baselines(names)} "
         f"on {episodes} held-out episode{'s' * (episodes > 1)}"
     )
     show(experiment.evaluate_against_baselines(names, background=background).table())

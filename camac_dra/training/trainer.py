@@ -34,8 +34,8 @@ from camac_dra.training.custom.overrides import (
     warn_of_unused_changes,
 )
 from camac_dra.training.environments import vector_factory
-from camac_dra.training.evaluation.comparison import held_out_measures, selection_seed, validation_episodes
-from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.episodes import evaluate, selection_seed, validation_episodes
 from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, MetricsTracker, Row, team_reward
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session

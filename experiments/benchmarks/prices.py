@@ -30,6 +30,7 @@ from camac_dra.training.evaluation.baseline_results import run_baselines
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.training.online_learning import LearningPolicy, untrained_policy
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.machine import keep_freed_memory
@@ -97,8 +98,9 @@ class Trial:
 
     def _run(self, folder: Path) -> Iterator[dict[str, Any]]:
         config, checkpoint = self._prepare(folder, "forecast", self.settings)
-        baselines = run_baselines(task_for(_for_rivals(config)), self.case.rivals)
-        assert baselines.at_once is not None
+        task = task_for(_for_rivals(config))
+        baselines = run_baselines(task, self.case.rivals)
+        at_once = baselines.by_name[at_once_rule(task.config.environment.held_out()).name]
         results = {result.name: result for result in baselines.results}
         for name in (AGENTS, *self.case.others):
             own = self._prepare(folder, name, SLACK_AGENTS) if name == "slack" else (config, checkpoint)
@@ -107,7 +109,7 @@ class Trial:
             )
         capacity = list(config.environment.capacities.values())
         for name, result in results.items():
-            row = Savings.of([result], baselines.at_once, baselines.reference).subject
+            row = Savings.of([result], at_once, baselines.reference).subject
             yield {
                 "part": self.case.part,
                 "case": self.case.name,

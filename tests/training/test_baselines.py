@@ -17,10 +17,10 @@ import camac_dra
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.heuristics.rules import Greedy
 from camac_dra.run import main
-from camac_dra.training.evaluation import baseline_cache, baseline_results, baseline_tasks, baselines
+from camac_dra.training.evaluation import baseline_cache, baseline_jobs, baseline_results, baselines
 from camac_dra.training.evaluation.baseline_cache import FOLDER_VARIABLE, cache_file
+from camac_dra.training.evaluation.baseline_jobs import BaselineJob
 from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result
-from camac_dra.training.evaluation.baseline_tasks import BaselineTask
 from camac_dra.training.evaluation.baselines import baselines_in_background
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.tasks import task_for
@@ -43,11 +43,13 @@ def run_baselines(config: Config, *arguments: Any) -> BaselineResults:
 
 def plain(results: Any) -> Any:
     """Return results as values that compare exactly."""
-    return baseline_cache._encode((*results.results, results.reference, results.at_once, results.left_out))
+    return baseline_cache._encode(
+        (*results.results, results.reference, *results.by_name.values(), results.left_out)
+    )
 
 
 def forbid_computing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(baseline_tasks, "_compute", Mock(side_effect=AssertionError("computed in place")))
+    monkeypatch.setattr(baseline_jobs, "_compute", Mock(side_effect=AssertionError("computed in place")))
 
 
 @pytest.fixture
@@ -201,7 +203,7 @@ def test_background_results_equal_computed_ones(
     monkeypatch.setattr(baselines, "MIN_BACKGROUND_CELLS", 0)
     names = list(HEURISTICS)
     expected = plain(run_baselines(config, names))
-    validation = BaselineTask(
+    validation = BaselineJob(
         evaluate_against_baselines(Greedy(), config, names).verdict.rival, validation=True
     )
     curve = baseline_result(validation, config)
@@ -228,11 +230,11 @@ def test_lost_process_is_replaced_by_computing_in_place(
 def test_wait_has_a_deadline_and_the_process_ends_with_the_block(spare_core: None) -> None:
     config = build_config(None, {"training.evaluation_episodes": 100})
     with baselines_in_background(config, []) as background:
-        while background.current_task is None:
+        while background.current_job is None:
             assert background._child.process.poll() is None
             time.sleep(0.01)
         with time_limit(0.0), pytest.raises(OutOfTimeError, match="time limit"):
-            background.result(baseline_tasks.OPTIMUM, config)
+            background.result(baseline_jobs.OPTIMUM, config)
     assert not psutil.pid_exists(background.pid)
 
 
@@ -241,14 +243,14 @@ def test_wait_has_a_deadline_and_the_process_ends_with_the_block(spare_core: Non
 def test_process_loads_no_torch_and_ends_when_its_parent_is_killed(root: Path) -> None:
     program = """
 import sys, time
-from camac_dra.training.evaluation.baseline_process import BaselineProcess, BaselineTask
+from camac_dra.training.evaluation.baseline_process import BaselineProcess, BaselineJob
 from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.utils.config.config_loader import build_config
 config = build_config(None, {"training.evaluation_episodes": 100, "training.evaluation_time_limit": 1e6})
 assert select_heuristics(config) and not select_heuristics(build_config("tictactoe"))
 assert "torch" not in sys.modules, "the baselines must start before torch loads"
-child = BaselineProcess.start(config, [BaselineTask("receding_horizon")] * 100)
-while child.current_task is None and child._child.process.poll() is None:
+child = BaselineProcess.start(config, [BaselineJob("receding_horizon")] * 100)
+while child.current_job is None and child._child.process.poll() is None:
     time.sleep(0.01)
 print(child.pid, flush=True)
 time.sleep(300)

@@ -55,7 +55,7 @@ class Comparison(ComparisonResult):
     seed: int
     left_out: dict[str, str] = field(default_factory=dict)  # the reason for each method that timed out
     run: str = "RUN"  # run directory of the evaluated policy
-    savings: Savings | None = None  # see `PricedComparison`
+    savings: Savings | None = field(default=None, init=False)  # see `PricedComparison`
     action_mode: str | None = None  # of the trained agents
 
     @property

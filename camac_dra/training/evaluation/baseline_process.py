@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import pickle
 import sys
 import threading
 import warnings
@@ -18,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
-from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, BaselineTask, is_complete, run_task
+from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, is_complete, run_job
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
@@ -31,11 +30,12 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 _log = logging.getLogger(__name__)
 _POLL_SECONDS = 0.1  # on Windows, Ctrl-C does not interrupt a wait
 _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
+_Request = tuple[Config, list[BaselineJob], int]  # the last item is the log level
 
 
 @dataclass(frozen=True)
 class _Delivery:
-    """A task's result, with the log records and warnings that its computation produced."""
+    """A job's result, with the log records and warnings that its computation produced."""
 
     result: Result
     records: list[logging.LogRecord]
@@ -44,9 +44,9 @@ class _Delivery:
 
 @dataclass(frozen=True)
 class _Progress:
-    """The child's message that it has begun a task or, if there is a delivery, has finished it."""
+    """The child's message that it has begun a job or, if there is a delivery, has finished it."""
 
-    task: BaselineTask
+    job: BaselineJob
     delivery: _Delivery | None = None
 
 
@@ -55,25 +55,25 @@ class BaselineProcess:
 
     Attributes:
         pid: the child's process id.
-        current_task: the task that the child is working on, if any.
+        current_job: the job that the child is working on, if any.
     """
 
-    def __init__(self, child: ChildProcess, job: bytes, problem: str | None) -> None:
+    def __init__(self, child: ChildProcess, request: _Request, problem: str | None) -> None:
         self.pid = child.process.pid
-        self.current_task: BaselineTask | None = None
+        self.current_job: BaselineJob | None = None
         self._child = child
         self._problem = problem
-        self._deliveries: dict[BaselineTask, _Delivery] = {}
+        self._deliveries: dict[BaselineJob, _Delivery] = {}
         self._warned: dict[Any, Any] = {}
         self._changed = threading.Condition()
-        self._reader = threading.Thread(target=self._exchange, args=(job,), name="baselines", daemon=True)
+        self._reader = threading.Thread(target=self._exchange, args=(request,), name="baselines", daemon=True)
         self._reader.start()
 
     @classmethod
-    def start(cls, config: Config, tasks: Sequence[BaselineTask]) -> BaselineProcess | None:
-        """Start a child that works on ``tasks``, or return None if the system cannot start a process."""
+    def start(cls, config: Config, jobs: Sequence[BaselineJob]) -> BaselineProcess | None:
+        """Start a child that works on ``jobs``, or return None if the system cannot start a process."""
         config = config.model_copy(update={"model": ModelConfig()})  # a custom model may not be importable
-        job = pickle.dumps((config, list(tasks), logging.getLogger("camac_dra").getEffectiveLevel()))
+        request = config, list(jobs), logging.getLogger("camac_dra").getEffectiveLevel()
         problem = problem_digest(config)
         variables = {**_ONE_THREAD, "PYTHONPATH": os.pathsep.join(map(str, sys.path))}
         try:
@@ -83,13 +83,13 @@ class BaselineProcess:
                 "The baselines will be computed after training, as no process could start: %s", error
             )
             return None
-        return cls(child, job, problem)
+        return cls(child, request, problem)
 
-    def result(self, task: BaselineTask, config: Config) -> Result | None:
-        """Return a task's result, after waiting for it if the child is working on that task.
+    def result(self, job: BaselineJob, config: Config) -> Result | None:
+        """Return a job's result, after waiting for it if the child is working on that job.
 
-        The task's warnings and log records are emitted in this process. Returns None if the child has not
-        begun the task, could not finish it, or was started with other settings or data than ``config`` has.
+        The job's warnings and log records are emitted in this process. Returns None if the child has not
+        begun the job, could not finish it, or was started with other settings or data than ``config`` has.
 
         Raises:
             OutOfTimeError: the active time limit expired during the wait.
@@ -97,10 +97,10 @@ class BaselineProcess:
         if self._problem is None or problem_digest(config) != self._problem:
             return None
         with self._changed:
-            while self.current_task == task:
+            while self.current_job == job:
                 check_time_left()
                 self._changed.wait(_POLL_SECONDS)
-            delivery = self._deliveries.get(task)
+            delivery = self._deliveries.get(job)
         if delivery is None:
             return None
         emit_records(delivery.records)
@@ -113,65 +113,65 @@ class BaselineProcess:
         self._child.close()
         self._reader.join(EXIT_SECONDS)
 
-    def _exchange(self, job: bytes) -> None:
-        """Send the job, and record the child's progress until it exits."""
+    def _exchange(self, request: _Request) -> None:
+        """Send the request, and record the child's progress until it exits."""
         try:
             with closing(self._child), suppress(OSError):
-                self._child.send(job)
+                self._child.send(request)
                 while True:
                     self._record(self._child.receive())
         finally:
             with self._changed:
-                self.current_task = None
+                self.current_job = None
                 self._changed.notify_all()
 
     def _record(self, progress: _Progress) -> None:
         with self._changed:
-            self.current_task = progress.task if progress.delivery is None else None
+            self.current_job = progress.job if progress.delivery is None else None
             if progress.delivery is not None:
-                self._deliveries[progress.task] = progress.delivery
+                self._deliveries[progress.job] = progress.delivery
             self._changed.notify_all()
 
 
 # The child
 
 
-def serve(receive: Callable[[], bytes], send: Callable[[object], None]) -> None:
-    """Receive one pickled job, and send the `_Progress` of its tasks."""
-    config, tasks, log_level = pickle.loads(receive())
+def serve(receive: Callable[[], _Request], send: Callable[[object], None]) -> None:
+    """Receive one request, and send the `_Progress` of its jobs."""
+    config, jobs, log_level = receive()
     logging.getLogger("camac_dra").setLevel(log_level)
     log = LogCollector("")
     keep_freed_memory()
-    results: dict[BaselineTask, Result] = {}
+    results: dict[BaselineJob, Result] = {}
     with time_limit(config.training.evaluation_time_limit):
-        for task in _work_order(tasks, results):
-            send(_Progress(task))
-            if (delivery := _attempt(task, config, log)) is not None:
-                results[task] = delivery.result
-                send(_Progress(task, delivery))
+        for job in _work_order(jobs, results):
+            send(_Progress(job))
+            if (delivery := _attempt(job, config, log)) is not None:
+                results[job] = delivery.result
+                send(_Progress(job, delivery))
 
 
-def _work_order(tasks: Sequence[BaselineTask], results: dict[BaselineTask, Result]) -> Iterator[BaselineTask]:
+def _work_order(jobs: Sequence[BaselineJob], results: dict[BaselineJob, Result]) -> Iterator[BaselineJob]:
     """Yield the optimum, the heuristics from last to first, and the validation of the best one.
 
     The parent works from first to last, so the two meet. The slowest heuristics tend to come last.
     ``results`` must be filled during the iteration.
     """
-    yield from (task for task in tasks if task == OPTIMUM)
-    yield from (task for task in reversed(tasks) if task != OPTIMUM)
-    finished = [result for result in map(results.get, tasks) if isinstance(result, EvaluationResult)]
+    yield from (job for job in jobs if job == OPTIMUM)
+    yield from (job for job in reversed(jobs) if job != OPTIMUM)
+    finished = [result for result in map(results.get, jobs) if isinstance(result, EvaluationResult)]
     if ledgers := {result.name: result.ledger for result in finished if result.ledger is not None}:
-        yield BaselineTask(strongest(ledgers), validation=True)
+        yield BaselineJob(strongest(ledgers), validation=True)
     elif rows := [summarise([result], Reference(None)) for result in finished]:
-        yield BaselineTask(best_simple_rule(rows).name, validation=True)
+        yield BaselineJob(best_simple_rule(rows).name, validation=True)
 
 
-def _attempt(task: BaselineTask, config: Config, log: LogCollector) -> _Delivery | None:
-    """Run a task, and return None if it fails or runs out of time."""
-    log.take()  # drops the records of a failed task
+def _attempt(job: BaselineJob, config: Config, log: LogCollector) -> _Delivery | None:
+    """Run a job, and return None if it fails or runs out of time."""
+    log.take()  # drops the records of a failed job
     try:
         with warnings.catch_warnings(record=True, action="default") as caught:
-            result = run_task(task, config)
+            result = run_job(job, config)
     except CamacError:
         return None
     if not is_complete(result):

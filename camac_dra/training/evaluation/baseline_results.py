@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from camac_dra.training.evaluation.baseline_cache import Result
+from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, run_job
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, BaselineTask, run_task
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.errors import OutOfTimeError
@@ -25,7 +25,7 @@ class BaselineResults:
     results: list[EvaluationResult]
     reference: Reference
     left_out: dict[str, str]  # the reason for each heuristic that timed out
-    at_once: EvaluationResult | None = None  # on a price trace: the reference for savings
+    by_name: dict[str, EvaluationResult]  # also holds the heuristics that the task has added
 
 
 def run_baselines(
@@ -33,40 +33,40 @@ def run_baselines(
 ) -> BaselineResults:
     """Evaluate the named heuristics and compute the optimum, on the held-out episodes.
 
-    The task's `Task.baseline_steps` run in order, and share ``evaluation_time_limit``; the optimum may use
-    half of it. A step that the ``background`` process is working on is postponed, so that both processes stay
+    The task's `Task.baseline_jobs` run in order, and share ``evaluation_time_limit``; the optimum may use
+    half of it. A job that the ``background`` process is working on is postponed, so that both processes stay
     busy. The heuristics are tuned on the training data.
     """
     config = task.config
-    steps = task.baseline_steps(names)
-    pending = list(steps)
-    done: dict[BaselineTask, Result] = {}
-    timed_out: dict[BaselineTask, str] = {}
+    jobs = task.baseline_jobs(names)
+    pending = list(jobs)
+    done: dict[BaselineJob, Result] = {}
+    timed_out: dict[BaselineJob, str] = {}
     with time_limit(config.training.evaluation_time_limit):
         while pending:
-            busy = None if background is None else background.current_task
-            step = next((step for step in pending if step != busy), pending[0])
-            pending.remove(step)
+            busy = None if background is None else background.current_job
+            job = next((job for job in pending if job != busy), pending[0])
+            pending.remove(job)
             try:
-                done[step] = baseline_result(step, config, background)
+                done[job] = baseline_result(job, config, background)
             except OutOfTimeError as error:
-                timed_out[step] = str(error)
+                timed_out[job] = str(error)
     reference = done.get(OPTIMUM) or Reference(None, unknown_because=timed_out[OPTIMUM])
     assert isinstance(reference, Reference)
-    by_name = {step.name: result for step, result in done.items() if isinstance(result, EvaluationResult)}
+    by_name = {job.name: result for job in jobs if isinstance(result := done.get(job), EvaluationResult)}
     return BaselineResults(
         [by_name[name] for name in names if name in by_name],
         reference,
-        {step.name: timed_out[step] for step in steps if step in timed_out and step != OPTIMUM},
-        None if steps[0] == OPTIMUM else by_name.get(steps[0].name),
+        {job.name: timed_out[job] for job in jobs if job in timed_out and job != OPTIMUM},
+        by_name,
     )
 
 
-def baseline_result(step: BaselineTask, config: Config, background: BaselineProcess | None = None) -> Result:
-    """Return the result of one step from the ``background`` process, from the cache, or computed here.
+def baseline_result(job: BaselineJob, config: Config, background: BaselineProcess | None = None) -> Result:
+    """Return the result of one job from the ``background`` process, from the cache, or computed here.
 
     Raises:
         OutOfTimeError: the active time limit is exceeded.
     """
-    result = None if background is None else background.result(step, config)
-    return run_task(step, config) if result is None else result
+    result = None if background is None else background.result(job, config)
+    return run_job(job, config) if result is None else result

@@ -10,8 +10,8 @@ from contextlib import closing, contextmanager
 
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS
 from camac_dra.training.evaluation.baseline_cache import uses_own_code
+from camac_dra.training.evaluation.baseline_jobs import is_cached
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_tasks import is_cached
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.requirements import estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
@@ -30,16 +30,16 @@ def baselines_in_background(
 ) -> Iterator[BaselineProcess | None]:
     """Compute the optimum and the named heuristics in another process, which ends with the block.
 
-    Pass the yielded value to `run_baselines`. It is None if the results are cached, the run is tiny, the
-    baselines need much memory or the user's own code, or this process and its ``local_workers`` leave no
-    core free.
+    Pass the yielded value to `evaluate_against_baselines`. It is None if the results are cached, the run is
+    tiny, the baselines need much memory or the user's own code, or this process and its ``local_workers``
+    leave no core free.
     """
     process = None
     if available_cores() > 1 + local_workers and _suits_background(config):
-        steps = task_for(config, probe=False).baseline_steps(names)
-        is_tiny = _run_cells(config, len(steps)) < MIN_BACKGROUND_CELLS
-        if not is_tiny and not all(is_cached(step, config) for step in steps):
-            process = BaselineProcess.start(config, steps)
+        jobs = task_for(config, probe=False).baseline_jobs(names)
+        is_tiny = _run_cells(config, len(jobs)) < MIN_BACKGROUND_CELLS
+        if not is_tiny and not all(is_cached(job, config) for job in jobs):
+            process = BaselineProcess.start(config, jobs)
     if process is None:
         yield None
         return

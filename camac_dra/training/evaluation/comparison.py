@@ -124,8 +124,3 @@ def validate(config: Config, policy: JointPolicy, champion: Champion | None = No
     best = max(by_mode, key=lambda mode: by_mode[mode]["score"])
     scores = {f"score_{mode}": measures["score"] for mode, measures in by_mode.items()}
     return {**by_mode[best], "action_mode": best, **(scores if len(scores) > 1 else {})}
-
-
-def describe_baselines(config: Config, heuristics: Sequence[str]) -> str:
-    """Return a phrase that lists the baselines of the final comparison."""
-    return task_for(config).describe_baselines(heuristics)

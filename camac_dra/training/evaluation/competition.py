@@ -137,7 +137,7 @@ def play_sides(
 ) -> list[SideResult]:
     """Let ``policy`` take each side in turn for ``num_episodes`` episodes, against ``opponent``.
 
-    ``isolated`` is that of `run_policy`.
+    See `run_policy` for ``isolated``.
     """
     factory = ForeignFactory.of(problem)
     results = []

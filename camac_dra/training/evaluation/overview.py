@@ -96,7 +96,7 @@ def write_reference(
         shutil.rmtree(earlier, ignore_errors=True)
     try:
         with time_limit(task.config.training.evaluation_time_limit):
-            metrics = task.validate_rival(rule, background)
+            metrics = task.rival_metrics(rule, background)
     except OutOfTimeError:
         return
     if metrics is None:

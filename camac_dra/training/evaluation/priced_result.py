@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from rich.table import Table
@@ -27,7 +27,7 @@ from camac_dra.utils.schema import Config
 class PricedComparison(Comparison):
     """Results on a price trace. The verdict's rival is the rule or planner that saves the most."""
 
-    savings: Savings
+    savings: Savings = field()  # without the inherited default
 
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
         return self.savings.verdict(left_out, run)

@@ -1,4 +1,4 @@
-"""`Task`: all that training and evaluation do differently for each kind of problem."""
+"""`Task`: everything that differs by kind of problem."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from camac_dra.environment.heuristic import Heuristic, RequestPolicy
     from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
     from camac_dra.models.acting import JointPolicy
+    from camac_dra.training.evaluation.baseline_jobs import BaselineJob
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
-    from camac_dra.training.evaluation.baseline_tasks import BaselineTask
     from camac_dra.training.evaluation.competition import Champion
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.utils.schema import Config
@@ -59,8 +59,8 @@ class Task(ABC):
     ) -> tuple[dict[str, float], float]:
         """Evaluate a policy, and return its mean metrics and the score by which checkpoints are ranked.
 
-        Benchmarks need the metric ``efficiency`` or ``return_per_agent``. ``isolated`` is that of
-        `run_policy`.
+        Benchmarks need the metric ``efficiency`` or ``return_per_agent``. See `run_policy` for
+        ``isolated``.
         """
 
     @abstractmethod
@@ -113,11 +113,11 @@ class Task(ABC):
         """Return the names of the heuristics to compare with if the user selects none."""
         return list(self.heuristics())
 
-    def baseline_steps(self, heuristics: Sequence[str]) -> list[BaselineTask]:
-        """Return the steps of `compare` that can be cached and computed during training, in order."""
+    def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
+        """Return the jobs of `compare` that can be cached and computed during training, in order."""
         return []
 
-    def validate_rival(self, name: str, background: BaselineProcess | None) -> dict[str, float] | None:
+    def rival_metrics(self, name: str, background: BaselineProcess | None) -> dict[str, float] | None:
         """Return a baseline's metrics and ``score`` on the validation episodes, or None if unsupported.
 
         Raises:

@@ -1,4 +1,4 @@
-"""The kinds of problem. `task_for` is the only place where training asks which kind it faces."""
+"""The kinds of problem. `task_for` is the only place where training checks the kind of problem."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ KINDS: dict[type[Task], Callable[[EnvironmentConfig], bool]] = {
     PricedTask: lambda problem: problem.held_out().dynamics.has_price_trace,
     AllocationTask: lambda problem: True,
 }
-"""Each kind of problem with the test that recognises it. The first match counts."""
+"""Each kind of problem with the test that recognises it. The first match wins."""
 
 
 def task_for(config: Config, *, probe: bool = True) -> Task:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
+from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, run_baselines
-from camac_dra.training.evaluation.baseline_tasks import OPTIMUM, BaselineTask
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
@@ -77,7 +77,6 @@ class AllocationTask(Task):
         this order, and share ``evaluation_time_limit``. Those that run out of time are left out.
         """
         from camac_dra.models.acting import JointPolicy
-        from camac_dra.training.evaluation.allocation_result import Comparison
         from camac_dra.training.evaluation.savings import LEARNING, UNTRAINED
         from camac_dra.training.online_learning import LearningPolicy, learns_online, untrained_policy
 
@@ -108,16 +107,17 @@ class AllocationTask(Task):
         results += [result for result in baselines.results if result.name != policy.name]
         rows = {result.name: summarise([result], baselines.reference) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
-        comparison = Comparison(
+        return self._comparison_factory(results, baselines)(
             rows, baselines.reference, episodes, seed, left_out | baselines.left_out, run, action_mode=mode
         )
-        return self._extend(comparison, results, baselines)
 
-    def _extend(
-        self, comparison: Comparison, results: Sequence[EvaluationResult], baselines: BaselineResults
-    ) -> Comparison:
-        """Return ``comparison`` with all that a subclass derives from the policies' ``results``."""
-        return comparison
+    def _comparison_factory(
+        self, results: Sequence[EvaluationResult], baselines: BaselineResults
+    ) -> Callable[..., Comparison]:
+        """Return the constructor of the comparison, which takes the arguments of `Comparison`."""
+        from camac_dra.training.evaluation.allocation_result import Comparison
+
+        return Comparison
 
     def baselines(self) -> dict[str, Any]:
         """Compare random requests with the default heuristics and the optimum."""
@@ -135,12 +135,12 @@ class AllocationTask(Task):
         """Return the heuristics that support the held-out episodes."""
         return heuristics_of(self.config.environment.held_out())
 
-    def baseline_steps(self, heuristics: Sequence[str]) -> list[BaselineTask]:
+    def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
         """Return the optimum, followed by the heuristics."""
-        return [OPTIMUM, *map(BaselineTask, dict.fromkeys(heuristics))]
+        return [OPTIMUM, *map(BaselineJob, dict.fromkeys(heuristics))]
 
-    def validate_rival(self, name: str, background: BaselineProcess | None) -> dict[str, float]:
+    def rival_metrics(self, name: str, background: BaselineProcess | None) -> dict[str, float]:
         """Evaluate the heuristic called ``name`` on the validation episodes."""
-        result = baseline_result(BaselineTask(name, validation=True), self.config, background)
+        result = baseline_result(BaselineJob(name, validation=True), self.config, background)
         assert isinstance(result, EvaluationResult)
         return {**result.means(), "score": self._score_of(result)}

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from camac_dra.environment.dynamics.queue_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
 from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic
 from camac_dra.models.heuristics.rules import GreedyAgreed
+from camac_dra.training.evaluation.baseline_jobs import BaselineJob
 from camac_dra.training.evaluation.baseline_results import BaselineResults
-from camac_dra.training.evaluation.baseline_tasks import BaselineTask
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.utils.schema import EnvironmentConfig
@@ -32,10 +33,10 @@ class PricedTask(AllocationTask):
         supported = self.heuristics()
         return [name for name in (*names, *PRICE_HEURISTICS) if name in supported]
 
-    def baseline_steps(self, heuristics: Sequence[str]) -> list[BaselineTask]:
+    def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
         """Put the `at_once_rule` first, even if it is not among the ``heuristics``."""
-        at_once = BaselineTask(at_once_rule(self.config.environment.held_out()).name)
-        return [at_once, *(step for step in super().baseline_steps(heuristics) if step != at_once)]
+        at_once = BaselineJob(at_once_rule(self.config.environment.held_out()).name)
+        return [at_once, *(job for job in super().baseline_jobs(heuristics) if job != at_once)]
 
     def _score_of(self, result: EvaluationResult) -> float:
         """Rank agents that forecast by the ledger, whose ranking does not depend on the price's offset."""
@@ -43,16 +44,16 @@ class PricedTask(AllocationTask):
             return result.ledger.score
         return super()._score_of(result)
 
-    def _extend(
-        self, comparison: Comparison, results: Sequence[EvaluationResult], baselines: BaselineResults
-    ) -> Comparison:
+    def _comparison_factory(
+        self, results: Sequence[EvaluationResult], baselines: BaselineResults
+    ) -> Callable[..., Comparison]:
         from camac_dra.training.evaluation.priced_result import PricedComparison
         from camac_dra.training.evaluation.savings import Savings
 
-        if baselines.at_once is None:  # it ran out of time
-            return comparison
-        savings = Savings.of(results, baselines.at_once, baselines.reference)
-        return PricedComparison(**{**vars(comparison), "savings": savings})
+        at_once = baselines.by_name.get(at_once_rule(self.config.environment.held_out()).name)
+        if at_once is None:  # it ran out of time
+            return super()._comparison_factory(results, baselines)
+        return partial(PricedComparison, savings=Savings.of(results, at_once, baselines.reference))
 
 
 def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:

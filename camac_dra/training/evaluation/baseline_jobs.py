@@ -20,38 +20,38 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 
 
 @dataclass(frozen=True)
-class BaselineTask:
+class BaselineJob:
     """The evaluation of one heuristic, on the held-out episodes or on the validation episodes."""
 
     name: str
     validation: bool = False
 
 
-OPTIMUM = BaselineTask("")
+OPTIMUM = BaselineJob("")
 """The computation of the optimum of the held-out episodes."""
 
 
-def run_task(task: BaselineTask, config: Config) -> Result:
-    """Return a task's result from the cache, or compute and cache it.
+def run_job(job: BaselineJob, config: Config) -> Result:
+    """Return a job's result from the cache, or compute and cache it.
 
     The optimum may use half of ``evaluation_time_limit``. If that limit is zero, the cache is not read.
 
     Raises:
         OutOfTimeError: a heuristic exceeds the active time limit.
     """
-    file = _cache_file(task, config)
+    file = _cache_file(job, config)
     if file is not None and (cached := load(file)) is not None:
         return cached
-    result = _compute(task, config)
+    result = _compute(job, config)
     # The file name differs if the data or the code changed during the computation.
-    if file is not None and is_complete(result) and file == _cache_file(task, config):
+    if file is not None and is_complete(result) and file == _cache_file(job, config):
         store(file, result)
     return result
 
 
-def is_cached(task: BaselineTask, config: Config) -> bool:
-    """Return whether the cache has a file for a task."""
-    file = _cache_file(task, config)
+def is_cached(job: BaselineJob, config: Config) -> bool:
+    """Return whether the cache has a file for a job."""
+    file = _cache_file(job, config)
     return file is not None and os.path.isfile(file)
 
 
@@ -60,18 +60,18 @@ def is_complete(result: Result) -> bool:
     return not isinstance(result, Reference) or result.optimum is not None
 
 
-def _cache_file(task: BaselineTask, config: Config) -> Path | None:
-    return cache_file(config, repr(task)) if config.training.evaluation_time_limit else None
+def _cache_file(job: BaselineJob, config: Config) -> Path | None:
+    return cache_file(config, repr(job)) if config.training.evaluation_time_limit else None
 
 
-def _compute(task: BaselineTask, config: Config) -> Result:
+def _compute(job: BaselineJob, config: Config) -> Result:
     training = config.training
-    if task == OPTIMUM:
+    if job == OPTIMUM:
         with time_limit(training.evaluation_time_limit / 2):
             problem = config.environment.held_out()
             return reference_points(problem, training.evaluation_episodes, training.evaluation_seed)
     check_time_left()
-    heuristic = make_heuristic(task.name, config)
-    if task.validation:
+    heuristic = make_heuristic(job.name, config)
+    if job.validation:
         return evaluate(heuristic, config, validation_episodes(config), selection_seed(config))
     return evaluate(heuristic, config.held_out(), training.evaluation_episodes, training.evaluation_seed)
