@@ -54,6 +54,8 @@ def run_main_job() -> int:
             display.say(deployed.text())
             print(format_learned_line(deployed))
             return deployment_exit_code(deployed)
+        for problem in deployed.problem_lines():
+            display.say(f"Problem: {problem}")
         display.say("Comparing with frozen agents, baselines and the optimum over the same period\n")
         comparison = experiment.evaluate_against_baselines(
             names, learning=RecordedGrants(deployed.grants), background=background
@@ -107,7 +109,7 @@ def _capacity_plan() -> PageSection:
     from camac_dra.planning.report import CapacityPlan
 
     plan = CapacityPlan.of_options({"file": EXAMPLE})
-    path = plan.write(None, None, format_command("plan", EXAMPLE))
+    path = plan.write(persistent_output_path(f"runs/plan_{EXAMPLE}"), None, format_command("plan", EXAMPLE))
     return PageSection(
         "The capacity that these teams need", [plan.headline(), f"The full plan is in {path}."]
     )
