@@ -77,7 +77,7 @@ test: $(installed_dev)  ## run the fast tests; TESTS=tests/utils runs all tests 
 	@$(bin)/python -m pytest $(BESIDE) $(fast_tier) $(TESTS) $(ARGS)
 
 test-slow: $(installed_dev)  ## run the tests that start Ray, servers or interpreters, or train for longer
-	@$(bin)/python -m pytest $(BESIDE) -m "slow and not smoke" $(TESTS) $(ARGS)
+	@$(bin)/python -m pytest $(BESIDE) -m "slow and not smoke" $(nodes) $(TESTS) $(ARGS)
 
 test-cluster: $(installed_dev)  ## run the tests on real nodes; they need root and install-servers
 	@$(bin)/python -m pytest --durations=15 --cluster -m cluster tests/cluster $(ARGS)
@@ -86,7 +86,7 @@ test-cluster: $(installed_dev)  ## run the tests on real nodes; they need root a
 check: $(installed_dev) test  ## run all tests, and check format, lint, types and layers
 	@failed=0; log=$$(mktemp); \
 	nice -n 19 $(MAKE) --no-print-directory lint > "$$log" 2>&1 & \
-	$(bin)/python -m pytest $(BESIDE) --cluster -m "(slow or cluster) and not smoke" $(TESTS) $(ARGS) || failed=1; \
+	$(MAKE) --no-print-directory test-slow nodes=--cluster || failed=1; \
 	wait $$! || failed=1; \
 	cat "$$log"; rm "$$log"; \
 	exit $$failed

@@ -67,7 +67,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         item.add_marker(pytest.mark.xdist_group(group))
         if "ray_session" in fixtures:
             item.add_marker("ray")
-        if server:
+        if server or item.get_closest_marker("cluster"):
             item.add_marker("slow")
         if item.get_closest_marker("ray") or item.path.is_relative_to(ROOT / "tests" / "released"):
             item.add_marker("slow")

@@ -14,8 +14,8 @@ from tests.utils import small_children
 DEADLINE = 30.0
 
 
-def test_messages_pass_despite_stray_output(capfd):
-    with closing(ChildProcess(small_children.echo)) as child:
+def test_messages_pass_despite_stray_output(capfd, root):
+    with closing(ChildProcess(small_children.echo, variables={"PYTHONPATH": str(root)})) as child:
         for message in (None, b"x" * 2**20, small_children.Note("of the child's own module")):
             child.send(message)
             assert child.receive() == message
