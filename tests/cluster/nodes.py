@@ -113,8 +113,7 @@ class Nodes:
 
     def _start_ray(self, node: int) -> None:
         extra_options, variables = self._started[node]
-        head = "--head --port=6379 --include-dashboard=false --ray-client-server-port=0"
-        role = head if node == 1 else f"--address={HEAD}"
+        role = "--head --port=6379 --include-dashboard=false" if node == 1 else f"--address={HEAD}"
         size = "--num-cpus=2 --memory=4000000000 --object-store-memory=300000000"
         quiet = "--include-log-monitor=false"  # it polls the workers' logs, which no driver prints
         command = f"cd; ray start {role} --node-ip-address=10.77.0.{node} {size} {quiet} {extra_options}"
