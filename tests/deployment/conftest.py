@@ -24,7 +24,7 @@ def teams(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     created = [Team(kubernetes, name) for name in ("search", "ads")]
     yield created
     for team in created:
-        team.delete()
+        team.remove()
 
 
 @pytest.fixture

@@ -133,7 +133,7 @@ class Teams:
             thread.join(30.0)
             response.close()
         for team in self.by_role.values():
-            team.delete()
+            team.remove()
 
     def _provoke_miscount(self, role: str) -> None:
         """Reproduce Kubernetes' recount race by dropping one pod from a full quota's usage."""

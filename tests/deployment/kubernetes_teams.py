@@ -21,6 +21,7 @@ GROUPS = dict.fromkeys(("jobs", "cronjobs"), "apis/batch/v1") | dict.fromkeys(
 )
 RUNNING = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
 SUCCEEDED = {"status": {"phase": "Succeeded"}}
+AT_ONCE = {"gracePeriodSeconds": 0, "propagationPolicy": "Background"}
 
 
 def account_token(plane: ControlPlane) -> str:
@@ -158,3 +159,11 @@ class Team:
 
     def delete(self) -> None:
         self.plane.request("DELETE", f"/api/v1/namespaces/{self.name}", tolerate=(404, 409))
+
+    def remove(self) -> None:
+        """Delete the namespace and all that a plant could see of it, at a tenth of its controller's cost."""
+        self.delete()
+        for kind in (*GROUPS, "replicationcontrollers", "pods", "resourcequotas", "limitranges"):
+            self.plane.request("DELETE", self.path(kind), AT_ONCE)
+        finalized = {"metadata": {"name": self.name}, "spec": {"finalizers": []}}
+        self.plane.request("PUT", f"/api/v1/namespaces/{self.name}/finalize", finalized, (404, 409))

@@ -282,7 +282,7 @@ def test_plant_retries_transient_errors_and_cleans_up_after_an_outage(
         lost.clear()
         eventually(lambda: not team.limits())
         eventually(lambda: set(children_of(os.getpid())) <= others)
-    team.delete()
+    team.remove()
 
 
 @pytest.mark.slow
@@ -304,7 +304,7 @@ def test_plant_only_warns_when_it_is_forbidden_to_patch_controller_status(
         eventually(lambda: plant.apply(np.ones((1, 1))) and "replicasets/status is forbidden" in caplog.text)
         plant.close()
     assert team.quota() is None
-    team.delete()
+    team.remove()
 
 
 @contextlib.contextmanager
@@ -322,7 +322,7 @@ def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.Monkey
     ):
         eventually(lambda: plant.apply(np.ones((1, 1))) and team.quota())
         yield team
-    team.delete()
+    team.remove()
 
 
 @pytest.mark.slow
@@ -415,7 +415,7 @@ def test_plant_sets_a_quota_only_if_it_has_permission_to_delete_it(
         ):
             plant.actuate(np.ones((1, 1)))
         assert team.limits() == []
-    team.delete()
+    team.remove()
 
 
 @pytest.mark.slow
@@ -435,4 +435,4 @@ def test_clean_command_continues_with_other_namespaces_after_one_fails(kubernete
         limits.clean(url, [team.name for team in teams])
     assert [bool(team.limits()) for team in teams] == [True, False, False]
     for team in teams:
-        team.delete()
+        team.remove()

@@ -44,9 +44,7 @@ def team(kubernetes, monkeypatch):
     monkeypatch.setenv("KUBECONFIG", install(kubernetes))
     team = Team(kubernetes, "jobs", rights=())
     yield team
-    for kind in ("cronjobs", "jobs"):  # a namespace takes seconds to empty, and other tests would see them
-        kubernetes.request("DELETE", team.path(kind) + "?propagationPolicy=Background")
-    team.delete()
+    team.remove()
 
 
 @pytest.fixture

@@ -35,8 +35,7 @@ def kubernetes_users(kubernetes, monkeypatch):
     users = KubernetesUsers(kubernetes)
     yield users
     for team in users.teams.values():
-        kubernetes.request("DELETE", team.path("jobs") + "?propagationPolicy=Background")
-        team.delete()
+        team.remove()
 
 
 def test_day_on_slurm_follows_the_replay(slurm):
