@@ -90,7 +90,7 @@ def _sort_for_speed(items: list[pytest.Item]) -> None:
     files_with_ray = {item.path for item in items if uses(item, "ray_session")}
     items.sort(
         key=lambda item: (
-            item.get_closest_marker("heavy") is None,
+            not (item.get_closest_marker("heavy") or item.get_closest_marker("smoke")),
             not uses(item, "kubernetes_session"),
             item.path in files_with_ray,
         )
