@@ -25,6 +25,8 @@ ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "tests" / "tools" / "nodes.sh"
 HEAD = "10.77.0.1:6379"
 SETTINGS = dict(re.findall(r"^export (\w+)=(\w+)$", (ROOT / "cluster" / "env.sh").read_text(), re.MULTILINE))
+# Other tests share the nodes' cores. At Ray's default niceness of 15, workers would starve beside them.
+NORMAL_PRIORITY = {"RAY_worker_niceness": "0"}
 PROJECT = "camac-dra"  # in the home folder
 
 
@@ -62,9 +64,8 @@ class Nodes:
         }
         # Commands get the cluster's settings except its token mode, which they must detect themselves.
         shared = {name: value for name, value in SETTINGS.items() if name != "RAY_AUTH_MODE"}
-        self._variables = (
-            inherited | shared | {"OMP_NUM_THREADS": "1"} | {k: str(v) for k, v in script_variables.items()}
-        )
+        shared |= {"OMP_NUM_THREADS": "1", **NORMAL_PRIORITY}
+        self._variables = inherited | shared | {k: str(v) for k, v in script_variables.items()}
         self._started: dict[int, tuple[str, Mapping[str, str]]] = {}  # how Ray was started on each
 
     def do(self, *arguments: object) -> None:

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.cluster.jobs import RUN
-from tests.cluster.nodes import PROJECT, ROOT, eventually
+from tests.cluster.nodes import NORMAL_PRIORITY, PROJECT, ROOT, eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
@@ -17,6 +17,7 @@ OPTIONS = (
     "--config rllib_configs/test.yaml --num_workers 3 --training.num_episodes 48 "
     "--training.evaluation_time_limit 0 --training.name same"
 )
+PROFILE = "".join(f"export {name}={value}\n" for name, value in NORMAL_PRIORITY.items()) + ". ~/.bashrc\n"
 
 
 def episode_rewards(run):
@@ -42,7 +43,7 @@ def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(machines
     assert machines.run(1, "ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")[0] == 0
     for node in (2, 3):
         shutil.copytree(machines.home() / ".ssh", machines.home(node) / ".ssh")
-        (machines.home(node) / ".profile").write_text(". ~/.bashrc\n")
+        (machines.home(node) / ".profile").write_text(PROFILE)
         keys = "-h ~/.ssh/id_ed25519 -o AuthorizedKeysFile=.ssh/id_ed25519.pub"
         sshd = f"{needs('sshd')} -f /dev/null {keys} -o StrictModes=no -o PidFile=none"
         code, output = machines.run(node, f"mount -t tmpfs tmpfs /run; mkdir /run/sshd; {sshd}")

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.nodes import NORMAL_PRIORITY
+
 ROOT = Path(__file__).parents[2]
 TRAIN = ROOT / "experiments" / "train.py"
 CONFIG = ROOT / "rllib_configs" / "test.yaml"
@@ -54,7 +56,7 @@ def two_nodes() -> Iterator[str]:
 def _node_environment() -> dict[str, str]:
     """Return the environment variables of a node with the project installed and no Ray address or token."""
     others = {name: value for name, value in os.environ.items() if not name.startswith("RAY_A")}
-    return {**others, "PYTHONPATH": str(ROOT)}
+    return {**others, **NORMAL_PRIORITY, "PYTHONPATH": str(ROOT)}
 
 
 def _train(folder: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
