@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
 TINY = "--config test --training.evaluation_time_limit 0"
 SCRAPE = """python -c 'from urllib.request import urlopen; print(urlopen("http://10.77.0.1:8080").read())'"""
-# Creates a marker file on every node that imports it. The pause frees the cores while a test awaits a timeout.
+# Creates a marker file on every node that imports it. The pause frees the cores during timeouts.
 REWARD_MODULE = """
 import pathlib, time
 (pathlib.Path.home() / "imported").touch()
