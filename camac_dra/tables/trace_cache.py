@@ -1,4 +1,4 @@
-"""Remember what was read from small traces, since a run builds dozens of environments from the same files."""
+"""A cache of parsed traces, since a run builds dozens of environments from the same small files."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _recent(read: Callable[..., Any], arguments: bytes, digests: tuple[bytes, ..
 
 
 def _digest(path: str) -> bytes | None:
-    """Return the hash of a small regular file, or None. The reader reports what is wrong with any other."""
+    """Return the hash of a small, readable regular file, or None. Errors are left to the reader."""
     with suppress(OSError, TraceError):
         file = Path(resolve_path(path))
         if file.is_file() and file.stat().st_size <= _MAX_BYTES:

@@ -294,13 +294,7 @@ def compute_targets(
         TrainingDivergedError: rewards, observations or values are not finite.
     """
     active = fragment.active[:, :, agents]  # (T, B, n)
-    x, joint = _scaled_inputs(policy, fragment.observations, agents, team_scaler)  # (T + 1, B, n, ...)
-    if joint is not None and fragment.team_observations is not None:
-        teams = fragment.team_observations[:, :, agents]  # (2, B, n, N, *shape)
-        _, edges = _scaled_inputs(policy, teams.reshape(2, -1, *teams.shape[3:]), slice(1), team_scaler)
-        assert edges is not None
-        joint = joint.clone()
-        joint[0], joint[-1] = edges.reshape(2, *joint.shape[1:])
+    x, joint = _fragment_inputs(policy, fragment, agents, team_scaler)  # (T + 1, B, n, ...)
     finals, final_joint = _scaled_inputs(
         policy, fragment.final_observations[None], agents, team_scaler
     )  # (1, D, n, ...)
@@ -340,11 +334,33 @@ def compute_targets(
     columns["observations"] = x[:-1]
     if joint is not None:
         columns["joint"] = joint[:-1]
+    return _flatten_steps(columns, fragment, agents, policy)
+
+
+def _flatten_steps(
+    columns: Batch, fragment: Fragment, agents: slice | np.ndarray, policy: ActorCritic
+) -> Batch:
+    """Reshape ``columns`` (T, B, n, ...) to the active rows, or to sequences (B * n, T, ...) if recurrent."""
     if fragment.memory is not None:
         sequences = {name: column.flatten(1, 2).transpose(0, 1) for name, column in columns.items()}
         return {**sequences, "memory": as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)}
+    active = fragment.active[:, :, agents]
     rows = slice(None) if active.all() else np.flatnonzero(active)
     return {name: column.flatten(0, 2)[rows] for name, column in columns.items()}
+
+
+def _fragment_inputs(
+    policy: ActorCritic, fragment: Fragment, agents: slice | np.ndarray, team_scaler: ObservationScaler | None
+) -> tuple[torch.Tensor, torch.Tensor | None]:
+    """Return a fragment's `_scaled_inputs`, with its ``team_observations`` in the first and last step."""
+    x, joint = _scaled_inputs(policy, fragment.observations, agents, team_scaler)
+    if joint is not None and fragment.team_observations is not None:
+        teams = fragment.team_observations[:, :, agents]  # (2, B, n, N, *shape)
+        _, edges = _scaled_inputs(policy, teams.reshape(2, -1, *teams.shape[3:]), slice(1), team_scaler)
+        assert edges is not None
+        joint = joint.clone()
+        joint[0], joint[-1] = edges.reshape(2, *joint.shape[1:])
+    return x, joint
 
 
 def _scaled_inputs(

@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 @dataclass(frozen=True)
 class AlgorithmSpec:
-    """What the settings, the memory estimate and policy loading need to know about an algorithm.
+    """An algorithm's traits, for validation, the memory estimate and policy loading.
 
     Attributes:
         learner: the dotted path of its `Learner`.
