@@ -30,7 +30,8 @@ def add_arrivals(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
     Along the last axis of ``recent`` (..., P + 1), entry p is the total work that arrived during the last p
     steps. The result has the same layout. ``recent`` is not modified.
     """
-    now = np.zeros_like(recent)
+    now = np.empty_like(recent)
+    now[..., 0] = 0.0
     np.add(recent[..., :-1], np.maximum(arrivals, 0.0)[..., None], out=now[..., 1:])
     return now
 
@@ -70,8 +71,15 @@ def due_within(
     ``steps`` (C,) holds the horizons. A horizon of s covers the work that can wait at most s more steps.
     """
     younger = np.maximum(patience[:, None] - 1 - steps, 0)  # (N, C)
-    rest = np.take_along_axis(recent, younger[None, :, None], axis=3)  # (B, N, R, C)
-    return np.maximum(pending[..., None] - rest, 0.0).swapaxes(2, 3)
+    due = pending[..., None] - arrived_within(recent, younger)  # (B, N, R, C)
+    return np.maximum(due, 0.0, out=due).swapaxes(2, 3)
+
+
+def arrived_within(recent: np.ndarray, steps: np.ndarray) -> np.ndarray:
+    """Return the work (B, N, R, C) that arrived during each agent's last ``steps`` (N, C) steps."""
+    queues = np.arange(0, recent[0].size, recent.shape[3]).reshape(*recent.shape[1:3], 1)
+    flat = recent.reshape(len(recent), -1)  # one flat index is faster than np.take_along_axis
+    return flat.take(queues + steps[:, None], axis=1)
 
 
 def max_waiting(

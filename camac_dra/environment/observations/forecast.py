@@ -58,6 +58,12 @@ def _row_counts(periods: int) -> list[int]:
 _NUM_ROWS = sum(_row_counts(MAX_PERIODS))  # with padding, so that a policy fits any deadline and step length
 
 
+def current_features(num_resources: int) -> np.ndarray:
+    """Return the indices of the scalars and of the current price in an observation."""
+    table = np.arange(_NUM_ROWS * num_resources).reshape(-1, num_resources)
+    return table[[*Scalar, len(Scalar) + WINDOW - 1]].ravel()
+
+
 @dataclass(frozen=True)
 class ForecastView:
     """The decoded observations of n agents."""
@@ -114,8 +120,8 @@ class ForecastObserver:
         centre, scale = _price_scale(series)
         prices = np.concatenate([series.price - centre, series.error, series.published - centre], axis=-1)
         prices = np.nan_to_num(np.clip(prices / scale, -2.0, 2.0), nan=_UNKNOWN)
-        due = work_due_by_slack(state, self._dynamics, self._patience)  # (B, N, slacks, R)
-        due = due.take(series.horizon.edges, axis=2, mode="clip").swapaxes(2, 3) / unit
+        due = work_due_by_slack(state, self._dynamics, self._patience, series.horizon.edges)
+        due = due.swapaxes(2, 3) / unit  # (B, N, R, T + 1)
         self._write_scalars(state, series, scale[:, None, :, 0])
         parts = [
             self._scalars,

@@ -86,8 +86,10 @@ def required_patience(dynamics: Dynamics) -> np.ndarray:
     return patience
 
 
-def work_due_by_slack(state: EnvironmentState, dynamics: Dynamics, patience: np.ndarray) -> np.ndarray:
-    """Return how much of each agent's pending work (B, N, S, R) can wait at most 0, 1, ..., S - 1 steps.
+def work_due_by_slack(
+    state: EnvironmentState, dynamics: Dynamics, patience: np.ndarray, slacks: np.ndarray
+) -> np.ndarray:
+    """Return how much of each agent's pending work (B, N, S, R) can wait at most ``slacks`` (S,) steps.
 
     Besides deadlines, two limits can make work more urgent:
 
@@ -95,16 +97,17 @@ def work_due_by_slack(state: EnvironmentState, dynamics: Dynamics, patience: np.
     - If an agent's usage per step is limited, work that takes several steps must start that much earlier.
     """
     assert state.offer.recent is not None
-    slacks = np.arange(patience.max())
-    due = due_within(state.pending, state.offer.recent, patience, slacks)
+    limited = np.isfinite(dynamics.constraints.agent_limit)  # (N, R)
+    steps = np.arange(patience.max()) if limited.any() else slacks
+    due = due_within(state.pending, state.offer.recent, patience, steps)
     if dynamics.problem.backlog_limit is not None:
         overflow = state.pending - dynamics.problem.backlog_limit * dynamics.constraints.fair_share
         due = np.maximum(due, overflow[:, :, None])
-    limited = np.isfinite(dynamics.constraints.agent_limit)  # (N, R)
     if limited.any():  # work that takes several steps must start that much earlier
         rate = np.where(limited, dynamics.constraints.agent_limit, state.pending)  # (B, N, R)
-        served = rate[:, :, None] * slacks[:, None]
+        served = rate[:, :, None] * steps[:, None]
         due = np.maximum.accumulate((due - served)[:, :, ::-1], axis=2)[:, :, ::-1] + served
+        due = due.take(slacks, axis=2, mode="clip")
     return due
 
 
@@ -147,13 +150,13 @@ class SlackObserver:
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, F) float32."""
-        due = work_due_by_slack(state, self._dynamics, self._patience)  # (B, N, S, R)
+        due = work_due_by_slack(state, self._dynamics, self._patience, self._slacks)  # (B, N, S, R)
         self._write_prices(state)
         self._write_clock(state.time)
         self._write_pool(state, due)
         shares = due / np.maximum(state.pending, SMALLEST)[:, :, None]
         self._table[:, :, NUM_COLUMNS] = shares[:, :, 0]
-        self._table[:, :, NUM_COLUMNS + 1 :] = shares[:, :, 1:] - shares[:, :, :-1]
+        np.subtract(shares[:, :, 1:], shares[:, :, :-1], out=self._table[:, :, NUM_COLUMNS + 1 :])
         return self._table.reshape(*self._table.shape[:2], -1).copy()
 
     def _write_prices(self, state: EnvironmentState) -> None:

@@ -26,6 +26,7 @@ from camac_dra.models.layers import make_activation
 
 SOFTNESS = 0.01  # temperature of the bid curve, relative to the price scale
 _MAX_KNOTS = 16
+_BLOCK = 256  # slack values that are skipped together if they hold no work
 _INITIAL_COST = 1.5  # relative to the price scale; high enough that untrained agents rarely wait
 _MIN_COST = 6 * SOFTNESS  # so that free capacity is always taken
 _MAX_PREMIUM = 0.7  # fraction of the premium for due work: one step down the market's price grid
@@ -108,10 +109,24 @@ class SlackNetwork(nn.Module):
         due = columns[..., SlackFeature.LATE_COST, None] - tariff
         deferrable = torch.minimum(waiting - tariff, _MAX_PREMIUM * due)
         premiums = torch.cat([due, deferrable], -1)  # (n, rows, S) maximum bid above the tariff
-        softness = SOFTNESS * self.price_scale[:, None, None, None]
-        taken = torch.sigmoid((premiums[:, :, None] - self.prices[:, None]) / softness)  # (n, rows, P, S)
-        bids = (taken * queue[:, :, None]).sum(-1).clamp(0.0, 1.0)
+        softness = (SOFTNESS * self.price_scale).repeat_interleave(tables.shape[1])
+        bids = self._requested_shares(premiums.flatten(0, 1), queue.flatten(0, 1), softness)
         return bids.reshape(len(observations), self.num_resources, -1).transpose(1, 2).flatten(1)
+
+    def _requested_shares(
+        self, premiums: torch.Tensor, queue: torch.Tensor, softness: torch.Tensor
+    ) -> torch.Tensor:
+        """Return the share (rows, P) of each ``queue`` (rows, S) whose ``premiums`` exceed each price.
+
+        With long deadlines, most of a queue is empty. ``softness`` (rows,) is the temperature of each curve.
+        """
+        shares = queue.new_zeros(len(queue), len(self.prices))
+        for premium, work in zip(premiums.split(_BLOCK, 1), queue.split(_BLOCK, 1), strict=True):
+            rows = slice(None) if self.num_slacks <= _BLOCK else work.abs().sum(1).nonzero()[:, 0]
+            margins = premium[rows, None] - self.prices[:, None]  # (rows, P, block)
+            taken = margins.div_(softness[rows, None, None]).sigmoid_()
+            shares[rows] += (taken * work[rows, None]).sum(-1)
+        return shares.clamp(0.0, 1.0)
 
     def estimate(self, columns: torch.Tensor) -> torch.Tensor:
         """Estimate the costs (n, rows, K) of deferring work, as unclipped multiples of `price_scale`.

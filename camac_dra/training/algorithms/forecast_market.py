@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+import numpy as np
 import torch
 
 from camac_dra.environment.dynamics_api import day_length
+from camac_dra.environment.observations.forecast import current_features
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
-from camac_dra.utils.config.problem_sizes import allocation_sizes
-from camac_dra.utils.config.requirements import MAX_OBSERVED_VALUES, envs_per_worker
+from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.schema import Config
+
+_MAX_QUEUE_STEPS = 83_886  # steps times agents and resources, between two updates
 
 
 class ForecastMarket(Learner[Actor]):
@@ -29,15 +32,20 @@ class ForecastMarket(Learner[Actor]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the environments per worker, and the fragment length: an episode, if memory allows."""
-        sizes = allocation_sizes(config.environment)
-        max_steps = max(1, MAX_OBSERVED_VALUES // (sizes.agents * sizes.observation))
-        return envs_per_worker(config, 1), min(config.environment.max_episode_length, max_steps)
+        """Return the environments per worker, and the fragment length: an episode, unless it is large."""
+        problem = config.environment
+        max_steps = max(1, _MAX_QUEUE_STEPS // (problem.num_agents * problem.num_resources))
+        return envs_per_worker(config, 1), min(problem.max_episode_length, max_steps)
+
+    @classmethod
+    def stored_features(cls, config: Config) -> np.ndarray:
+        """Leave out the histories, of which `watch` keeps one a day. The rest is checked for changes."""
+        return current_features(config.environment.num_resources)
 
     @staticmethod
-    def watch(env: Any) -> bool:
-        """Return whether this step's observations hold a new day of examples."""
-        return env.state.time % day_length(env.dynamics) == 0
+    def watch(env: Any) -> np.ndarray | None:
+        """Return this step's observations (B, N, F) if they hold a new day of examples."""
+        return env.observations if env.state.time % day_length(env.dynamics) == 0 else None
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Refit the regressions once, and train the networks for ``num_epochs``."""
@@ -56,7 +64,7 @@ class ForecastMarket(Learner[Actor]):
     def _fit_regressions(self, name: str, fragment: Fragment) -> Iterator[Batch]:
         """Add each day of a fragment to a policy's regressions, and yield the day's examples."""
         network: ForecastNetwork = self.policies[name].torso
-        for observations in fragment.observations[:-1][list(fragment.seen)]:
+        for observations in (seen for seen in fragment.seen if seen is not None):
             view = network.view(observations[:, self.team.members(name)])
             if (examples := network.update_regressions(view.series)) is not None:
                 features, targets = examples

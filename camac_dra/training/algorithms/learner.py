@@ -55,7 +55,7 @@ class Fragment:
     ``actions``, ``log_probs``, ``rewards``, ``terminated`` and ``active`` start with the axes (T, B, N), and
     only rows that are ``active`` are samples. ``observations`` and ``masks`` (of valid actions) start with
     (T + 1, B, N). Where ``done`` (T, B) is set, the next observation belongs to a new episode, and the last
-    one of the old episode is in ``final_observations``.
+    one of the old episode is in ``final_observations``. Both hold only `Learner.stored_features`.
     """
 
     observations: np.ndarray  # (T + 1, B, N, *shape) float32 or uint8; the last row follows the last step
@@ -220,6 +220,11 @@ class Learner(ABC, Generic[PolicyT]):
         in `Fragment.seen`.
         """
         return None
+
+    @classmethod
+    def stored_features(cls, config: Config) -> slice | np.ndarray:
+        """Return the indices, along an observation's last axis, that fragments hold; by default all."""
+        return slice(None)
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:

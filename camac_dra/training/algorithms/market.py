@@ -126,9 +126,9 @@ class Market(Learner[Bidder]):
     def watch(env: Any) -> Any:
         """Return the environment's state, to be stored in the fragment.
 
-        State objects are never mutated, so the state is not copied.
+        State objects are never mutated, so no array is copied. The offer's recent arrivals are not needed.
         """
-        return env.state
+        return replace(env.state, offer=replace(env.state.offer, recent=None))
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Compute targets for the new fragments, then train on both the new data and recent stored data."""

@@ -55,6 +55,11 @@ class SlackMarket(Learner[Actor]):
         default = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
         return envs_per_worker(config, default), problem.max_episode_length
 
+    @classmethod
+    def stored_features(cls, config: Config) -> slice:
+        """Leave out the queue, whose size grows with the patience, and on which no waiting cost depends."""
+        return slice(NUM_COLUMNS * config.environment.num_resources)
+
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Train each policy on its agents' observations from the completed episodes."""
         finished = self.complete_fragments(fragments)
@@ -84,8 +89,8 @@ class SlackMarket(Learner[Actor]):
             episodes = torch.cat(
                 [as_tensor(fragment.observations[:-1]), as_tensor(fragment.final_observations)[None]]
             )
-            tables = network.tables(episodes[:, :, self.team.members(name)])  # (T + 1, B, N, R, C + S)
-            parts.append(tables[..., :NUM_COLUMNS].flatten(1, 3).transpose(0, 1))
+            tables = network.tables(episodes[:, :, self.team.members(name)])  # (T + 1, B, N, R, C)
+            parts.append(tables.flatten(1, 3).transpose(0, 1))
         return torch.cat(parts)
 
     def _minibatches(self, sequences: dict[str, torch.Tensor]) -> Iterator[dict[str, Batch]]:

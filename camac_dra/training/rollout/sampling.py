@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any
 
 import numpy as np
@@ -32,6 +32,26 @@ logger = logging.getLogger(__name__)
 
 EnvironmentFactory = Callable[[int, int], VectorMultiAgentEnvironment]
 
+_RELEASED = np.empty(0)  # replaces the observations of the results that are kept until a fragment ends
+
+
+class _Column:
+    """An array that is filled step by step. Small arrays kept from every step would fragment the heap."""
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self._length = 0
+        self._rows: np.ndarray
+
+    def append(self, row: np.ndarray) -> None:
+        if not self._length:  # torch always aligns its memory in the same way
+            self._rows = torch.from_numpy(row[:0]).new_empty(self._capacity, *row.shape).numpy()
+        self._rows[self._length] = row
+        self._length += 1
+
+    def rows(self) -> np.ndarray:
+        return self._rows[: self._length]
+
 
 class EpisodeManager:
     """Starts episodes in a vector environment, and runs a policy in them.
@@ -45,16 +65,23 @@ class EpisodeManager:
     """
 
     def __init__(
-        self, env: VectorMultiAgentEnvironment, *, gamma: float | None = 1.0, centralized_critic: bool = False
+        self,
+        env: VectorMultiAgentEnvironment,
+        *,
+        gamma: float | None = 1.0,
+        centralized_critic: bool = False,
+        stored_features: slice | np.ndarray | None = None,
     ) -> None:
         """Wrap ``env``. Call `begin` to start the first episodes.
 
         `play` credits an absent agent's rewards to its latest action, discounted by ``gamma``. With None, it
         leaves them in the steps that paid them. A ``centralized_critic`` needs `Fragment.team_observations`.
+        Fragments hold only the ``stored_features`` of each observation; see `Learner.stored_features`.
         """
         self.env = env
         self.credit = None if gamma is None else RewardCredit.of(env, gamma)
         self._centralized_critic = centralized_critic
+        self._stored = slice(None) if stored_features is None else stored_features
         self.observations: np.ndarray | None = None
         self.earned: np.ndarray = np.zeros((env.num_envs, len(env.agent_ids)))
         self.returns = self.earned[:0]
@@ -99,11 +126,10 @@ class EpisodeManager:
         recurrent = policy.actors[0].memory_size > 0
         memories: list[np.ndarray] = []  # (B, N, M) before step 0, or each step if actions can be held
         current = self._copy_observations()
-        observations = current.new_empty(steps + 1, *current.shape)
-        observations[0] = current
+        observations, actions, log_probs = _Column(steps + 1), _Column(steps), _Column(steps)
+        observations.append(current.numpy()[..., self._stored])
         masks = [self._action_masks()]
         states = [getattr(self.env, "states", None)]
-        samples = []
         seen = []
         results: list[StepResult] = []
         returns = [self.earned[:0]]
@@ -111,30 +137,32 @@ class EpisodeManager:
         while len(results) < steps and (not results or seconds_left() > 0.0):
             if recurrent and (not memories or self.credit is not None):
                 memories.append(policy.hidden_state(self.env.num_envs).cpu().numpy().copy())
-            samples.append(policy.sample(current, generator, masks[-1]))
+            action, log_prob = policy.sample(current, generator, masks[-1])
+            actions.append(action.numpy())
+            log_probs.append(log_prob.numpy())
             seen.append(watch(self.env))
-            results.append(self.step(head.to_environment(samples[-1][0])))
+            result = self.step(head.to_environment(action))
+            results.append(replace(result, observations=_RELEASED, info={}))
             returns.append(self.returns)
             if recurrent:
-                hidden_resets.append(results[-1].done[:, None] | policy.to_forget(results[-1].active))
+                hidden_resets.append(result.done[:, None] | policy.to_forget(result.active))
                 policy.forget(hidden_resets[-1])
             current = self._copy_observations()
-            observations[len(results)] = current
+            observations.append(current.numpy()[..., self._stored])
             masks.append(self._action_masks())
             states.append(getattr(self.env, "states", None))
-        actions, log_probs = (torch.stack(column).numpy() for column in zip(*samples, strict=True))
         finals = [r.final_observations for r in results if r.final_observations is not None]
         final_masks = [r.final_masks for r in results if r.final_masks is not None]
         final_states = [r.final_states for r in results if r.final_states is not None]
         fragment = Fragment(
-            observations=observations[: len(results) + 1].numpy(),
-            actions=actions,
-            log_probs=log_probs,
+            observations=observations.rows(),
+            actions=actions.rows(),
+            log_probs=log_probs.rows(),
             rewards=np.stack([_rewards(result, head.by_component) for result in results], dtype=np.float32),
             terminated=np.stack([result.terminated for result in results]),
             active=np.stack([result.active for result in results]),
             done=np.stack([result.done for result in results]),
-            final_observations=np.concatenate([current[:0].numpy(), *finals]),
+            final_observations=np.concatenate([current[:0].numpy(), *finals])[..., self._stored],
             episodes=[episode for result in results for episode in result.episodes],
             returns=np.concatenate(returns),
             masks=None if masks[0] is None else torch.stack(masks).numpy(),
@@ -248,6 +276,7 @@ class EnvRunner:
             self.env,
             gamma=None if learner.sums_rewards else config.model.gamma,
             centralized_critic=config.training.critic == "centralized",
+            stored_features=learner.stored_features(config),
         )
         self._timed_out = False
         self._monitor = ExperienceMonitor(config, team.agent_ids, worker_index, learner.reads_rewards)
