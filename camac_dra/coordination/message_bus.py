@@ -15,6 +15,7 @@ import pickle
 import time
 import uuid
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Literal
@@ -498,6 +499,13 @@ class MessageBus(OpenBus):
         check_integer("version:", version, 0, BusArgumentError, optional="for the next version")
         self._client.check_open()
         self._client.publish(sender_id, topic, encode(message, self._portable), version)
+
+    def batched(self) -> AbstractContextManager[None]:
+        """Return a block in which this thread's published values travel with its next read.
+
+        That saves a round trip. Without a read, they leave when the block ends, or after about 0.1 seconds.
+        """
+        return self._client.holding_values()
 
     def latest(self, sender_id: str, topic: str) -> tuple[int, dict[str, Any]] | None:
         """Return the latest (version, value) of a sender's topic, or None if nothing was published."""

@@ -64,7 +64,7 @@ class PlantState:
         """
         rows = ("observations", "present", "askable", "fair_share", "weights", "menu", "pending")
         subset = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
-        subset["observations"] = np.nan_to_num(subset["observations"], posinf=0.0, neginf=0.0)
+        subset["observations"][~np.isfinite(subset["observations"])] = 0.0
         return replace(self, **subset)
 
 

@@ -3,6 +3,7 @@
 Run it on Linux with ``python experiments/benchmarks/deployment.py [--quick] [--only PART] [--json FILE]``.
 Agents request their whole demand and agree on a feasible allocation, so no trained policy is involved.
 
+- overhead: measures the CPU time of a consensus among 30 agents in two processes, with and without Ray.
 - sizes: measures seconds per decision and memory for 1,000 and 10,000 agents in four processes.
 - memory: tracks the memory of this process and Ray's processes over 100,000 decisions.
 - chaos: runs consensus among ten agents in ten processes, first without faults, then with message loss, and
@@ -13,10 +14,14 @@ Agents request their whole demand and agree on a feasible allocation, so no trai
 from __future__ import annotations
 
 import argparse
+import importlib
 import itertools
 import json
 import tempfile
 import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,9 +30,13 @@ import numpy as np
 import ray
 from _memory import MIB, private_mib
 
+from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
+from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
 from camac_dra.deployment.runtime.chaos import ChaosSpec
+from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.deployment import Deployment, Options
+from camac_dra.deployment.runtime.fleet import Fleet
 from camac_dra.deployment.runtime.telemetry import Summary
 from camac_dra.utils.cluster.ray_settings import start_ray
 from camac_dra.utils.config.config_loader import build_config
@@ -83,6 +92,85 @@ def deploy(config: Config, decisions: int, options: Options, seed: int = 0) -> D
         summary = deployment.run(decisions)
         latency = float(np.mean(list(deployment.telemetry.latencies)[WARM_UP:] or [summary.latency_p50]))
         return DeploymentResult(summary, latency, start_seconds, private_mib())
+
+
+class ThreadFleet(Fleet):
+    """A fleet whose agents run in threads of this process."""
+
+    def __init__(self, specs: list[HostSpec], bus: MessageBus) -> None:
+        super().__init__([], bus, 0.0, 0.0)
+        self._hosts = [AgentHost(spec, bus) for spec in specs]
+        self._threads = ThreadPoolExecutor(len(specs))
+
+    @property
+    def idle(self) -> list[int]:
+        """All hosts, since none is ever late."""
+        return list(range(len(self._hosts)))
+
+    def request_decisions(
+        self, inputs: Mapping[int, DecisionInputs], seconds: float
+    ) -> dict[int, AgentAnswer]:
+        """Let all hosts decide at once."""
+        return dict(enumerate(self._threads.map(AgentHost.decide, self._hosts, inputs.values())))
+
+
+class DeploymentWithoutRay(Deployment):
+    """The same loop, agents and protocol in one process, on a local bus."""
+
+    def _start(self, specs: list[HostSpec], max_queue_size: int, say: Callable[[str], None]) -> None:
+        super()._start([], max_queue_size, say)
+        self.fleet = ThreadFleet(specs, self.bus)
+
+
+class Echo:
+    """An actor that does nothing, which shows the least that a call through Ray costs."""
+
+    def echo(self, data: bytes) -> bytes:
+        """Return the argument."""
+        return data
+
+
+def cpu_seconds() -> float:
+    """Return the CPU time of this process and its living children, including Ray's."""
+    children = importlib.import_module("psutil").Process().children(recursive=True)  # bundled with Ray
+    return time.process_time() + sum(sum(child.cpu_times()[:2]) for child in children)
+
+
+def overhead(quick: bool) -> dict[str, float]:
+    """Return the milliseconds of CPU time per decision with and without Ray, and per empty Ray call."""
+    config = make_config(30, "distributed_consensus", "fully_connected", 60.0)
+    policy = Greedy(config.environment.action_size - 1)
+    on_ray, without_ray = (
+        kind(SimulatedPlant(config.environment, 0), policy, config.coordination, Options(15))
+        for kind in (Deployment, DeploymentWithoutRay)
+    )
+    actor = ray.remote(num_cpus=0, enable_task_events=False)(Echo).remote()
+    variants: dict[str, tuple[Callable[[], object], Callable[[], float]]] = {
+        "on_ray": (on_ray.step, cpu_seconds),
+        "without_ray": (without_ray.step, time.process_time),
+        "empty_call": (lambda: ray.get(actor.echo.remote(b""), timeout=60.0), cpu_seconds),
+    }
+    rounds, calls = (1, 20) if quick else (3, 150)
+    milliseconds: Counter[str] = Counter()
+    with on_ray, without_ray:
+        for name, (call, clock) in list(variants.items()) * rounds:
+            for _ in range(WARM_UP):
+                call()
+            began = clock()
+            for _ in range(calls):
+                call()
+            milliseconds[name] += 1e3 * (clock() - began) / (rounds * calls)
+        if on_ray.summary().granted_to != without_ray.summary().granted_to:
+            raise RuntimeError("the agents decided differently without Ray")
+    ray.kill(actor)
+    added = milliseconds["on_ray"] - milliseconds["without_ray"]
+    print(
+        f"CPU time per decision: {milliseconds['on_ray']:.1f} ms on Ray, "
+        f"{milliseconds['without_ray']:.1f} ms without. Ray and the bus add {added:.1f} ms, as much as "
+        f"{added / milliseconds['empty_call']:.1f} empty calls of {milliseconds['empty_call']:.2f} ms",
+        flush=True,
+    )
+    return {**milliseconds, "added": added}
 
 
 def sizes(quick: bool) -> list[dict[str, Any]]:
@@ -193,10 +281,13 @@ def main() -> None:
     )
     parser.add_argument("--quick", action="store_true", help="Use fewer sizes and decisions.")
     parser.add_argument("--json", metavar="FILE", type=Path, help="Also write the results to FILE as JSON.")
-    parser.add_argument("--only", choices=("sizes", "memory", "chaos"), help="Run only this part.")
+    parser.add_argument(
+        "--only", choices=("overhead", "sizes", "memory", "chaos"), help="Run only this part."
+    )
     arguments = parser.parse_args()
     start_ray(num_cpus=2)
     try:
+        cpu_times = overhead(arguments.quick) if arguments.only in (None, "overhead") else {}
         size_rows = sizes(arguments.quick) if arguments.only in (None, "sizes") else []
         memory_rows = memory(arguments.quick) if arguments.only in (None, "memory") else []
         rows: list[dict[str, Any]] = []
@@ -207,7 +298,7 @@ def main() -> None:
     finally:
         ray.shutdown()
     if arguments.json is not None:
-        results = {"sizes": size_rows, "memory": memory_rows, "chaos": rows}
+        results = {"overhead": cpu_times, "sizes": size_rows, "memory": memory_rows, "chaos": rows}
         arguments.json.write_text(json.dumps(results, indent=2))
 
 

@@ -9,16 +9,24 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from camac_dra.coordination import MessageBus
+from camac_dra.coordination.agreement import TOPIC
+from camac_dra.coordination.plant import SimulatedPlant
+from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.utils.errors import BusClosedError, DuplicateAgentError
 from tests.coordination.bus_recipient import Caller, Recipient
 from tests.coordination.message_histories import History
+from tests.deployment.small_deployments import ConstantPolicy, make_config
 
 MESSAGES = 20_000
 pytestmark = pytest.mark.ray
@@ -121,6 +129,54 @@ def test_killed_shard_does_not_block_callers_and_recovers_its_state(
     ray_cluster.kill(caller)
 
 
+class CountedShard:
+    """A shard's handle that counts the calls made through it, and fails those of the ``broken`` method."""
+
+    def __init__(self, bus: MessageBus, patch: pytest.MonkeyPatch, broken: str = "") -> None:
+        self.calls = Counter[str]()
+        self._broken = broken
+        (self._actor,) = bus._transport.handle()
+        patch.setattr(bus._transport, "_actors", [self])
+
+    def __getattr__(self, name: str) -> Any:
+        self.calls[name] += 1
+        return self._actor.call_shard if name == self._broken else getattr(self._actor, name)
+
+
+def test_a_decision_takes_one_round_trip_to_the_bus(
+    bus: MessageBus, ray_cluster: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = make_config("distributed_consensus", message_timeout=60.0)
+    plant = SimulatedPlant(config.environment, 0)
+    homes = dict(zip(plant.env.agent_ids, ["near", "near", "far", "far"], strict=True))
+    host = AgentHost(HostSpec((0, 1), config.environment, config.coordination, ConstantPolicy(), homes), bus)
+    state = plant.observe().of(host.agent_indices)
+    peer = remote(ray_cluster, Caller, bus)
+    shard = CountedShard(bus, monkeypatch)
+    for step in range(20):
+        demand = {"step": step, "parties": np.array([0]), "demand": host._negotiator._exchange._demand[:1]}
+        ray_cluster.get(peer.call.remote("publish", "far", TOPIC, demand, version=3 * step + 2))
+        assert host.decide(DecisionInputs(replace(state, step=step), 60.0)).cost.residual == 0.0
+    assert shard.calls["exchange"] == 20
+    assert shard.calls["push"] < 10  # the periodic upload may come first
+    [(_, heard)] = ray_cluster.get(
+        peer.call.remote("latest_many", [("near", TOPIC)], at_least=59, timeout=30.0)
+    )
+    assert heard["step"] == 19
+    ray_cluster.kill(peer)
+
+
+def test_a_value_is_uploaded_again_if_the_read_that_carries_it_fails(
+    bus: MessageBus, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    CountedShard(bus, monkeypatch, broken="exchange")
+    with bus.batched():
+        bus.publish("carried", "t", {})
+        assert bus.latest("nobody", "t") is None
+    monkeypatch.undo()
+    assert bus._transport.read_latest([("carried", "t")], 1, 30.0)["carried", "t"] is not None
+
+
 def test_bus_can_be_shared_with_other_processes(bus: MessageBus, ray_cluster: Any) -> None:
     assert pickle.loads(pickle.dumps(bus)) is bus
     caller = remote(ray_cluster, Caller, bus)
@@ -164,10 +220,10 @@ def test_close_stops_all_shard_actors(ray_cluster: Any) -> None:
 
 
 @pytest.mark.slow
-def test_shards_import_neither_torch_nor_rllib(root: Path) -> None:
+def test_shards_import_no_large_package(root: Path) -> None:
     program = (
-        "import sys; import camac_dra.coordination.bus.ray_transport; "
-        "print([n for n in ('torch', 'ray.rllib', 'scipy') if n in sys.modules])"
+        "import sys; import camac_dra.coordination.bus.shard_actor; "
+        "print([n for n in ('torch', 'ray.rllib', 'scipy', 'camac_dra.utils') if n in sys.modules])"
     )
     result = subprocess.run(
         [sys.executable, "-c", program], cwd=root, capture_output=True, text=True, timeout=60

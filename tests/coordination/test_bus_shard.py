@@ -155,6 +155,29 @@ def test_only_an_agents_own_host_can_publish_its_values(shard: Shard) -> None:
     assert shard.topics.read([("r", "state")]) == [None]
 
 
+def test_a_value_that_was_overtaken_does_not_replace_the_newer_one() -> None:
+    shard = Shard(now=0.0)
+    client = BusClient("client", 1, 10, lambda shard: None)
+    shard.hello(0.0, client.begin_session(0))
+    client.activate_session(0)
+    uploads = []
+    for payload in (b"old", b"new"):
+        client.publish("a", "t", payload, 1)
+        uploads.append(client.collect_values(0))
+    for upload in reversed(uploads):
+        assert shard.push(0.0, upload)
+    assert shard.topics.read([("a", "t")]) == [(1, b"new")]
+
+
+def test_held_values_wake_the_transport_only_when_the_block_ends() -> None:
+    woken: list[int] = []
+    client = BusClient("client", 1, 10, woken.append)
+    with client.holding_values():
+        client.publish("a", "t", b"", 1)
+        assert woken == []
+    assert woken == [0]
+
+
 def test_uploads_from_before_a_client_restart_are_ignored(shard: Shard) -> None:
     assert not shard.push(0.0, Upload("one", 0, segments=[run(1)]))
     assert arrived(shard, "three") == []

@@ -44,7 +44,7 @@ class FakeRay:
         self.starts += 1
         call = f"start {self.starts}"
         decide = SimpleNamespace(remote=lambda inputs: f"decision {call}")
-        return SimpleNamespace(__ray_ready__=SimpleNamespace(remote=lambda: call), decide=decide)
+        return SimpleNamespace(__ray_ready__=SimpleNamespace(remote=lambda: call), decide_pickled=decide)
 
     def get(self, calls: Any) -> Any:
         if self.broken and calls:

@@ -188,7 +188,8 @@ class Channel:
                 if value is not None and injected_delay <= remaining:
                     received[party] = value
                     slowest = max(slowest, injected_delay)
-            self._sleep(slowest)
+            if slowest:
+                self._sleep(slowest)
             missing = [party for party in missing if party not in received or received[party][0] < version]
             if not missing or self.clock() + _RETRY_SECONDS > until:
                 break
@@ -333,7 +334,7 @@ class Exchange:
                 or parties.dtype.kind != "i"
                 or demand.dtype.kind != "f"
                 or demand.shape != (len(parties), *self._demand.shape[1:])
-                or not (np.isin(parties, np.arange(len(known))).all() and np.isfinite(demand).all())
+                or not (((parties >= 0) & (parties < len(known))).all() and np.isfinite(demand).all())
             ):
                 continue
             self._messages += 1

@@ -7,6 +7,7 @@ The modules are:
 - ``wire``: the data types that clients and shards exchange.
 - ``pickling`` and ``definitions``: serialization.
 - ``ray_transport`` (with its helper ``ray_connection``) and ``local_transport``: the transports.
+- ``shard_actor``: the Ray actor that runs a shard.
 - ``opening``: opening and closing a bus.
 - ``journal``: on-disk storage of messages.
 

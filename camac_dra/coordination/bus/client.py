@@ -15,6 +15,7 @@ Lock order: acquire ``link.lock`` before the lock of a send queue or an inbox, n
 from __future__ import annotations
 
 import contextlib
+import itertools
 import pickle
 import threading
 from collections import deque
@@ -110,6 +111,8 @@ class BusClient:
         self._lock = threading.Lock()  # guards ``inboxes``
         self._unregistered: dict[str, Offsets] = {}  # final offsets of agents unregistered here
         self._next_cleanup = 0.0
+        self._sequence = itertools.count()  # of published values
+        self._holders: set[int] = set()  # threads inside `holding_values`
 
     # -- agents ----
 
@@ -272,8 +275,53 @@ class BusClient:
             elif current is not None and version < current.version:
                 return
             link.topics[slot] = None
-            self.topics.put(TopicValue(sender, topic, version, payload, self.name))
+            self.topics.put(TopicValue(sender, topic, version, payload, self.name, next(self._sequence)))
+        if threading.get_ident() not in self._holders:
+            self._wake(shard)
+
+    @contextlib.contextmanager
+    def holding_values(self) -> Iterator[None]:
+        """Keep this thread's `publish` calls from waking the transport until the ``with`` block ends."""
+        thread = threading.get_ident()
+        try:
+            self._holders.add(thread)
+            yield
+        finally:
+            self._holders.discard(thread)
+            self.release_values()
+
+    def release_values(self) -> None:
+        """Wake the transport for every shard that has values to upload."""
+        for shard, link in enumerate(self.links):
+            if link.topics:
+                self._wake(shard)
+
+    def collect_values(self, shard: int) -> Upload | None:
+        """Return an upload of only the new values, if there are any. It may overtake other uploads."""
+        link = self.links[shard]
+        with link.lock:
+            if not (link.ready and link.topics):
+                return None
+            return Upload(self.name, link.session, values=self._take_values(link))
+
+    def requeue_values(self, shard: int, upload: Upload) -> None:
+        """Upload the latest values of an upload's topics again, because it may not have arrived."""
+        link = self.links[shard]
+        with link.lock:
+            link.topics.update(dict.fromkeys((value.sender, value.topic) for value in upload.values))
         self._wake(shard)
+
+    def _take_values(self, link: Link) -> list[TopicValue]:
+        values = []
+        budget = MAX_TRANSFER_BYTES // 2  # apart from that of messages, so that neither can starve the other
+        for slot in list(link.topics):  # repeatedly popping the first key would be quadratic
+            if budget <= 0:
+                break
+            del link.topics[slot]
+            if (value := self.topics.get(slot)) is not None:  # None if its sender was unregistered
+                values.append(value)
+                budget -= len(value.payload)
+        return values
 
     # -- uploads and downloads ----
 
@@ -297,20 +345,13 @@ class BusClient:
                 return None
             upload = Upload(self.name, link.session)
             upload.segments = self.outbox.collect(shard, MAX_TRANSFER_BYTES // 2)
-            budget = MAX_TRANSFER_BYTES // 2  # separate budgets, so that values and messages cannot starve
             while unannounced:
                 upload.names.append(unannounced.popleft())
             for _ in range(len(link.inboxes)):
                 inbox = link.inboxes.popleft()
                 with inbox.lock:
                     upload.acks += inbox.take_acks()
-            for slot in list(link.topics):  # repeatedly popping the first key would be quadratic
-                if budget <= 0:
-                    break
-                del link.topics[slot]
-                if (value := self.topics.get(slot)) is not None:  # None if its sender was unregistered
-                    upload.values.append(value)
-                    budget -= len(value.payload)
+            upload.values = self._take_values(link)
             return upload if upload else None
 
     def deliver(self, shard: int, download: Download) -> None:

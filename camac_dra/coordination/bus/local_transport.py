@@ -100,6 +100,7 @@ class LocalTransport:
         because a local bus stores all published values in this process.
         """
         topics = self.client.topics
+        self.client.release_values()
         with self._lock:
             self._lock.wait_for(lambda: topics.have_version(slots, at_least), timeout)
         return dict(zip(slots, topics.read(slots), strict=True))

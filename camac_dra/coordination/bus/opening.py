@@ -93,7 +93,8 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
     """
     import ray
 
-    from camac_dra.coordination.bus.ray_transport import RayTransport, ShardActor
+    from camac_dra.coordination.bus.ray_transport import RayTransport
+    from camac_dra.coordination.bus.shard_actor import ShardActor
     from camac_dra.utils.cluster.ray_settings import join_ray, pinned_actor_options, start_ray
 
     started_ray = not ray.is_initialized()

@@ -1,17 +1,14 @@
-"""The Ray transport: an actor for each shard, and the threads that connect a process to those actors.
+"""The Ray transport: the threads that connect a process to the shard actors.
 
-Each process runs two threads per shard, one that pushes and one that polls, so ``send`` never calls Ray. This
-module imports neither torch nor RLlib, so that a killed actor restarts quickly.
+Each process runs two threads per shard, one that pushes and one that polls, so ``send`` never calls Ray.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import logging
+import pickle
 import threading
 import time
-import uuid
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -20,12 +17,11 @@ from ray.exceptions import ActorDiedError, GetTimeoutError, RayError
 
 from camac_dra.coordination.bus.client import BusClient
 from camac_dra.coordination.bus.ray_connection import RayConnection
-from camac_dra.coordination.bus.shard import TICK_SECONDS, Shard, shard_of
-from camac_dra.coordination.bus.wire import Download, Hello, Latest, Slot, Upload
+from camac_dra.coordination.bus.shard import shard_of
+from camac_dra.coordination.bus.shard_actor import HELLO_REQUIRED
+from camac_dra.coordination.bus.wire import Latest, Slot
 from camac_dra.utils.errors import BusArgumentError
 
-GRACE_SECONDS = 1.0  # time for clients to reconnect after an actor restarts
-HELLO_REQUIRED = "hello"  # the reply to a client whose session the shard does not know
 POLL_SECONDS = 1.0  # how long a shard holds a poll open when it has no data
 CALL_TIMEOUT_SECONDS = 2.5  # needed because a call to a dying actor may hang forever
 MAX_POLL_TIMEOUT_SECONDS = 20.0  # the poll timeout doubles after each miss, up to this limit
@@ -38,98 +34,6 @@ BATCH_SECONDS = 0.005  # under load, the delay before each push to collect a lar
 BUSY_MESSAGES = 32  # a push with more messages than this indicates load
 SHUT_DOWN = "ray.shutdown() was called while the bus was open. Close the bus first"
 _log = logging.getLogger(__name__)
-
-
-class ShardActor:
-    """A Ray actor that exposes a shard's state machine to the clients."""
-
-    def __init__(self) -> None:
-        restarted = ray.get_runtime_context().was_current_actor_reconstructed
-        self._shard = Shard(now=time.monotonic(), grace=GRACE_SECONDS if restarted else 0.0)
-        self._incarnation = uuid.uuid4().hex
-        self._events: dict[str, asyncio.Event] = {}
-        self._published = asyncio.Event()
-        self._ticker: asyncio.Task[None] | None = None
-
-    async def hello(self, hello: Hello) -> str:
-        """Process the handshake with which a client connects or reconnects to this shard.
-
-        Returns an ID that changes whenever this actor restarts, so that the client can detect restarts.
-        """
-        if self._ticker is None:
-            self._ticker = asyncio.create_task(self._tick())
-        self._shard.hello(time.monotonic(), hello)
-        self._wake()
-        return self._incarnation
-
-    async def push(self, upload: Upload) -> bool:
-        """Process a client's upload, and return whether it was accepted.
-
-        False means that the shard does not recognize the connection on which the upload was sent. The client
-        must then reconnect by calling `hello`.
-        """
-        published = self._shard.published
-        known = self._shard.push(time.monotonic(), upload)
-        self._wake()
-        if self._shard.published != published:
-            self._published.set()
-            self._published = asyncio.Event()
-        return known
-
-    async def poll(self, client: str, session: int, seconds: float) -> Download | str | None:
-        """Return the next download for a client, or None if no data arrives within ``seconds``.
-
-        ``session`` is the number of the client's connection to this shard. If the shard does not recognize
-        that connection, the result is `HELLO_REQUIRED`. The client must then reconnect by calling `hello`.
-        """
-        if not self._shard.alive(time.monotonic(), client, session):
-            return HELLO_REQUIRED
-        download = self._shard.collect(client)
-        if download is None:
-            event = self._events[client] = asyncio.Event()
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(event.wait(), seconds)
-            if not self._shard.knows(client, session):  # a wake-up does not prove that the client is alive
-                return HELLO_REQUIRED
-            download = self._shard.collect(client)
-        return download
-
-    async def register(self, client: str, session: int, agent_id: str) -> str:
-        """Register an agent for a client, and return the status; see `Shard.register`."""
-        status = self._shard.register(time.monotonic(), client, session, agent_id)
-        self._wake()
-        return status
-
-    async def read_latest(self, slots: list[Slot], at_least: int | None, seconds: float) -> list[Latest]:
-        """Wait until all given topics have reached version ``at_least``, then return their latest values.
-
-        If the wait exceeds ``seconds``, the current values are returned anyway.
-        """
-        deadline = time.monotonic() + seconds
-        while (
-            not self._shard.topics.have_version(slots, at_least)
-            and (remaining := deadline - time.monotonic()) > 0
-        ):
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._published.wait(), remaining)
-        return self._shard.topics.read(slots)
-
-    async def call_shard(self, method: str, *arguments: Any) -> Any:
-        """Call the named method of the shard, and return its result."""
-        reply = getattr(self._shard, method)(*arguments)
-        self._wake()
-        return reply
-
-    def _wake(self) -> None:
-        while self._shard.woken:
-            if (event := self._events.pop(self._shard.woken.pop(), None)) is not None:
-                event.set()
-
-    async def _tick(self) -> None:
-        while True:
-            await asyncio.sleep(TICK_SECONDS)
-            self._shard.tick(time.monotonic())
-            self._wake()
 
 
 class RayTransport:
@@ -378,20 +282,30 @@ class RayTransport:
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
         """Wait until all given topics have reached version ``at_least``, then return their latest values.
 
-        If the wait exceeds ``timeout`` seconds, the available values are returned anyway.
+        If the wait exceeds ``timeout`` seconds, the available values are returned anyway. The call to a
+        shard also carries the values that this process has not uploaded there yet.
         """
         deadline = time.monotonic() + timeout
         requests: dict[int, list[Slot]] = {}
         for slot in slots:
             requests.setdefault(shard_of(slot[0], self.num_shards), []).append(slot)
+        uploads = {index: self.client.collect_values(index) for index in requests}
+        self.client.release_values()  # those for other shards
 
-        def read(index: int) -> Any:
+        def exchange(index: int) -> Any:
             remaining = max(deadline - time.monotonic(), 0.0)
-            return self._actors[index].read_latest.remote(requests[index], at_least, remaining)
+            request = uploads[index], requests[index], at_least, remaining
+            return self._actors[index].exchange.remote(pickle.dumps(request))
 
         latest: dict[Slot, Latest] = {}
-        for index, values in self._query(list(requests), read, timeout).items():
-            latest.update(zip(requests[index], values, strict=True))
+        try:
+            for index, reply in self._query(list(requests), exchange, timeout).items():
+                latest.update(zip(requests[index], pickle.loads(reply), strict=True))
+                del uploads[index]
+        finally:
+            for index, upload in uploads.items():
+                if upload is not None:
+                    self.client.requeue_values(index, upload)
         return latest
 
     def kill(self, index: int) -> None:

@@ -9,7 +9,7 @@ all unacknowledged messages, and recipients drop the duplicates.
 
 Each process talks to the shards through a *client*. A client numbers its successive connections to a shard,
 and each connection is called a *session*. The shard accepts uploads only from the client's latest session.
-Uploads within a session arrive in order.
+Messages within a session arrive in order.
 """
 
 from __future__ import annotations

@@ -87,6 +87,7 @@ class TopicValue(NamedTuple):
     version: int
     payload: bytes
     client: str  # the client that published it
+    sequence: int = 0  # orders that client's values, whose uploads may overtake each other
 
 
 class TopicStore:
@@ -99,8 +100,14 @@ class TopicStore:
         return sum(map(len, self._senders.values()))
 
     def put(self, value: TopicValue) -> None:
-        """Store a published value, replacing the sender's previous value on the same topic."""
+        """Store a published value, replacing the sender's previous value on the same topic.
+
+        The value is ignored if the same client published the stored one later.
+        """
         topics = self._senders.setdefault(value.sender, OrderedDict())
+        stored = topics.get(value.topic)
+        if stored is not None and stored.client == value.client and stored.sequence > value.sequence:
+            return
         topics[value.topic] = value
         topics.move_to_end(value.topic)
         if len(topics) > MAX_TOPICS:

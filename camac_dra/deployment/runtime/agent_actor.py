@@ -8,6 +8,7 @@ Axes: n agents of one process, R resources, K capacity groups.
 from __future__ import annotations
 
 import contextlib
+import pickle
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -27,6 +28,7 @@ from camac_dra.coordination.agreement import (
     Negotiator,
     play_together,
 )
+from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
@@ -112,6 +114,7 @@ class AgentHost:
         self._topology = topology
         self._mailboxes = spec.mailboxes
         self._mailbox = spec.mailboxes[environment.agent_ids[agents[0]]]
+        self._bus = bus
         bus.register(self._mailbox)
         self._sync = StateSync(self._mailbox, bus, coordination.sync_interval)
         self._decisions = 0
@@ -138,11 +141,12 @@ class AgentHost:
         """
         if inputs.episode_start != self._episode_start:
             self._begin_episode(inputs.episode_start)
-        if self._learner is None:
-            return self._decide(inputs)
-        progress = self._learner.collect()
-        with self._learner.deciding():
-            answer = self._decide(inputs)
+        with self._bus.batched():
+            if self._learner is None:
+                return self._decide(inputs)
+            progress = self._learner.collect()
+            with self._learner.deciding():
+                answer = self._decide(inputs)
         return replace(answer, progress=progress, updating=self._learner.updating)
 
     def finish_update(self, seconds: float) -> LearningProgress | None:
@@ -274,3 +278,7 @@ class AgentActor(AgentHost):
         if spec.learning is not None:
             keep_freed_memory()
         super().__init__(spec, bus)
+
+    def decide_pickled(self, inputs: bytes) -> bytes:
+        """Call `decide` with pickled inputs and answer: Ray passes bytes much faster than objects."""
+        return dumps(self.decide(pickle.loads(inputs)), portable=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import pickle
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -13,6 +14,7 @@ import numpy as np
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
+from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.deployment.learning.store import LearningStore
@@ -181,7 +183,7 @@ class Fleet:
         grace = 0.0 if inputs else max(0.0, end + 1.5 * seconds - time.monotonic())
         for index, process_inputs in inputs.items():
             process = self._processes[index]
-            process.call = process.actor.decide.remote(process_inputs)
+            process.call = process.actor.decide_pickled.remote(dumps(process_inputs, portable=True))
             process.called_at = time.monotonic()
         deadline = time.monotonic() + seconds
         answers = self._collect(inputs, min(seconds, _PROBE_AFTER_SECONDS))
@@ -297,10 +299,10 @@ class Fleet:
             index = calls[call]
             process = self._processes[index]
             process.call = None
-            if isinstance(result, AgentAnswer):
-                answers[index] = result
-                process.updating = result.updating
-                self._store_progress(index, result.progress)
+            if isinstance(result, bytes):
+                answer = answers[index] = pickle.loads(result)
+                process.updating = answer.updating
+                self._store_progress(index, answer.progress)
             elif isinstance(result, LearningProgress):
                 self._store_progress(index, result)
             elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised

@@ -66,15 +66,20 @@ class DecisionRecord:
             return self.grants
         return self.limits if self.used is None else np.maximum(self.limits, self.used)
 
-    def columns(self) -> dict[str, np.ndarray]:
-        """Return the record's arrays of amounts (N, R), keyed by column name. Missing values are NaN."""
-        used = np.nan if self.used is None else self.used
-        limits = np.nan if self.limits is None else self.limits
-        required = {"wanted": self.wanted, "asked": self.decision.requests, "granted": self.grants}
-        optional = {"limit": limits, "used": used, "price": self.decision.prices}
-        return required | {
-            name: np.broadcast_to(amounts, self.grants.shape) for name, amounts in optional.items()
-        }
+    def columns(self) -> np.ndarray:
+        """Return the amounts (6, N, R) wanted, asked, granted, limit, used and price; NaN where missing."""
+        columns = (
+            self.wanted,
+            self.decision.requests,
+            self.grants,
+            self.limits,
+            self.used,
+            self.decision.prices,
+        )
+        table = np.empty((len(columns), *self.grants.shape))
+        for row, amounts in zip(table, columns, strict=True):
+            row[:] = np.nan if amounts is None else amounts
+        return table
 
 
 @dataclass(frozen=True)
@@ -205,12 +210,13 @@ class DecisionLog:
         now = record.time.isoformat(timespec="milliseconds")
         *amounts, prices = (
             [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
-            for column in record.columns().values()
+            for column in record.columns()
         )
         sources = record.decision.sources.repeat(record.grants.shape[1]).tolist()
+        seconds = f"{record.seconds:.4f}"
         text = io.StringIO()
         csv.writer(text, lineterminator="\n").writerows(
-            (now, record.state.step, *labels, *rest, f"{record.seconds:.4f}")
+            (now, record.state.step, *labels, *rest, seconds)
             for labels, *rest in zip(self._cells, *amounts, sources, prices, strict=True)
         )
         with output_errors(self.path):
@@ -251,7 +257,7 @@ class DecisionMetrics:
         for agent, source in zip(self._agents, record.decision.sources.tolist(), strict=True):
             if source in FALLBACKS:
                 self._fallbacks.inc(tags={"agent": agent, "reason": source})
-        self._gauges.show(np.array(list(record.columns().values())))
+        self._gauges.show(record.columns())
 
     def close(self) -> None:
         """Stop refreshing the gauges, which Ray then drops."""

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
@@ -88,7 +89,8 @@ class PlantThread:
                 stopping = True
             if now >= end:
                 raise TimeoutError("the plant did not respond in time")
-            wait([future], min(_STOP_POLL_SECONDS, end - now))
+            with contextlib.suppress(TimeoutError):
+                future.exception(min(_STOP_POLL_SECONDS, end - now))
         return future.result()
 
     def close(self) -> None:

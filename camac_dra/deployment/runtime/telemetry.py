@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 import numpy as np
@@ -117,7 +117,7 @@ class Telemetry:
         metrics = {
             "decision/latency": latency,
             "decision/step_seconds": duration,
-            **{f"decision/{name}": value for name, value in asdict(decision.cost).items()},
+            **{f"decision/{cost.name}": getattr(decision.cost, cost.name) for cost in fields(decision.cost)},
             "allocation/reward": float(outcome.rewards.sum()),
             "allocation/conflict": float(outcome.conflict),
             "allocation/over_capacity": float(over_capacity),
