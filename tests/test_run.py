@@ -108,7 +108,7 @@ def test_evaluate_reproduces_the_final_training_metrics(
     finished: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     target = tmp_path / "figures.json"
-    assert main(["evaluate", "--checkpoint", str(finished), "--json", str(target)]) == 0
+    assert main(["evaluate", "--checkpoint", str(finished), "--json", str(target), "--quiet"]) == 0
     again = json.loads(target.read_text())
     before = json.loads((finished / "comparison.json").read_text())
     assert [row["measures"] for row in again["rows"]] == [row["measures"] for row in before["rows"]]

@@ -121,6 +121,7 @@ def _deploy_allocation(args: argparse.Namespace, overrides: dict[str, Any]) -> i
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
     from camac_dra.deployment.trial import compare_trial
+    from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.utils.reporting.progress import show
 
     config, request = _build_request(args, overrides)
@@ -129,8 +130,10 @@ def _deploy_allocation(args: argparse.Namespace, overrides: dict[str, Any]) -> i
     print(deployed.text())
     metrics = {"checkpoint": str(request.checkpoint), **deployed.to_dict()}
     if deployed.finished and deployed.grants:
-        display.say("Comparing with frozen agents, baselines and the optimum over the same period\n")
-        comparison = compare_trial(config, request, deployed.grants, current_command())
+        title = "Comparing with frozen agents, baselines and the optimum over the same period"
+        with comparison_progress(display, title):
+            comparison = compare_trial(config, request, deployed.grants, current_command())
+        display.say("")
         show(comparison.table())
         metrics["comparison"] = comparison.to_dict()
     elif config.training.report:

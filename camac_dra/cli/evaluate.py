@@ -7,7 +7,7 @@ from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, TRUST
+from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, QUIET, TRUST
 from camac_dra.cli.output import current_command
 from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, path_option
@@ -55,13 +55,14 @@ def _check_outputs(args: argparse.Namespace) -> None:
 
 
 def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    prepare_session(quiet=True)
+    display = prepare_session(quiet=args.quiet)
     from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+    from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import show
@@ -82,7 +83,8 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         if args.record is not None:
             policy = RecordedPolicy(policy)
     names = [name for name in names if name != policy.name]
-    with baselines_in_background(config, names) as background:
+    title = f"Evaluating {policy.name} and its baselines"
+    with baselines_in_background(config, names) as background, comparison_progress(display, title):
         result = evaluate_against_baselines(policy, config, names, args.checkpoint, background=background)
     show(result.table())  # print this first, since writing the files may fail
     caveats = []
@@ -108,6 +110,6 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 COMMAND = Command(
     _evaluate,
     "Compare a trained policy with heuristics and the optimum.",
-    {**POLICY, **CONFIG, **OPTIONS, **JSON_OUTPUT, **TRUST},
+    {**POLICY, **CONFIG, **OPTIONS, **JSON_OUTPUT, **QUIET, **TRUST},
     epilog=SETTINGS_HELP,
 )

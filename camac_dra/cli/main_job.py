@@ -37,6 +37,7 @@ def run_main_job() -> int:
     from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.trial import RecordedGrants
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+    from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.training.experiment import Experiment, SessionOptions
 
     names = select_heuristics(config)
@@ -56,10 +57,12 @@ def run_main_job() -> int:
             return deployment_exit_code(deployed)
         for problem in deployed.problem_lines():
             display.say(f"Problem: {problem}")
-        display.say("Comparing with frozen agents, baselines and the optimum over the same period\n")
-        comparison = experiment.evaluate_against_baselines(
-            names, learning=RecordedGrants(deployed.grants), background=background
-        )
+        title = "Comparing with frozen agents, baselines and the optimum over the same period"
+        with comparison_progress(display, title):
+            comparison = experiment.evaluate_against_baselines(
+                names, learning=RecordedGrants(deployed.grants), background=background
+            )
+        display.say("")
         _show_result(experiment, comparison, deployed, display)
     return 0
 

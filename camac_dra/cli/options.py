@@ -67,13 +67,15 @@ PROCESSES = {
 }
 
 
+QUIET = {"--quiet": flag("Print only results, without progress messages.")}
+
 CLUSTER = {
     "--address": option(
         "ADDRESS",
         "Connect to the Ray cluster at HOST:PORT. On one of the cluster's own machines, you can pass "
         "'auto' instead.",
     ),
-    "--quiet": flag("Print only results, without progress messages."),
+    **QUIET,
 }
 
 

@@ -99,17 +99,20 @@ def train_and_evaluate(experiment: Experiment, display: Display, background: Bas
     if code := run_training(experiment, display):
         return code
     from camac_dra.training.evaluation.baselines import select_heuristics
+    from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.utils.reporting.progress import show
 
     config = experiment.config
     names = select_heuristics(config)
     episodes = config.training.evaluation_episodes
-    display.say(
+    title = (
         f"Comparing with {task_for(config).describe_baselines(names)} "
         f"on {episodes} held-out episode{'s' * (episodes > 1)}"
     )
-    show(experiment.evaluate_against_baselines(names, background=background).table())
+    with comparison_progress(display, title):
+        comparison = experiment.evaluate_against_baselines(names, background=background)
+    show(comparison.table())
     print(format_run_summary(experiment))
     return 0
 

@@ -32,6 +32,7 @@ from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_reference, write_verdict
+from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.persistence.run_directory import (
@@ -303,6 +304,7 @@ class Experiment:
         comparison = evaluate_against_baselines(
             policy, self.config, heuristics, self.run.path, learning=learning, background=background
         )
+        begin_stage("report")
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, render_as_text(comparison.table()))
         if self.config.training.report:

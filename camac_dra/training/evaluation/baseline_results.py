@@ -9,6 +9,7 @@ from camac_dra.training.evaluation.baseline_cache import Result
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, run_job
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
+from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.schema import Config
@@ -47,6 +48,7 @@ def run_baselines(
             busy = None if background is None else background.current_job
             job = next((job for job in pending if job != busy), pending[0])
             pending.remove(job)
+            begin_stage("optimum" if job == OPTIMUM else job.name)
             try:
                 done[job] = baseline_result(job, config, background)
             except OutOfTimeError as error:

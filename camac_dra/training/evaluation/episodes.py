@@ -25,6 +25,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
+from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.utils.errors import OracleError, OutOfTimeError
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -168,6 +169,7 @@ def evaluate(
                 if bookkeeper is not None:
                     bookkeeper.add(before.price, result.info)
                 check_time_left()
+        advance_stage(env.state.time / env.episode_length)
         episodes = result.episodes
     measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
     _log.debug("%s: %d episodes from seed %d, %s", policy.name, num_episodes, seed, episodes[0])

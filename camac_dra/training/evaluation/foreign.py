@@ -24,6 +24,7 @@ from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy, action_mode_notes
+from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.training.global_generators import preserved_global_generators
@@ -402,8 +403,11 @@ def compare_foreign(
     Raises:
         ConfigurationError: a baseline cannot be imported.
     """
+    expect_stages(2)
+    begin_stage("baselines")
     others = run_foreign_baselines(problem, episodes, seed)
     factory = ForeignFactory.of(problem)
+    begin_stage(policy.name)
     trained = run_policy(policy, factory, episodes, seed)
     if not factory.batched and not _is_repeatable(factory, seed):
         warn_once(

@@ -38,7 +38,7 @@ _MAX_WIDTH = 1000
 
 
 class Display:
-    """Prints a line of training progress at regular intervals. Step counts are summed over environments."""
+    """Prints a line of progress at regular intervals. Step counts are summed over environments."""
 
     shows_remarks = True  # such as the latest reward
 
@@ -58,19 +58,19 @@ class Display:
         self._last_printed_at = time.monotonic()
         self.say(title)
 
-    def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:
+    def update(self, done: int, rate: float | None, seconds_left: float | None, remark: str) -> None:
         """Print a line with the percentage done, the text ``remark``, the speed and the time left.
 
-        ``rate`` is the speed in agent steps per second. A call prints nothing if it comes too soon after the
-        previous line. The final update is always printed.
+        ``rate`` is the speed in agent steps per second. Figures that are None are left out. A call prints
+        nothing if it comes too soon after the previous line. The final update is always printed.
         """
         now = time.monotonic()
         if now - self._last_printed_at < self._seconds and done < self._total:
             return
         self._last_printed_at = now
         share = min(1.0, done / self._total)
-        done_and_remark = f"{share:6.1%}  {remark}" if self.shows_remarks else f"{share:6.1%}"
-        self.say(f"{done_and_remark}  {format_rate(rate)}  {format_clock_time(seconds_left)} left")
+        parts = (f"{share:6.1%}", remark if self.shows_remarks else "", *_format_pace(rate, seconds_left))
+        self.say("  ".join(filter(None, parts)))
 
     def end(self) -> None:
         """Stop showing progress."""
@@ -98,24 +98,25 @@ class BarDisplay(Display):
             TaskProgressColumn(),
             BarColumn(bar_width=None),
             TimeElapsedColumn(),
-            TextColumn("{task.fields[left]} left"),
+            TextColumn("{task.fields[left]}"),
             TextColumn("{task.fields[rate]}"),
             TextColumn("{task.description}", markup=False),
             console=self._console,
             expand=True,
         )
-        self._task = self._progress.add_task("", total=total, completed=done, left="?", rate="")
+        self._task = self._progress.add_task("", total=total, completed=done, left="", rate="")
         self._progress.start()
 
-    def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:
+    def update(self, done: int, rate: float | None, seconds_left: float | None, remark: str) -> None:
         """Update the bar."""
         if self._progress is not None:
+            speed, left = _format_pace(rate, seconds_left)
             self._progress.update(
                 self._task,
                 completed=done,
                 description=remark if self.shows_remarks else "",
-                rate=format_rate(rate),
-                left=format_clock_time(seconds_left),
+                rate=speed,
+                left=left,
                 refresh=True,
             )
 
@@ -136,6 +137,13 @@ def make_display(*, quiet: bool) -> Display:
     if quiet or not console.is_terminal:
         return Display(None if quiet else sys.stderr)
     return BarDisplay(console)
+
+
+def _format_pace(rate: float | None, seconds_left: float | None) -> tuple[str, str]:
+    return (
+        "" if rate is None else format_rate(rate),
+        "" if seconds_left is None else f"{format_clock_time(seconds_left)} left",
+    )
 
 
 def format_rate(rate: float) -> str:

@@ -13,6 +13,7 @@ from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, run_baselines
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
+from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import OutOfTimeError
@@ -85,12 +86,17 @@ class AllocationTask(Task):
         episodes = training.evaluation_episodes
         seed = training.evaluation_seed
         seconds = training.evaluation_time_limit
-        results = [evaluate(policy, held_out, episodes, seed)]
-        left_out = {}
         if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
             learning = LearningPolicy(policy)
+        untrained = untrained_policy(policy)
+        variants = [variant for variant in (policy, learning, untrained) if variant is not None]
+        expect_stages(len(variants) + len(self.baseline_jobs(heuristics)))
+        begin_stage(policy.name)
+        results = [evaluate(policy, held_out, episodes, seed)]
+        left_out = {}
 
         def add_variant(name: str, variant: RequestPolicy) -> None:
+            begin_stage(name)
             try:
                 with time_limit(seconds / 2):
                     check_time_left()
@@ -102,7 +108,7 @@ class AllocationTask(Task):
             if learning is not None:
                 add_variant(LEARNING, learning)
             baselines = run_baselines(self, heuristics, background)
-            if (untrained := untrained_policy(policy)) is not None:
+            if untrained is not None:
                 add_variant(UNTRAINED, untrained)
         results += [result for result in baselines.results if result.name != policy.name]
         rows = {result.name: summarise([result], baselines.reference) for result in results}

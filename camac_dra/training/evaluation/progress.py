@@ -1,0 +1,90 @@
+"""Shows how far a comparison has come. It has one stage per policy or baseline, and all count equally.
+
+A command opens `comparison_progress`. Outside that block, the other functions do nothing.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:  # it loads torch, which the baselines' process avoids
+    from camac_dra.utils.reporting.progress import Display
+
+_TOTAL = 1000  # units of progress in a comparison
+_MAX_UNFINISHED = 0.99
+_REFRESH_SECONDS = 0.5
+
+
+class _Tracker:
+    """The state of one comparison. A thread shows it, also while a solver or another process works."""
+
+    def __init__(self, display: Display) -> None:
+        self.expected = 1  # stages
+        self.begun = 0  # stages
+        self.name = ""  # of the current stage
+        self.share = 0.0  # of the whole comparison
+        self._display = display
+        self._lock = threading.Lock()
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._refresh, name="progress", daemon=True)
+        self._thread.start()
+
+    def advance(self, stage_share: float) -> None:
+        share = (self.begun - 1 + stage_share) / self.expected
+        self.share = min(max(self.share, share), _MAX_UNFINISHED)
+
+    def show(self) -> None:
+        with self._lock:
+            self._display.update(round(self.share * _TOTAL), None, None, self.name)
+
+    def stop(self) -> None:
+        self._stopped.set()
+        self._thread.join()
+
+    def _refresh(self) -> None:
+        while not self._stopped.wait(_REFRESH_SECONDS):
+            self.show()
+
+
+_tracker: ContextVar[_Tracker | None] = ContextVar("comparison", default=None)
+
+
+@contextmanager
+def comparison_progress(display: Display, title: str) -> Iterator[None]:
+    """Show ``title``, and then the progress of the comparison that runs in the block."""
+    display.begin(title, 0, _TOTAL)
+    tracker = _Tracker(display)
+    token = _tracker.set(tracker)
+    try:
+        yield
+        tracker.stop()
+        display.update(_TOTAL, None, None, "")
+    finally:
+        _tracker.reset(token)
+        tracker.stop()
+        display.end()
+
+
+def expect_stages(count: int) -> None:
+    """Announce the number of stages."""
+    if (tracker := _tracker.get()) is not None:
+        tracker.expected = count
+
+
+def begin_stage(name: str) -> None:
+    """End the current stage, and begin the one called ``name``."""
+    if (tracker := _tracker.get()) is not None:
+        tracker.begun += 1
+        tracker.name = name
+        tracker.advance(0.0)
+        tracker.show()
+
+
+def advance_stage(share: float) -> None:
+    """Report that ``share`` of the current stage is done."""
+    if (tracker := _tracker.get()) is not None:
+        tracker.advance(share)
