@@ -5,3 +5,4 @@
 environment:
   factory: rware-tiny-2ag-v2
   max_episode_length: 500
+  competitive: false  # rewards are so rare that finding this out would take 33 episodes

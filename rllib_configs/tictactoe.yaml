@@ -16,4 +16,5 @@ training:
   epsilon_end: 0.4  # self-play alone would not visit the positions that weak opponents reach
   batch_size: 256
   num_epochs: 4
+  evaluation_interval: 20  # each validation lets the policy challenge the best one so far
   evaluation_episodes: 200

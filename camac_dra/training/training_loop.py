@@ -16,6 +16,7 @@ from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.competition import Champion
+from camac_dra.training.evaluation.episodes import validation_episodes
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.global_generators import global_generators, set_global_generators
@@ -41,6 +42,7 @@ from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
+TRAINING_PER_VALIDATION = 10  # the lowest ratio of their steps, with ``evaluation_interval: auto``
 
 
 class Status(Enum):
@@ -241,9 +243,7 @@ class TrainingLoop:
         iteration = self.algorithm.counters.iterations
         if iteration == 0:
             return
-        interval = training.evaluation_interval
-        evaluation_due = interval is not None and iteration % interval == 0 and self._current_score() is None
-        evaluated = evaluation_due and self._try_evaluate()
+        evaluated = self._evaluation_due() and self._try_evaluate()
         if self._folder is None:
             return
         due = iteration % training.checkpoint_interval == 0 or (evaluated and self._is_best())
@@ -253,6 +253,28 @@ class TrainingLoop:
             self._write_metrics(Status.TRAINING)
         if evaluated:
             self.on_evaluation(self.history.evaluations[-1])
+
+    def _evaluation_due(self) -> bool:
+        """Return whether to validate now. Only counts decide, so a resumed run keeps its schedule."""
+        training = self.config.training
+        counters = self.algorithm.counters
+        interval = training.min_evaluation_interval
+        if interval is None or self._current_score() is not None:
+            return False
+        if training.evaluation_interval != "auto":
+            return counters.iterations % interval == 0
+        last = self.history.evaluations[-1] if self.history.evaluations else {"iteration": 0, "env_steps": 0}
+        if counters.iterations - last["iteration"] < interval:
+            return False
+        steps_since = counters.env_steps - last["env_steps"]
+        steps_left = self._total - counters.env_steps  # they must pay for the final validation
+        return min(steps_since, steps_left) >= TRAINING_PER_VALIDATION * self._validation_steps
+
+    @cached_property
+    def _validation_steps(self) -> int:
+        """The most environment steps that a validation plays."""
+        matchups = len(self.algorithm.joint_policy().action_modes) * self.task.num_matchups()
+        return matchups * validation_episodes(self.config) * self.config.environment.max_episode_length
 
     def _ended(self, stop: StopRequest) -> Status | None:
         if self.algorithm.counters.env_steps >= self._total:

@@ -49,7 +49,7 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     the same points as an uninterrupted run.
     """
     training = config.training
-    interval = config.training.evaluation_interval
+    interval = training.min_evaluation_interval
     if after >= total:
         return False
     if _PREVIEWS * validation_episodes(config) > _MAX_SHARE * training.num_episodes:

@@ -63,6 +63,10 @@ class Task(ABC):
         ``isolated``.
         """
 
+    def num_matchups(self) -> int:
+        """Return how many times `score` plays its episodes, at most."""
+        return 1
+
     @abstractmethod
     def describe(self) -> str:
         """Return the phrase that follows ``Training 3 agents``, such as ``on 2 resources``."""

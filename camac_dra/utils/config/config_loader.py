@@ -239,6 +239,8 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
     data = plain(config.model_dump(exclude_defaults=changed_only))
     if config.environment.agreement is not None:
         data.get("coordination", {}).pop("protocol", None)
+    if config.environment.factory is not None:  # if omitted, it would become ``auto``
+        data.setdefault("training", {})["evaluation_interval"] = config.training.evaluation_interval
     return data
 
 

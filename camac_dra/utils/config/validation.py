@@ -204,7 +204,10 @@ def _hint(node: Node, value: Any) -> str:
     choice.
     """
     if not isinstance(value, str):
-        takes_text = any(option.get("type") == "string" for option in (node, *node.get("anyOf", ())))
+        takes_text = any(
+            option.get("type") == "string" and "const" not in option
+            for option in (node, *node.get("anyOf", ()))
+        )
         if takes_text and callable(value):
             return " (define it in a module, and pass its dotted path, as in 'my_module.name')"
         return " (text needs quotes)" if takes_text and isinstance(value, int | float) else ""

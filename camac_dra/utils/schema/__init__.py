@@ -149,6 +149,8 @@ class Config(Section):
         if built_in:
             self._sync_aliases()
             ignored |= self._clear_agreement()
+        elif "evaluation_interval" not in self.training.model_fields_set:
+            self._set("training.evaluation_interval", "auto")
         for path, needed in self._required_values().items() if built_in else ():
             if self.value_at(path) != needed and not self._is_default(path):
                 ignored[path] = self.without_effect(path, "model.type")

@@ -21,6 +21,8 @@ from camac_dra.utils.schema.base import (
 )
 from camac_dra.utils.schema.conditions import If
 
+EVALUATION_INTERVAL = 20  # iterations; the default, and the shortest with ``auto``
+
 
 class TrainingConfig(Section):
     """Settings for sampling, optimisation, evaluation and checkpoints."""
@@ -221,9 +223,11 @@ class TrainingConfig(Section):
     )
     spread: Positive = setting(0.1, "Set the standard deviation of the weight perturbations.", If.EVOLUTION)
 
-    evaluation_interval: Count | None = setting(
-        20,
-        "Set the number of iterations between evaluations. If null, the policy is evaluated only at the end.",
+    evaluation_interval: Count | Literal["auto"] | None = setting(
+        EVALUATION_INTERVAL,
+        "Set the number of iterations between evaluations. If null, the policy is evaluated only at the end. "
+        f"With auto, it is {EVALUATION_INTERVAL} or more, so that validation plays at most a tenth as many "
+        "steps as training. That is the default if environment.factory is set.",
         resumable=True,
     )
     evaluation_episodes: Count = setting(
@@ -272,6 +276,11 @@ class TrainingConfig(Section):
         If.DQN,
         resumable=True,
     )
+
+    @property
+    def min_evaluation_interval(self) -> int | None:
+        """The fewest iterations between evaluations; None if there is only the final one."""
+        return EVALUATION_INTERVAL if self.evaluation_interval == "auto" else self.evaluation_interval
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check the settings that depend on each other.

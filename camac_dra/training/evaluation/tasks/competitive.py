@@ -44,6 +44,12 @@ class CompetitiveTask(ThirdPartyTask):
         score = metrics.pop("score")
         return metrics, score
 
+    def num_matchups(self) -> int:
+        """Count the self-play of the policy and of the champion, and each side against both opponents."""
+        from camac_dra.training.evaluation.competition import find_sides
+
+        return 2 + 2 * len(find_sides(self.config.environment))
+
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Show the return against random play instead of the training reward."""
         if validation is not None and "against_random" in validation:
