@@ -30,6 +30,7 @@ class RecordedGrants:
     name = LearningPolicy.name
     description = LearningPolicy.description
     agreement: Agreement | None = None
+    reads_observations = False
 
     def __init__(self, grants: Sequence[np.ndarray]) -> None:
         """Store the grants (N, R) of every step of one episode."""

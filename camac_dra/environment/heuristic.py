@@ -50,6 +50,11 @@ class Heuristic(RequestPolicy):
     told: str | None = None
     agreement: Agreement | None = None
 
+    @property
+    def reads_observations(self) -> bool:
+        """Whether the heuristic may read ``env.observations``. Those of this package read only the state."""
+        return not type(self).__module__.startswith("camac_dra.")
+
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
         """Check whether this heuristic can be used on ``problem``.

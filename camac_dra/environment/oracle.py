@@ -19,7 +19,7 @@ from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import World
-from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.environment.vector_environment import UnobservedEnvironment
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -56,13 +56,6 @@ class OracleSolution:
         return max(0.0, float((self.efficiency - self.attained).sum())) / total if total > 0.0 else 0.0
 
 
-class _Unobserved(VectorEnvironment):
-    """An environment that skips the observations, which can cost more than the rest of a step."""
-
-    def _observe(self) -> np.ndarray:
-        return np.empty((self.num_envs, self.num_agents, 0), np.float32)
-
-
 def record_episodes(config: EnvironmentConfig | Mapping[str, Any], num_envs: int, seed: int) -> Episodes:
     """Record the exogenous events, such as demand and prices, of one episode per environment.
 
@@ -75,7 +68,7 @@ def record_episodes(config: EnvironmentConfig | Mapping[str, Any], num_envs: int
     section = environment_section(config)
     # Only the draws are needed, so the expensive parts of the reward are switched off.
     section = section.model_copy(update={"credit": "individual", "reward_fn": None, "agreement": None})
-    env = _Unobserved(section, num_envs, autoreset=False)
+    env = UnobservedEnvironment(section, num_envs, autoreset=False)
     env.reset(seed)
     first = env.state
     draws = []

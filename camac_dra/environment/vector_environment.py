@@ -499,6 +499,13 @@ class VectorEnvironment:
             raise ActionError("step: no episode is running; call reset() first")
 
 
+class UnobservedEnvironment(VectorEnvironment):
+    """An environment with empty observations (B, N, 0). Real ones can cost more than the rest of a step."""
+
+    def _observe(self) -> np.ndarray:
+        return np.empty((self.num_envs, self.num_agents, 0), np.float32)
+
+
 def _check_num_envs(num_envs: int, alike: int) -> None:
     if num_envs < 1:
         raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")

@@ -24,6 +24,7 @@ PRICES: FloatArray = np.array([0.0, *np.geomspace(0.025, 40.0, 22)])
 Demand is zero above the last one."""
 
 _MAX_SWEEPS = 20  # of coordinate descent on the prices of overlapping groups
+_FEW_BIDS = 10_000  # with more, a loop over the prices beats NumPy's accumulation along that short axis
 _PRICE_TOLERANCE = 1e-3  # convergence tolerance on prices, in mean weights
 
 
@@ -68,11 +69,9 @@ def _demand_at_index(demand: FloatArray, index: np.ndarray) -> FloatArray:
     The demand is zero if the index is past the end of the grid.
     """
     last = demand.shape[-2] - 1
-    shape = np.broadcast_shapes(demand.shape[:-2], index.shape[:-1])
-    demand = np.broadcast_to(demand, (*shape, *demand.shape[-2:]))
-    index = np.broadcast_to(index, (*shape, index.shape[-1]))
-    picked = np.take_along_axis(demand, np.minimum(index, last)[..., None, :], axis=-2)[..., 0, :]
-    return np.where(index > last, 0.0, picked)
+    *leading, _, resources = np.indices(demand.shape, sparse=True)
+    curves = [axis[..., 0] for axis in leading]
+    return np.where(index > last, 0.0, demand[*curves, np.minimum(index, last), resources[..., 0, :]])
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -220,7 +219,9 @@ def capacity_per_served_unit(max_request: FloatArray, pending: FloatArray) -> Fl
 
 def non_increasing(demand: FloatArray) -> FloatArray:
     """Clip demand (B, N, P, R) so that it never increases with the price."""
-    lowest = np.moveaxis(demand, 2, 0).copy()  # np.minimum.accumulate is slow along a short inner axis
+    if demand.size <= _FEW_BIDS:
+        return np.minimum.accumulate(demand, axis=2)
+    lowest = np.moveaxis(demand, 2, 0).copy()
     for price in range(1, len(lowest)):
         np.minimum(lowest[price - 1], lowest[price], out=lowest[price])
     return np.ascontiguousarray(np.moveaxis(lowest, 0, 2))

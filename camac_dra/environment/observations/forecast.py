@@ -85,7 +85,9 @@ class ForecastView:
 
 
 def _decode(values: np.ndarray) -> np.ndarray:
-    return np.where(values == _UNKNOWN, np.nan, values.astype(float))
+    decoded = values.astype(float)
+    decoded[values == _UNKNOWN] = np.nan
+    return decoded
 
 
 class ForecastObserver:

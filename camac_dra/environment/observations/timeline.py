@@ -8,6 +8,7 @@ Axes: B environments, N agents, R resources, W hours of history, T coming period
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -71,12 +72,13 @@ class Timeline:
         self.horizon = Horizon(day, dynamics.horizon)
         self._lags = np.arange(WINDOW)[::-1] * day // HOURS  # (W,) in steps
         self._hour = max(1, round(day / HOURS))  # steps
-        self._length = self._lags[0] + self._hour + 1
+        self._length = self._lags[0] + 1
         self._price = np.full((num_envs, dynamics.num_resources, self._length), np.nan)
         self._error = self._price.copy()
-        # Running totals, from which any hour's mean takes two look-ups.
-        self._arrived = np.zeros((num_envs, *dynamics.cells[1:], self._length))
-        self._measured = np.zeros(self._arrived.shape, np.int32)
+        cells = (num_envs, *dynamics.cells[1:])
+        self._arrivals = np.full((*cells, self._length), np.nan)  # the mean of the hour up to each step
+        # The running totals of the arrivals and of the steps that measured them, over the last hour.
+        self._totals = deque([np.zeros((2, *cells))], maxlen=self._hour + 1)
         self._published = np.full((num_envs, len(self.horizon.middles), dynamics.num_resources), np.nan)
         self._position = 0
         self._stale_steps = np.inf
@@ -103,37 +105,43 @@ class Timeline:
     def series(self) -> Series:
         """Return a copy of the information that is known after the last `add`."""
         ends = (self._position - self._lags) % self._length
-        starts = (ends - self._hour) % self._length
-        arrived, measured = (
-            total.take(ends, axis=-1) - total.take(starts, axis=-1)
-            for total in (self._arrived, self._measured)
-        )
         return Series(
             horizon=self.horizon,
             price=self._price[..., ends],
             error=self._error[..., ends],
             published=self._published.swapaxes(1, 2).copy(),
-            arrivals=arrived / np.where(measured > 0, measured, np.nan),
+            arrivals=self._arrivals.take(ends, axis=-1),
         )
 
     def _append(self, price: np.ndarray, published: np.ndarray, arrivals: np.ndarray) -> None:
-        previous = self._position
-        self._position = position = (previous + 1) % self._length
+        self._position = position = (self._position + 1) % self._length
         self._price[..., position] = price
         self._error[..., position] = price - published
-        self._arrived[..., position] = self._arrived[..., previous] + np.fmax(arrivals, 0.0)
-        self._measured[..., position] = self._measured[..., previous] + np.isfinite(arrivals)
+        totals = self._totals[-1].copy()
+        totals[0] += np.fmax(arrivals, 0.0)
+        totals[1] += np.isfinite(arrivals)
+        self._totals.append(totals)
+        arrived, measured = totals - self._totals[0]
+        self._arrivals[..., position] = arrived / np.where(measured > 0, measured, np.nan)
 
 
 def known_mean(values: np.ndarray, axis: int, default: np.ndarray | float = 0.0) -> np.ndarray:
     """Return the mean of the values that are not NaN, or ``default`` where there are none."""
-    known = ~np.isnan(values)
-    count = known.sum(axis=axis)
-    return np.where(count > 0, values.sum(axis=axis, where=known) / np.maximum(count, 1), default)
+    gaps = np.isnan(values)
+    if not gaps.any():
+        return values.sum(axis=axis) / values.shape[axis]
+    count = values.shape[axis] - gaps.sum(axis=axis)
+    return np.where(count > 0, np.where(gaps, 0.0, values).sum(axis=axis) / np.maximum(count, 1), default)
 
 
 def known_median(values: np.ndarray, axis: int) -> np.ndarray:
     """Return the median of the values that are not NaN, keeping ``axis``; NaN where there are none."""
-    count = (~np.isnan(values)).sum(axis=axis, keepdims=True)  # `np.nanmedian` is slow, and warns
-    middle = np.concatenate([(count - 1) // 2, count // 2], axis=axis)
-    return np.take_along_axis(np.sort(values, axis=axis), middle, axis=axis).mean(axis=axis, keepdims=True)
+    ordered = np.sort(values, axis=axis)  # `np.nanmedian` is slow, and warns
+    length = values.shape[axis]
+    gaps = np.isnan(values)
+    if gaps.any():
+        count = length - gaps.sum(axis=axis, keepdims=True)
+        middle = np.take_along_axis(ordered, np.concatenate([(count - 1) // 2, count // 2], axis=axis), axis)
+    else:
+        middle = ordered.take([(length - 1) // 2, length // 2], axis=axis)
+    return middle.sum(axis=axis, keepdims=True) / 2.0

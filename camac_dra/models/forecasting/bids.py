@@ -22,6 +22,7 @@ from camac_dra.models.forecasting.prices import PriceForecast
 
 _POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # in an announcement; the forecast fills the rest
 _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
+_VALUE_RANKS = np.linspace(0.0, 1.0, len(PRICES) - _SLACK_LEVELS)  # of the higher premiums, for due work
 _ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
 
 
@@ -38,11 +39,12 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
     ``announcements`` (B, m, R, 52) include the agents' own. The usual load of silent agents counts as urgent.
     """
     costs = _cost_scenarios(view, prices)
-    amount = np.empty(view.due.shape[:3])
+    amount = view.pool_due[..., 0].copy()  # agents that cannot wait need no plan
     pools = view.scalars[0, :, 0, Scalar.POOL]
+    can_wait = view.scalars[0, :, 0, Scalar.PATIENCE] > 1
     headroom = _common_headroom(view, announcements)
-    for pool in np.unique(pools):
-        members = np.flatnonzero(pools == pool)
+    for pool in np.unique(pools[can_wait]):
+        members = np.flatnonzero(can_wait & (pools == pool))
         heard = announcements[:, announcements[0, :, 0, _POOL] == pool]
         cost = costs[:, :, members]
         if (cost == cost[:, :, :1]).all():  # one plan serves all members
@@ -120,6 +122,5 @@ def _bid_by_urgency(view: ForecastView, amount: np.ndarray) -> np.ndarray:
     urgency = np.arange(_SLACK_LEVELS, 0, -1)
     periods = np.maximum(np.rint(shares.shape[-1] ** (urgency / _SLACK_LEVELS)).astype(int), urgency)
     deferrable = shares.take(periods, axis=-1, mode="clip")
-    value_ranks = np.linspace(0.0, 1.0, len(PRICES) - _SLACK_LEVELS)
-    due = shares[..., :1] * (value_ranks <= view.scalars[..., Scalar.VALUE_RANK, None] + 1e-6)
+    due = shares[..., :1] * (_VALUE_RANKS <= view.scalars[..., Scalar.VALUE_RANK, None] + 1e-6)
     return np.concatenate([deferrable, due], axis=-1).swapaxes(2, 3).astype(np.float32)

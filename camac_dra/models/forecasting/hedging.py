@@ -36,8 +36,8 @@ def hedged_amount(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray, cos
         capacity: (S, ..., T) the capacity of each period.
         cost: (S, ..., T) each period's cost above the current step's, in spreads.
     """
-    by_band = (-1, *[1] * cost.ndim)
-    usable = np.clip((_BAND_EDGES[1:].reshape(by_band) - cost) / _BAND_WIDTHS.reshape(by_band), 0.0, 1.0)
-    amounts = np.concatenate(work_to_run_now(due, demand, usable * capacity))  # (K * S, ...)
+    usable = ((_BAND_EDGES[1:, None] - cost[..., None, :]) / _BAND_WIDTHS[:, None]).clip(0.0, 1.0)
+    plans = work_to_run_now(due[..., None, :], demand[..., None, :, :], usable * capacity[..., None, :])
+    amounts = np.moveaxis(plans, -1, 0).reshape(-1, *plans.shape[1:-1])  # (K * S, ...)
     is_upper_half = _WEIGHTS[amounts.argsort(axis=0)].cumsum(axis=0) > _MAJORITY
     return np.sort(amounts, axis=0).min(axis=0, where=is_upper_half, initial=np.inf)

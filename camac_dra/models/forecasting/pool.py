@@ -41,18 +41,15 @@ def work_to_run_now(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray) -
         demand: (..., T, T) the `interval_demand` of all future arrivals.
         capacity: (..., T) the capacity that is cheaper than the current step's, with all leading axes.
     """
-    shape = capacity.shape[:-1]
     # Time goes first, because NumPy reduces a short last axis slowly.
-    capacity = np.ascontiguousarray(np.moveaxis(capacity, -1, 0))
-    due = np.moveaxis(np.broadcast_to(due, (*shape, due.shape[-1])), -1, 0)
-    demand = np.moveaxis(np.broadcast_to(demand, (*shape, *demand.shape[-2:])), (-2, -1), (0, 1))
-    supplied = capacity.cumsum(axis=0)
-    supplied_before = supplied - capacity
-    excess = np.zeros(shape)  # of the work that arrives after period `start`
-    balance = np.empty(capacity.shape)  # the excess after each period, less the capacity up to its end
+    others = range(capacity.ndim - 1)
+    due, capacity = (np.array(values, ndmin=capacity.ndim).transpose(-1, *others) for values in (due, capacity))
+    demand = np.array(demand, ndmin=capacity.ndim + 1, copy=None).transpose(-2, -1, *others)
+    # At t: the excess of the work that arrives in period t or later, less the capacity before that period.
+    balance = np.empty((len(capacity) + 1, *capacity.shape[1:]))
+    balance[-1] = -capacity.sum(axis=0)
     for start in reversed(range(len(capacity))):
-        balance[start] = excess - supplied[start]
-        worst = (demand[start, start:] + balance[start:]).max(axis=0)
-        excess = np.maximum(excess, worst + supplied_before[start])
-    with_backlog = (due[1:] + demand[0] + balance).max(axis=0)
-    return np.maximum(with_backlog - excess, due[0])
+        worst = (demand[start, start:] + balance[start + 1 :]).max(axis=0)
+        balance[start] = np.maximum(worst, balance[start + 1] + capacity[start])
+    with_backlog = (due[1:] + demand[0] + balance[1:]).max(axis=0)
+    return np.maximum(with_backlog - balance[0], due[0])

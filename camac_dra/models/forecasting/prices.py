@@ -54,7 +54,7 @@ def forecast_prices(series: Series, forecaster: Forecaster) -> PriceForecast:
     is_published = ~np.isnan(published)
     mean = np.where(is_published, published, mean)
     error = np.where(is_published, 0.0, error)
-    if np.nan_to_num(errors).any():
+    if (np.abs(errors) > 0.0).any():
         correction, correction_error = _forecast_error(without_absurd(errors), hours)
         mean = mean + correction * (is_published | (hours_published > 0))
         error = np.where(is_published, correction_error, error)
@@ -102,7 +102,7 @@ def _extend_history(
     return np.take_along_axis(extended, last + np.arange(LOOKBACK), axis=1), last
 
 
-@torch.no_grad()
+@torch.inference_mode()
 def _forecast_at(forecaster: Forecaster, features: Features, hours: np.ndarray) -> tuple[np.ndarray, ...]:
     """Return the forecast and its expected error, (n, M, T) each, at the lead times ``hours`` (M or 1, T).
 

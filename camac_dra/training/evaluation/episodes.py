@@ -22,7 +22,7 @@ from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
@@ -124,7 +124,7 @@ def evaluate(
     num_episodes: int,
     seed: int,
     preference: Mapping[str, float] | Sequence[float] | None = None,
-    watch: StepCallback = lambda before, result, after: None,
+    watch: StepCallback | None = None,
 ) -> EvaluationResult:
     """Run the first ``num_episodes`` episodes after ``reset(seed)`` as one batch, and return their metrics.
 
@@ -150,7 +150,9 @@ def evaluate(
     section = environment_section(config).model_copy(update={"credit": "individual"})
     agreement = _select_agreement(policy, config, section)
     section = section.with_value("agreement", None)  # a central planner needs no agreement
-    env = VectorEnvironment(section, num_episodes, agreement=agreement, autoreset=False)
+    is_observed = watch is not None or getattr(policy, "reads_observations", True)
+    make_env = VectorEnvironment if is_observed else UnobservedEnvironment
+    env = make_env(section, num_episodes, agreement=agreement, autoreset=False)
     if preference is not None:
         env.set_preference(preference)
     env.reset(seed)
@@ -165,7 +167,8 @@ def evaluate(
             for _ in range(min(stride, env.episode_length - env.state.time)):
                 before = env.state
                 result = env.step_requests(policy.requests(env))
-                watch(before, result, env.state)
+                if watch is not None:
+                    watch(before, result, env.state)
                 if bookkeeper is not None:
                     bookkeeper.add(before.price, result.info)
                 check_time_left()
