@@ -1,8 +1,8 @@
-"""Measure the time from the command to the final report, relative to an earlier commit.
+"""Measure the time from the command to the final report, optionally relative to another commit.
 
-Run it with ``python experiments/benchmarks/time_to_report.py [--only CONFIG ...] [--seeds N] [--quick]
-[--json FILE]`` in a clone, on two idle cores. Both versions run ``python -m camac_dra.run --config CONFIG``
-with their own settings, one after the other. Every run starts with an empty cache of baselines.
+Run it with ``python experiments/benchmarks/time_to_report.py [--only CONFIG ...] [--against COMMIT]
+[--repeats N] [--quick] [--json FILE]`` in a clone, on idle cores. ``main`` is the command without arguments.
+Every run starts with an empty cache of baselines. Two versions take turns, each with its own settings.
 """
 
 from __future__ import annotations
@@ -17,79 +17,81 @@ import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+import psutil
 from _training_runs import positive
 from training_cost import ROOT, check_out
 
-BEFORE_TUNING = "a348a846"
-SCENARIOS = ("cloud", "edge", "iot", "manufacturing", "smart_grid", "supply_chain")
-TARGET_SECONDS = {"market": 45.0, "fast": 30.0}
-TARGET_RATIO = 0.5  # for the scenarios
-EARLIER_NAMES = {"fast": "default"}
+MAIN_JOB = "main"
+CONFIGS = (MAIN_JOB, "fast", "market", "cloud", "edge", "iot", "manufacturing", "smart_grid", "supply_chain")
 QUICK = ("--training.num_episodes", "8", "--training.evaluation_episodes", "2")
 
 
 @dataclass(frozen=True)
 class Run:
-    """The wall time of a command, and its policy's results on the held-out episodes."""
+    """The time that a command took, and its policy's mean reward on the held-out episodes."""
 
     seconds: float
-    share: float | None  # of the optimum, unless that is not positive
+    cpu_seconds: float  # of the whole machine, which includes Ray's processes
     reward: float
 
     def __str__(self) -> str:
-        quality = f"a reward of {self.reward:.5g}" if self.share is None else f"{self.share:.1%}"
-        return f"{self.seconds:.0f} s for {quality}"
+        return f"{self.seconds:.0f} s ({self.cpu_seconds:.0f} CPU s) for a reward of {self.reward:.5g}"
 
 
-def run_command(source: Path, name: str, seed: int, *options: str) -> Run:
-    """Train and evaluate a configuration with the package in ``source``."""
-    command = [
-        sys.executable,
-        "-m",
-        "camac_dra.run",
-        "--config",
-        name,
-        "--training.seed",
-        str(seed),
-        *options,
-    ]
+def busy_seconds() -> float:
+    """Return the time that all cores have worked since the machine started."""
+    times = psutil.cpu_times()
+    return times.user + times.system + getattr(times, "nice", 0.0)
+
+
+def run_command(source: Path, *arguments: str) -> Run:
+    """Run ``python -m camac_dra.run`` with the package in ``source``."""
+    command = [sys.executable, "-m", "camac_dra.run", *arguments]
     with tempfile.TemporaryDirectory() as folder:
         variables = {**os.environ, "PYTHONPATH": str(source), "CAMAC_DRA_CACHE_DIR": f"{folder}/cache"}
+        busy = busy_seconds()
         started = time.perf_counter()
         subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.DEVNULL, check=True)
         seconds = time.perf_counter() - started
         (metrics,) = Path(folder).glob("runs/*/metrics.json")
-        evaluation = json.loads(metrics.read_text())["evaluation"]
-        return Run(seconds, evaluation["share_of_oracle"], evaluation["avg_reward"])
+        return Run(
+            seconds, busy_seconds() - busy, json.loads(metrics.read_text())["evaluation"]["avg_reward"]
+        )
 
 
-def describe(name: str, earlier: Run, current: Run) -> str:
-    """Return a line that compares two runs with each other and with the target."""
-    target = TARGET_SECONDS.get(name, TARGET_RATIO * earlier.seconds)
-    remark = f"; missed the target of {target:.0f} s" * (current.seconds > target)
-    return f"{current}, against {earlier}: {current.seconds / earlier.seconds:.2f} of the time{remark}"
+def precompile(source: Path) -> None:
+    """Compile the package in ``source``, as its installation would."""
+    for arguments in (("compileall", "-q", "camac_dra"), ("camac_dra.planning.precompile",)):
+        subprocess.run([sys.executable, "-m", *arguments], cwd=source, check=True)
 
 
 def main() -> None:
     """Time the selected configurations, print the results, and optionally write them as JSON."""
-    names = (*TARGET_SECONDS, *SCENARIOS)
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("--only", choices=names, nargs="+", help="Measure only these configurations.")
-    parser.add_argument("--seeds", type=positive(int), default=1, metavar="N", help="Run N seeds of each.")
+    parser.add_argument("--only", choices=CONFIGS, nargs="+", help="Measure only these configurations.")
+    parser.add_argument("--against", metavar="COMMIT", help="Also measure this commit.")
+    parser.add_argument("--repeats", type=positive(int), default=1, metavar="N", help="Run each N times.")
     parser.add_argument("--quick", action="store_true", help="Run only a few episodes of one configuration.")
     parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()
-    shortening = QUICK if options.quick else ()
     results = []
     with tempfile.TemporaryDirectory() as folder:
-        check_out(BEFORE_TUNING, Path(folder))
-        subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
-        for name in options.only or (["fast"] if options.quick else names):
-            for seed in range(options.seeds):
-                earlier = run_command(Path(folder), EARLIER_NAMES.get(name, name), seed, *shortening)
-                current = run_command(ROOT, name, seed, *shortening)
-                print(f"{name}, seed {seed}: {describe(name, earlier, current)}", flush=True)
-                results.append({"config": name, "earlier": asdict(earlier), "current": asdict(current)})
+        sources = {"this version": ROOT}
+        if options.against is not None:
+            check_out(options.against, Path(folder))
+            sources[options.against] = Path(folder)
+        for source in sources.values():
+            precompile(source)
+        for name in (options.only or (["fast"] if options.quick else list(CONFIGS))) * options.repeats:
+            arguments = () if name == MAIN_JOB else ("--config", name, *(QUICK if options.quick else ()))
+            runs = {version: run_command(source, *arguments) for version, source in sources.items()}
+            for version, run in runs.items():
+                print(f"{name}, {version}: {run}", flush=True)
+                results.append({"config": name, "version": version, **asdict(run)})
+            if options.against is not None:
+                print(
+                    f"{name}: {runs['this version'].seconds / runs[options.against].seconds:.2f} of the time"
+                )
     if options.json is not None:
         options.json.write_text(json.dumps(results, indent=2))
 
