@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +16,7 @@ from camac_dra.utils.reporting.page import PageSection
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.priced_result import PricedComparison
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
@@ -31,44 +33,59 @@ def run_main_job() -> int:
     """
     config = build_config(MAIN_JOB)
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
-    display = prepare_session(quiet=False)
-    display.shows_remarks = False
+    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+
+    names = select_heuristics(config)
+    with baselines_in_background(config, names, awaits_policy=True) as background:
+        display = prepare_session(quiet=False)
+        display.shows_remarks = False
+        from camac_dra.training.experiment import Experiment, SessionOptions
+
+        with Experiment.start(config, SessionOptions(display)) as experiment:
+            code = run_training(experiment, display)
+            return code or _deploy_and_compare(experiment, names, background, display)
+
+
+def _deploy_and_compare(
+    experiment: Experiment, heuristics: list[str], background: BaselineProcess | None, display: Display
+) -> int:
+    """Deploy the trained agents while the ``background`` evaluates frozen ones; return the exit code."""
     from camac_dra.deployment.runtime.deploy import Request, deploy
     from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.trial import RecordedGrants
-    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+    from camac_dra.training.evaluation.day_ahead import DAY_AHEAD_JOB
+    from camac_dra.training.evaluation.policy_jobs import PolicyJob
     from camac_dra.training.evaluation.progress import comparison_progress
-    from camac_dra.training.experiment import Experiment, SessionOptions
 
-    names = select_heuristics(config)
-    with (
-        baselines_in_background(config, names) as background,
-        Experiment.start(config, SessionOptions(display)) as experiment,
-    ):
-        if code := run_training(experiment, display):
-            return code
-        options = Options(agents_per_actor=None)
-        log = experiment.run.path / "deployed"
-        request = Request(experiment.best_checkpoint(), options=options, log_dir=log, learn=True)
-        deployed = deploy(config, request, display.say)
-        if not deployed.finished:
-            display.say(deployed.text())
-            print(format_learned_line(deployed))
-            return deployment_exit_code(deployed)
-        for problem in deployed.problem_lines():
-            display.say(f"Problem: {problem}")
-        title = "Comparing with frozen agents, baselines and the optimum over the same period"
-        with comparison_progress(display, title):
-            comparison = experiment.evaluate_against_baselines(
-                names, learning=RecordedGrants(deployed.grants), background=background
-            )
-        display.say("")
-        _show_result(experiment, comparison, deployed, display)
+    checkpoint = experiment.best_checkpoint()
+    if background is not None:  # this process needs them in the reverse order, so the two meet
+        jobs = (DAY_AHEAD_JOB, PolicyJob(untrained=True), PolicyJob())
+        background.add([replace(job, checkpoint=checkpoint) for job in jobs])
+    log = experiment.run.path / "deployed"
+    request = Request(checkpoint, options=Options(agents_per_actor=None), log_dir=log, learn=True)
+    deployed = deploy(experiment.config, request, display.say)
+    if not deployed.finished:
+        display.say(deployed.text())
+        print(format_learned_line(deployed))
+        return deployment_exit_code(deployed)
+    for problem in deployed.problem_lines():
+        display.say(f"Problem: {problem}")
+    title = "Comparing with frozen agents, baselines and the optimum over the same period"
+    with comparison_progress(display, title):
+        comparison = experiment.evaluate_against_baselines(
+            heuristics, learning=RecordedGrants(deployed.grants), background=background
+        )
+    display.say("")
+    _show_result(experiment, comparison, deployed, background, display)
     return 0
 
 
 def _show_result(
-    experiment: Experiment, comparison: ComparisonResult, deployed: Deployed, display: Display
+    experiment: Experiment,
+    comparison: ComparisonResult,
+    deployed: Deployed,
+    background: BaselineProcess | None,
+    display: Display,
 ) -> None:
     from camac_dra.training.evaluation.priced_result import PricedComparison
     from camac_dra.utils.reporting.progress import show
@@ -80,7 +97,7 @@ def _show_result(
     show(comparison.table(brief=True))
     print("\nThis simulates work that can pause. The report lists the assumptions.\n", flush=True)
     display.say("Completing the report")
-    report = _write_report(experiment, comparison, deployed)
+    report = _write_report(experiment, comparison, deployed, background)
     print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n\n{_next_step()}")
 
 
@@ -89,13 +106,18 @@ def _next_step() -> str:
     return f"Next, try your own demand and prices:\n  {format_command('init', 'demand.csv', *options)}"
 
 
-def _write_report(experiment: Experiment, comparison: PricedComparison, deployed: Deployed) -> Path:
+def _write_report(
+    experiment: Experiment,
+    comparison: PricedComparison,
+    deployed: Deployed,
+    background: BaselineProcess | None,
+) -> Path:
     """Extend the run's report by the saving with published carbon, the deployment and the capacity plan."""
     from camac_dra.models.policy_loading import load_policy
     from camac_dra.training.evaluation.day_ahead import day_ahead_saving, describe_day_ahead
 
     policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
-    saving = day_ahead_saving(policy, experiment.config, comparison.savings)
+    saving = day_ahead_saving(policy, experiment.config, comparison.savings, background)
     day_ahead = PageSection("The saving with day-ahead carbon data", [describe_day_ahead(saving)])
     return experiment.write_report(policy, comparison, [day_ahead, _deployment(deployed), _capacity_plan()])
 

@@ -122,5 +122,5 @@ def _bid_by_urgency(view: ForecastView, amount: np.ndarray) -> np.ndarray:
     urgency = np.arange(_SLACK_LEVELS, 0, -1)
     periods = np.maximum(np.rint(shares.shape[-1] ** (urgency / _SLACK_LEVELS)).astype(int), urgency)
     deferrable = shares.take(periods, axis=-1, mode="clip")
-    due = shares[..., :1] * (_VALUE_RANKS <= view.scalars[..., Scalar.VALUE_RANK, None] + 1e-6)
+    due = shares[..., :1] * (view.scalars[..., Scalar.VALUE_RANK, None] + 1e-6 >= _VALUE_RANKS)
     return np.concatenate([deferrable, due], axis=-1).swapaxes(2, 3).astype(np.float32)

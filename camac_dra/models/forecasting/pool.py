@@ -43,7 +43,9 @@ def work_to_run_now(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray) -
     """
     # Time goes first, because NumPy reduces a short last axis slowly.
     others = range(capacity.ndim - 1)
-    due, capacity = (np.array(values, ndmin=capacity.ndim).transpose(-1, *others) for values in (due, capacity))
+    due, capacity = (
+        np.array(values, ndmin=capacity.ndim).transpose(-1, *others) for values in (due, capacity)
+    )
     demand = np.array(demand, ndmin=capacity.ndim + 1, copy=None).transpose(-2, -1, *others)
     # At t: the excess of the work that arrives in period t or later, less the capacity before that period.
     balance = np.empty((len(capacity) + 1, *capacity.shape[1:]))

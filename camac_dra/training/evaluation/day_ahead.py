@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.baseline_results import policy_result
+from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.savings import OPTIMUM, Saving, Savings
 from camac_dra.training.evaluation.savings_text import cost_change, percent
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.traces import DAY_AHEAD
 
+DAY_AHEAD_JOB = PolicyJob(price_published=DAY_AHEAD)
 
-def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) -> Saving:
+
+def day_ahead_saving(
+    policy: RequestPolicy, config: Config, savings: Savings, background: BaselineProcess | None = None
+) -> Saving:
     """Evaluate ``policy`` on the held-out episodes of ``savings``, with the next day's carbon published.
 
     Publication changes neither the optimum nor the cost of running at once, so both come from ``savings``.
     """
-    held_out = config.held_out()
-    options = {**held_out.environment.dynamics.options, "price_published": DAY_AHEAD}
-    informed = held_out.with_value("environment.dynamics.options", options)
-    result = evaluate(policy, informed, config.training.evaluation_episodes, config.training.evaluation_seed)
+    result = policy_result(DAY_AHEAD_JOB, policy, config, background)
     assert result.ledger is not None  # on a price trace
     optimum = savings.rows[OPTIMUM].ledger if OPTIMUM in savings.rows else None
     return Saving.of(result.name, result.description, result.ledger, savings.at_once.ledger, optimum)

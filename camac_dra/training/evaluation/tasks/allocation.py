@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.coordination.agreement import make_agreement
@@ -11,8 +12,14 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, run_baselines
+from camac_dra.training.evaluation.baseline_results import (
+    BaselineResults,
+    baseline_result,
+    policy_result,
+    run_baselines,
+)
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
+from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
@@ -81,7 +88,6 @@ class AllocationTask(Task):
         from camac_dra.training.evaluation.savings import LEARNING, UNTRAINED
         from camac_dra.training.online_learning import LearningPolicy, learns_online, untrained_policy
 
-        held_out = self.config.held_out()
         training = self.config.training
         episodes = training.evaluation_episodes
         seed = training.evaluation_seed
@@ -92,24 +98,25 @@ class AllocationTask(Task):
         variants = [variant for variant in (policy, learning, untrained) if variant is not None]
         expect_stages(len(variants) + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
-        results = [evaluate(policy, held_out, episodes, seed)]
+        results = [policy_result(PolicyJob(), policy, self.config, background)]
         left_out = {}
 
-        def add_variant(name: str, variant: RequestPolicy) -> None:
+        def add_variant(name: str, run_variant: Callable[[], EvaluationResult]) -> None:
             begin_stage(name)
             try:
                 with time_limit(seconds / 2):
                     check_time_left()
-                    results.append(replace(evaluate(variant, held_out, episodes, seed), name=name))
+                    results.append(replace(run_variant(), name=name))
             except OutOfTimeError as error:
                 left_out[name] = str(error)
 
         with time_limit(seconds):
             if learning is not None:
-                add_variant(LEARNING, learning)
+                add_variant(LEARNING, partial(evaluate, learning, self.config.held_out(), episodes, seed))
             baselines = run_baselines(self, heuristics, background)
             if untrained is not None:
-                add_variant(UNTRAINED, untrained)
+                job = PolicyJob(untrained=True)
+                add_variant(UNTRAINED, partial(policy_result, job, policy, self.config, background))
         results += [result for result in baselines.results if result.name != policy.name]
         rows = {result.name: summarise([result], baselines.reference) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
