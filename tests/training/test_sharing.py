@@ -1,6 +1,9 @@
 """Learners that exchange gradients, rows or scores. They run in threads, and are connected by real groups."""
 
+import json
+import socket
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
@@ -15,13 +18,8 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class_for
-from camac_dra.training.distributed.group import (
-    INTERFACE_VARIABLE,
-    Group,
-    Membership,
-    listen_on,
-    open_rendezvous,
-)
+from camac_dra.training.distributed.connections import INTERFACE_VARIABLE, listening_address
+from camac_dra.training.distributed.group import Group, Membership, open_rendezvous
 from camac_dra.training.distributed.sharing import make_peers
 from camac_dra.training.distributed.worker import weights_checksum
 from camac_dra.training.environments import vector_factory
@@ -46,10 +44,8 @@ FULL_BATCH = {
 
 
 @pytest.fixture(autouse=True)
-def _loopback(monkeypatch):
+def _no_chosen_interface(monkeypatch):
     monkeypatch.delenv(INTERFACE_VARIABLE, raising=False)
-    yield
-    listen_on("127.0.0.1")
 
 
 def in_group(size, function, timeout=60.0):
@@ -199,6 +195,37 @@ def test_members_fail_when_a_peer_leaves_or_stays_silent():
         Group(Membership((1, 2), store.host, store.port, timeout=0.5), 1)
 
 
+def test_a_connected_peer_that_stays_silent_causes_a_timeout():
+    failed = threading.Event()
+
+    def stay_silent(group):
+        if group.rank:
+            assert failed.wait(60.0)
+            return
+        group._timeout = 0.05  # the time to connect stays generous
+        with pytest.raises(PeerLostError, match="timeout"):
+            group.all_reduce(torch.zeros(1))
+        failed.set()
+
+    in_group(2, stay_silent)
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 5])
+def test_every_member_gets_the_same_sum(size):
+    def reduce_all(group):
+        for vectors in summands:
+            group.all_reduce(vectors[group.rank])
+
+    # Fewer values than members, and more than the sockets' buffers hold.
+    lengths = (2, 1001, 3_000_000 if size == 2 else 0)
+    summands = [torch.rand(size, n, generator=torch.Generator().manual_seed(n)) for n in lengths]
+    sums = [vectors.sum(0) for vectors in summands]
+    in_group(size, reduce_all)
+    for vectors, expected in zip(summands, sums, strict=True):
+        assert (vectors == vectors[0]).all()
+        assert torch.allclose(vectors[0], expected)
+
+
 def listening():
     return {one.laddr for one in psutil.Process().net_connections("tcp") if one.status == psutil.CONN_LISTEN}
 
@@ -206,12 +233,26 @@ def listening():
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a second loopback address")
 def test_ports_open_on_the_ray_address_and_not_on_the_first_of_its_interface():
     before = listening()
-    listen_on("127.0.0.2")
-    store = open_rendezvous("127.0.0.2")
+    host = listening_address("127.0.0.2")
+    store = open_rendezvous(host)
     membership = Membership((1, 2), store.host, store.port, 60.0)
     with ThreadPoolExecutor(2) as pool:
-        groups = list(pool.map(partial(Group, membership), membership.workers))
-    assert [address.ip for address in listening() - before] == ["127.0.0.2"] * (len(groups) + 1)
+        first = pool.submit(Group, membership, 1, host)
+        store.wait(["0"])
+        while_forming = listening() - before
+        with closing(Group(membership, 2, host)), closing(first.result()):
+            assert listening() - before == {("127.0.0.2", store.port)}
+    assert [address.ip for address in while_forming] == ["127.0.0.2"] * 2
+
+
+def test_a_connection_from_outside_the_group_is_refused():
+    store = open_rendezvous("127.0.0.1")
+    with ThreadPoolExecutor(1) as pool:
+        first = pool.submit(Group, Membership((1, 2), store.host, store.port, 60.0), 1)
+        with socket.create_connection(tuple(json.loads(store.get("0"))), 60.0) as stranger:
+            stranger.sendall(b"GET / HT")
+        with pytest.raises(PeerLostError, match="outside"):
+            first.result()
 
 
 def test_groups_work_with_a_torch_that_lacks_libuv(monkeypatch):
@@ -226,11 +267,17 @@ def test_groups_work_with_a_torch_that_lacks_libuv(monkeypatch):
 
 def test_the_chosen_interface_applies_only_on_a_cluster(monkeypatch):
     monkeypatch.setenv(INTERFACE_VARIABLE, "chosen")
-    listen_on("127.0.0.1")
+    assert listening_address("127.0.0.1") == "127.0.0.1"
     with pytest.raises(ConfigurationError, match="interface chosen"):
-        listen_on("192.0.2.1")
+        listening_address("192.0.2.1")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the interface is named lo only on Linux")
+def test_members_listen_on_the_first_chosen_interface(monkeypatch):
+    monkeypatch.setenv(INTERFACE_VARIABLE, "lo,other")
+    assert listening_address("192.0.2.1") == "127.0.0.1"
 
 
 def test_an_address_without_an_interface_is_reported():
     with pytest.raises(ConfigurationError, match=rf"Ray address 203\.0\.113\.77\. Set {INTERFACE_VARIABLE}"):
-        listen_on("203.0.113.77")
+        listening_address("203.0.113.77")

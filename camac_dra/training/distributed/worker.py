@@ -18,7 +18,8 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
 from camac_dra.training.algorithms.peers import Peers
-from camac_dra.training.distributed.group import Group, Membership, listen_on
+from camac_dra.training.distributed.connections import listening_address
+from camac_dra.training.distributed.group import Group, Membership
 from camac_dra.training.distributed.sharing import has_owners, make_peers
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
@@ -80,7 +81,7 @@ class Worker:
         self, config: Config, factory: EnvironmentFactory, learner: Learner, worker_index: int
     ) -> None:
         self._log = LogCollector()
-        listen_on(ray.util.get_node_ip_address())
+        self._host = listening_address(ray.util.get_node_ip_address())
         self.learner = learner
         actors = [copy_to_cpu(policy) for policy in learner.policies.values()]
         self.runner = EnvRunner(config, factory, type(learner), learner.team, actors, worker_index)
@@ -183,7 +184,7 @@ class Worker:
         try:
             if membership != self._membership:
                 self._leave()
-                self._group = Group(membership, self.runner.worker_index)
+                self._group = Group(membership, self.runner.worker_index, self._host)
                 self._membership = membership
                 self.learner.peers = make_peers(self.learner, self._group)
                 for name, batches in self.learner.recent_batches.items():
