@@ -47,19 +47,18 @@ TARGET = 1.5
 SEEDS = 3
 PAIR_TIMEOUT = 600.0
 CORES = (8, 64, 512)
+THOUSAND_AGENTS = {
+    "environment.num_agents": 1000,
+    "environment.topology": "ring",
+    "environment.max_episode_length": 20,
+    "training.total_envs": 4,  # the default for this problem
+    "training.num_episodes": 30,
+    "training.evaluation_episodes": 4,
+}
 # Per problem: the configuration, and overrides that make it train for less than a minute without workers.
 PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
-    "1000_agents": (
-        None,
-        {
-            "environment.num_agents": 1000,
-            "training.total_envs": 4,
-            "training.fragment_length": 10,
-            "training.batch_size": 8000,
-            "training.num_episodes": 4,
-            "training.evaluation_episodes": 2,
-        },
-    ),
+    "1000_agents": ("default", THOUSAND_AGENTS),
+    "1000_agents_advised": ("default", {**THOUSAND_AGENTS, "training.batch_size": 8192}),
     "pettingzoo_large": (
         "simple_spread",
         {
@@ -83,7 +82,7 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
     ),
     "market": ("market", {"training.total_envs": 10, "training.num_episodes": 50}),
 }
-WITH_TARGET = ("1000_agents", "pettingzoo_large", "evolution_large")
+WITH_TARGET = ("1000_agents_advised", "pettingzoo_large", "evolution_large")
 
 
 @dataclass(frozen=True)

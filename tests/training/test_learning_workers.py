@@ -14,6 +14,7 @@ import ray
 from camac_dra.training import experiment
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.learner import Learner
+from camac_dra.training.distributed import advice
 from camac_dra.training.distributed import workers as module
 from camac_dra.training.distributed.worker import weights_checksum
 from camac_dra.training.environments import vector_factory
@@ -106,6 +107,7 @@ def test_replicas_stay_equal_through_resumes_and_failures(monkeypatch, caplog):
         check_resuming_is_exact(algorithm)
         check_a_run_without_workers_is_resumed(algorithm)
         check_a_drifting_replica_is_overwritten(algorithm, caplog)
+        check_slow_exchanges_cause_advice_once(algorithm, monkeypatch, caplog)
         check_divergence_in_one_worker_stops_training(algorithm)
         check_a_worker_lost_while_learning_costs_one_iteration(algorithm)
         check_weights_are_equal(algorithm)
@@ -137,6 +139,13 @@ def check_a_drifting_replica_is_overwritten(algorithm, caplog):
     curve(algorithm, 2)
     assert "weights differ" in caplog.text
     check_weights_are_equal(algorithm)
+
+
+def check_slow_exchanges_cause_advice_once(algorithm, monkeypatch, caplog):
+    monkeypatch.setattr(advice, "MIN_SECONDS", 0.0)
+    monkeypatch.setattr(advice, "MAX_SHARE", 0.0)
+    curve(algorithm, 2)
+    assert caplog.text.count("training.num_workers to 0") == 1
 
 
 def check_divergence_in_one_worker_stops_training(algorithm):

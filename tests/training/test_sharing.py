@@ -215,6 +215,7 @@ def test_every_member_gets_the_same_sum(size):
     def reduce_all(group):
         for vectors in summands:
             group.all_reduce(vectors[group.rank])
+        assert [group.take_cost().reductions for _ in range(2)] == [len(summands), 0]
 
     # Fewer values than members, and more than the sockets' buffers hold.
     lengths = (2, 1001, 3_000_000 if size == 2 else 0)

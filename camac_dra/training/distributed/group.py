@@ -7,6 +7,7 @@ without affecting that code.
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -30,6 +31,14 @@ class Membership:
     host: str
     port: int
     timeout: float  # seconds to wait for a silent member
+
+
+@dataclass
+class ExchangeCost:
+    """What a member has spent on exchanges."""
+
+    seconds: float = 0.0  # including the wait for other members
+    reductions: int = 0  # calls of `Group.all_reduce`
 
 
 def open_rendezvous(host: str) -> distributed.TCPStore:
@@ -62,6 +71,7 @@ class Group:
         self.rank = membership.workers.index(worker_index)
         self.size = len(membership.workers)
         self._timeout = membership.timeout
+        self._cost = ExchangeCost()
         self._connections: dict[int, socket.socket] = {}  # by rank
         if self.size == 1:
             return
@@ -83,11 +93,17 @@ class Group:
         for connection in self._connections.values():
             connection.close()
 
+    def take_cost(self) -> ExchangeCost:
+        """Return the cost of the exchanges since the previous call."""
+        cost, self._cost = self._cost, ExchangeCost()
+        return cost
+
     def all_reduce(self, tensor: torch.Tensor) -> None:
         """Replace a vector by its sum over the members, which is bit for bit the same in all of them.
 
         Each member sends less than twice the vector's size, in at most two rounds.
         """
+        self._cost.reductions += 1
         vector = tensor.numpy()
         if self.size == 2:  # one round, since the order of two summands does not matter
             tensor += torch.from_numpy(self._exchange([vector, vector])[1 - self.rank])
@@ -113,10 +129,12 @@ class Group:
     def _exchange(self, vectors: Sequence[np.ndarray]) -> list[np.ndarray]:
         """Send ``vectors[rank]`` to each member, and return theirs by rank. All have the same type."""
         outgoing = {link: vectors[rank].view(np.uint8) for rank, link in self._connections.items()}
+        started = time.perf_counter()
         try:
             incoming = exchange(outgoing, self._timeout)
         except OSError as error:
             raise PeerLostError(_first_line(error)) from None
+        self._cost.seconds += time.perf_counter() - started
         received = list(vectors)
         for rank, data in zip(self._connections, incoming, strict=True):
             received[rank] = data.view(vectors[rank].dtype)

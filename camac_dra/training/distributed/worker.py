@@ -7,7 +7,7 @@ import time
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
@@ -19,7 +19,7 @@ from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
 from camac_dra.training.algorithms.peers import Peers
 from camac_dra.training.distributed.connections import listening_address
-from camac_dra.training.distributed.group import Group, Membership
+from camac_dra.training.distributed.group import ExchangeCost, Group, Membership
 from camac_dra.training.distributed.sharing import has_owners, make_peers
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
@@ -67,6 +67,7 @@ class LearningResult:
     log_records: list[logging.LogRecord]
     seconds: float  # after a failure, only the CPU time, which leaves out the wait for the lost peer
     failure: str | None = None  # the reason why an exchange failed, if one did
+    exchanges: ExchangeCost = field(default_factory=ExchangeCost)
 
 
 class Worker:
@@ -164,7 +165,7 @@ class Worker:
         learner.set_schedules(learner.env_steps)  # an optimiser's state includes its learning rate
         metrics = {}
         try:
-            with time_limit(seconds), self._joined(membership), self._own_generator():
+            with time_limit(seconds), self._joined(membership) as group, self._own_generator():
                 if env_steps is None:
                     learner.remember(*self._fragments)
                 else:
@@ -176,13 +177,16 @@ class Worker:
         reports = has_owners(learner) or self.runner.worker_index == membership.workers[0]
         state = tensors_to_arrays(learner.get_state(owned)) if reports else None
         checksum = 0 if has_owners(learner) else weights_checksum(learner)
-        return LearningResult(metrics, state, checksum, self._log.take(), time.monotonic() - started)
+        elapsed = time.monotonic() - started
+        return LearningResult(
+            metrics, state, checksum, self._log.take(), elapsed, exchanges=group.take_cost()
+        )
 
     @contextmanager
-    def _joined(self, membership: Membership) -> Iterator[None]:
+    def _joined(self, membership: Membership) -> Iterator[Group]:
         """Run the block as a member of a group. After any error, leave it, so that no peer waits in vain."""
         try:
-            if membership != self._membership:
+            if self._group is None or membership != self._membership:
                 self._leave()
                 self._group = Group(membership, self.runner.worker_index, self._host)
                 self._membership = membership
@@ -190,7 +194,7 @@ class Worker:
                 for name, batches in self.learner.recent_batches.items():
                     if not self.learner.peers.owns(name):
                         batches.clear()
-            yield
+            yield self._group
         except BaseException:
             self._leave()
             raise

@@ -17,6 +17,7 @@ from ray.exceptions import RayError, RayTaskError
 
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Learner, UpdateMetrics
+from camac_dra.training.distributed.advice import ExchangeAdvisor
 from camac_dra.training.distributed.group import Membership, open_rendezvous
 from camac_dra.training.distributed.sharing import assign_owners, has_owners
 from camac_dra.training.distributed.worker import (
@@ -78,6 +79,7 @@ class LearningWorkers(WorkerPool, Rollout):
         self._failures = 0  # consecutive ones
         self._timeout_factor = 1.0
         self._reported_drift = False
+        self._advisor = ExchangeAdvisor(learner)
         super().__init__(count, Worker, config, factory, learner)
 
     # State
@@ -151,6 +153,8 @@ class LearningWorkers(WorkerPool, Rollout):
         self._membership = membership
         self._failures = 0
         self._adopt(results, self._learner.env_steps if env_steps is None else env_steps)
+        if env_steps is not None:
+            self._advise(results)
         return _mean_metrics([result.metrics for result in results.values()])
 
     def _form_group(self, workers: tuple[int, ...]) -> tuple[Membership, list[State]]:
@@ -192,6 +196,14 @@ class LearningWorkers(WorkerPool, Rollout):
                 "The workers' weights differ after an update, perhaps because their processors round "
                 "differently. Whenever that happens, the first worker's weights replace the others"
             )
+
+    def _advise(self, results: dict[int, LearningResult]) -> None:
+        """Warn once if the exchanges take much of the time of sampling and learning."""
+        sampling = max(summary.seconds for summary in self._sampled.values())
+        learning = max(result.seconds for result in results.values())
+        costs = [result.exchanges for result in results.values()]
+        if advice := self._advisor.record(sampling + learning, costs):
+            logger.warning("%s", advice)
 
     # Waiting
 
