@@ -19,6 +19,7 @@ from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versio
     ObservationScaler,
     ReturnScaler,
 )
+from camac_dra.models.stacking import can_stack, from_rows, plan_stacks, stack_actors, to_rows
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.validation import shown, warn_once
 from camac_dra.utils.errors import (
@@ -62,6 +63,7 @@ class JointPolicy:
     agreement: Agreement | None = None
     _action_mode = MOST_LIKELY
     _generator: torch.Generator | None = None
+    _stacking: tuple[list[Actor], bool] = ([], False)  # the actors that `can_stack` last saw, and its answer
 
     def __init__(
         self,
@@ -135,15 +137,9 @@ class JointPolicy:
 
         ``observations`` is (B, N, *shape) float32. ``masks`` (B, N, O) is False for invalid actions.
         """
-        actions = []
-        log_probs = []
-        for selector, inputs in self._head_inputs(observations):
-            action, log_prob = self._distribution(
-                inputs, None if masks is None else masks[:, selector]
-            ).sample(generator)
-            actions.append((selector, action))
-            log_probs.append((selector, log_prob))
-        return _scatter(actions, observations), _scatter(log_probs, observations)
+        inputs = self._head_inputs(observations)
+        actions, log_probs = self._distribution(inputs.flatten(0, 1), masks).sample(generator)
+        return actions.unflatten(0, inputs.shape[:2]), log_probs.unflatten(0, inputs.shape[:2])
 
     @torch.no_grad()
     def actions(
@@ -175,8 +171,7 @@ class JointPolicy:
         else:
             observations = self.team.network_inputs(np.asarray(observations), indices)
         rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
-        inputs = _scatter(self._head_inputs(rows, indices), rows)
-        return self.choose(inputs.cpu(), indices, masks, mode)
+        return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
 
     def choose(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
@@ -217,57 +212,55 @@ class JointPolicy:
             return head.distribution(inputs.t())
         return head.masked_distribution(inputs.t(), masks.flatten(0, 1).t())
 
-    def _head_inputs(
-        self, observations: torch.Tensor, agents: np.ndarray | None = None
-    ) -> list[tuple[Any, torch.Tensor]]:
-        """Run each policy's network on its agents' observations, and update any recurrent hidden state.
-
-        Returns one pair per policy: the positions of its agents in the batch, and its outputs (rows, O).
-        """
+    def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
+        """Return the networks' outputs (B, n, O), and update any recurrent hidden state."""
         if self.forecasts:
             return self._forecast_bids(observations.numpy(), agents)
         parts = []
-        for selector, team_indices, actor in self._agents_by_actor(agents):
-            rows = observations[:, selector].flatten(0, 1)
+        for selector, team_indices, actor in self._agents_by_actor(agents, len(observations)):
+            observed = observations[:, selector]
+            shape, size = observed.shape[:2], actor.stack_size
+            rows = to_rows(observed, 1, size)
             if actor.memory_size:
                 hidden = self.hidden_state(len(observations))
-                inputs, memory = actor.step(rows, hidden[:, team_indices].flatten(0, 1))
-                hidden[:, team_indices] = memory.unflatten(0, (len(observations), -1))
+                inputs, memory = actor.step(rows, to_rows(hidden[:, team_indices], 1, size))
+                hidden[:, team_indices] = from_rows(memory, shape, size)
             else:
                 inputs = actor(rows)  # (O, rows)
-            parts.append((selector, inputs.t()))
-        return parts
+            parts.append((selector, from_rows(inputs.t(), shape, size)))
+        return _scatter(parts)
 
-    def _forecast_bids(
-        self, observations: np.ndarray, agents: np.ndarray | None
-    ) -> list[tuple[Any, torch.Tensor]]:
+    def _forecast_bids(self, observations: np.ndarray, agents: np.ndarray | None) -> torch.Tensor:
         """Return the `_head_inputs` of agents that hear each other's forecasts before they bid."""
         groups = [
             (selector, actor.torso, actor.torso.view(observations[:, selector]))
-            for selector, _, actor in self._agents_by_actor(agents)
+            for selector, _, actor in self._agents_by_actor(agents, len(observations))
         ]
         heard = np.concatenate([network.announce(view) for _, network, view in groups], axis=1)
-        return [
-            (selector, torch.from_numpy(network.bid(view, heard)).flatten(0, 1).flatten(1))
-            for selector, network, view in groups
-        ]
+        bids = [(selector, network.bid(view, heard)) for selector, network, view in groups]
+        return _scatter([(selector, torch.from_numpy(bid).flatten(2)) for selector, bid in bids])
 
-    def _agents_by_actor(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
-        """Group ``agents`` by the actor network that controls them, and yield one tuple per group.
+    def _agents_by_actor(self, agents: np.ndarray | None, num_envs: int) -> Iterator[tuple[Any, Any, Actor]]:
+        """Group ``agents``, by default all, by the actor or the stack of actors that controls them.
 
-        The tuple holds the group's positions within ``agents``, its indices among all N agents, and its
-        actor. If ``agents`` is None, all agents are grouped.
+        Yields each group's positions within ``agents``, its indices among all N agents, and its network.
         """
         if len(self.actors) == 1:
             yield slice(None), slice(None) if agents is None or self.team is None else agents, self.actors[0]
             return
         assert self.team is not None
-        assigned = np.asarray(self.team.assignment)  # (N,)
-        requested = np.arange(len(assigned)) if agents is None else agents  # (n,)
-        for policy_index, actor in enumerate(self.actors):
-            selector = np.flatnonzero(assigned[requested] == policy_index)
-            if len(selector):
-                yield selector, requested[selector], actor
+        requested = np.arange(len(self.team.assignment)) if agents is None else agents  # (n,)
+        positions: dict[int, list[int]] = {}  # by policy
+        for position, agent in enumerate(requested.tolist()):
+            positions.setdefault(self.team.assignment[agent], []).append(position)
+        if self._stacking[0] != self.actors:
+            self._stacking = list(self.actors), can_stack(self.actors)
+        rows = {policy: num_envs * len(own) for policy, own in positions.items()}
+        # A stack of forecasters has one member for each agent.
+        is_stackable = self._stacking[1] and (not self.forecasts or len(positions) == len(requested))
+        for stack in plan_stacks(rows) if is_stackable else [[policy] for policy in sorted(rows)]:
+            selector = np.array([position for policy in stack for position in positions[policy]])
+            yield selector, requested[selector], stack_actors([self.actors[policy] for policy in stack])
 
     # Hidden state
 
@@ -477,19 +470,13 @@ def action_mode_notes(action_mode: str | None) -> list[str]:
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 
 
-def _scatter(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor) -> torch.Tensor:
-    """Merge the results of all policies into one tensor (B, n, ...) that covers all n agents.
-
-    ``parts`` has one pair per policy: the positions of the policy's agents, and its results (rows, ...).
-    """
-    batch_shape = observations.shape[:2]
-    first = parts[0][1]
-    if len(parts) == 1:
-        return first.unflatten(0, batch_shape)
-    result = first.new_empty(*batch_shape, *first.shape[1:])
-    for selector, part in parts:
-        result[:, selector] = part.unflatten(0, (batch_shape[0], -1))
-    return result
+def _scatter(parts: list[tuple[Any, torch.Tensor]]) -> torch.Tensor:
+    """Merge pairs of agents' positions and their results (B, agents, O) into one tensor (B, n, O)."""
+    selector, first = parts[0]
+    if isinstance(selector, slice):
+        return first
+    order = np.argsort(np.concatenate([selector for selector, _ in parts]))
+    return torch.cat([part for _, part in parts], dim=1)[:, order]
 
 
 def _pad_agents(values: torch.Tensor, agents: np.ndarray, size: int) -> torch.Tensor:

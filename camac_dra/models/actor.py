@@ -32,9 +32,11 @@ class Actor(nn.Module):
             shape is empty, observations are not reshaped.
         torso: maps scaled observations (rows, *input_shape) to features (rows, H).
         output: maps features to the head's inputs. If None, the features are used directly.
+        stack_size: the number of policies that this object runs; 1 unless it comes from `stack_actors`.
     """
 
     INFERENCE_PREFIXES: tuple[str, ...] = ("observation_scaler.", "torso.", "output.", "log_std")
+    stack_size = 1
 
     def __init__(
         self,
@@ -88,7 +90,8 @@ class Actor(nn.Module):
             outputs = (features if self.output is None else self.output(features)).t()
         if self.log_std is None:
             return outputs
-        return torch.cat([outputs, self.log_std[:, None].expand_as(outputs)])
+        log_std = self.log_std.view(self.stack_size, -1, 1).transpose(0, 1)  # (O, stack_size, 1)
+        return torch.cat([outputs, log_std.expand(-1, -1, outputs.shape[1] // self.stack_size).flatten(1)])
 
     def inference_weights(self) -> dict[str, torch.Tensor]:
         """Return CPU copies of the weights needed for inference, keyed by name."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import itertools
 import math
 from collections import OrderedDict
@@ -244,12 +243,3 @@ def split_entities(observations: torch.Tensor, num_features: int) -> tuple[torch
         f"observations must have shape (rows, {num_features}), or (rows, entities, {num_features + 1}) with "
         f"the mask in the last column, got {tuple(observations.shape)}"
     )
-
-
-def stack_networks(networks: Sequence[Network]) -> Network:
-    """Return one network with copies of the given networks' tensors, joined along their leading axis."""
-    stacked = copy.deepcopy(networks[0])
-    states = [network.state_dict() for network in networks]
-    for name, tensor in stacked.state_dict(keep_vars=True).items():
-        tensor.data = torch.cat([state[name] for state in states])
-    return stacked

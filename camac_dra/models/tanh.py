@@ -12,9 +12,13 @@ import numpy as np
 import torch
 from torch import nn
 
+from camac_dra.utils.machine import processor_name
+
+_MKL_IS_FAST = "Intel" in processor_name()  # there, a detour through NumPy only adds overhead
+
 
 class Tanh(nn.Tanh):
-    """A `torch.nn.Tanh` that uses NumPy for large batches when torch runs on a single CPU thread."""
+    """A `torch.nn.Tanh` that uses NumPy for large batches on a single thread of a CPU that is not Intel's."""
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return tanh of each element."""
@@ -25,6 +29,8 @@ class Tanh(nn.Tanh):
 
 
 def _should_use_numpy(x: torch.Tensor) -> bool:
+    if _MKL_IS_FAST:
+        return False
     recorded = torch.compiler.is_compiling() or torch.jit.is_tracing()
     if recorded or torch._C._are_functorch_transforms_active() or type(x) is not torch.Tensor:
         return False  # graphs and transforms cannot see NumPy operations

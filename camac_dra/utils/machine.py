@@ -110,7 +110,7 @@ def provenance() -> dict[str, Any]:
         "packages": dict(_package_versions()),
         "machine": {
             "system": platform.platform(),
-            "processor": _processor(),
+            "processor": processor_name(),
             "cores": available_cores(),
             "memory_bytes": memory_bytes(),
             "gpus": gpu_names(),
@@ -167,7 +167,8 @@ def commit_of(file: Path) -> str | None:
     return result.stdout.strip()
 
 
-def _processor() -> str:
+def processor_name() -> str:
+    """Return the processor's model name, which may be empty."""
     try:
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
     except OSError:

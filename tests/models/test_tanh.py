@@ -6,6 +6,7 @@ from torch import nn
 from torch.autograd import forward_ad
 from torch.func import vmap
 
+from camac_dra.models import tanh
 from camac_dra.models.layers import make_activation
 
 X = 4 * torch.randn(2, 300, 128, generator=torch.Generator().manual_seed(0))
@@ -45,5 +46,6 @@ USES = {
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
 @pytest.mark.parametrize("use", USES)
-def test_fast_tanh_matches_torch(use):
+def test_fast_tanh_matches_torch(use, monkeypatch):
+    monkeypatch.setattr(tanh, "_MKL_IS_FAST", False)
     torch.testing.assert_close(USES[use](make_activation("tanh")), USES[use](nn.Tanh()))

@@ -30,7 +30,7 @@ INACTIVE_AGENTS = {"absent": True, "terminate": True}
         (
             "dqn",
             {"action_space": spaces.MultiDiscrete([3, 5])},
-            {"policies": "per_agent", "batch_size": 128, "learning_rate": 3e-3},
+            {"policies": "per_agent", "batch_size": 128, "learning_rate": 1e-2},
         ),
         ("sac", {"absent": True}, {}),
     ],

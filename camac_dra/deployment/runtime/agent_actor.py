@@ -43,8 +43,8 @@ from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.forecasting.network import ForecastNetwork
-from camac_dra.models.layers import stack_networks
 from camac_dra.models.networks.communication import MessagingPolicy
+from camac_dra.models.stacking import stack_networks
 from camac_dra.training.online_learning import (
     LearnerState,
     OnlineSettings,

@@ -14,12 +14,14 @@ from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.observations.timeline import HOURS, known_mean
 from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples
 from camac_dra.models.forecasting.forecaster import RidgeRegression
+from camac_dra.models.stacking import stackable
 
 _PERSISTENCE = 0.97  # of a deviation, per hour, until the data say otherwise
 _NUM_PREDICTORS = 2
 _RIDGE_PENALTY = 1500.0
 
 
+@stackable
 class ArrivalForecaster(torch.nn.Module):
     """Forecasts the arrivals of n agents, with one regression for each of them or one for all."""
 

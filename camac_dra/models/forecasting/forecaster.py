@@ -14,6 +14,7 @@ from torch import nn
 
 from camac_dra.environment.observations.timeline import HOURS
 from camac_dra.models.forecasting.features import NUM_FEATURES, NUM_PREDICTORS
+from camac_dra.models.stacking import stackable
 
 STARTING_WEIGHTS = Path(__file__).with_name("weights.npz")  # from experiments/data/pretrain_forecaster.py
 
@@ -23,6 +24,7 @@ _FORGETTING = 0.98  # per day of examples
 _RIDGE_PENALTY = 100.0
 
 
+@stackable
 class RidgeRegression(nn.Module):
     """A linear model for each lead time, which shrinks towards ``prior`` and gradually forgets old data."""
 
@@ -52,6 +54,7 @@ class RidgeRegression(nn.Module):
         self.coefficients = torch.linalg.solve(self.gram + penalty, self.moment + self._penalty * self.prior)
 
 
+@stackable
 class Forecaster(nn.Module):
     """Forecasts a series from its `Features`, in spreads from its level.
 

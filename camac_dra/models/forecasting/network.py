@@ -14,8 +14,10 @@ from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.bids import announcements_of, make_bids
 from camac_dra.models.forecasting.forecaster import Forecaster
 from camac_dra.models.forecasting.prices import Examples, PriceForecast, forecast_prices, refit_regression
+from camac_dra.models.stacking import stackable
 
 
+@stackable
 class ForecastNetwork(nn.Module):
     """The forecasters of the price and of arrivals, and the bids they imply.
 

@@ -37,6 +37,7 @@ from camac_dra.environment.observations.observer import (
 )
 from camac_dra.models.layers import linear
 from camac_dra.models.scaling import ObservationScaler
+from camac_dra.models.stacking import stackable
 
 LENGTHS = 9  # queue lengths at which waiting is valued: 0 to 8 units, and above
 # Observed columns per resource; LAST_REQUEST holds the price paid.
@@ -53,6 +54,7 @@ _TRAPEZOIDS = torch.block_diag(
 )
 
 
+@stackable
 class BiddingNetwork(nn.Module):
     """Maps observations to bids (n, P * R) for R resources at P prices.
 
@@ -150,12 +152,12 @@ class BiddingNetwork(nn.Module):
         `mean_weight`, the average amount that an agent earns per unit.
         """
         weight = x[:, PARTIAL_PER_RESOURCE * self.num_resources + WEIGHT, None, None]
-        tariff = self._by_resource(x)[:, :, PRICE, None] / self.mean_weight
+        tariff = _in_units(self._by_resource(x)[:, :, PRICE], self.mean_weight)[..., None]
         return weight * (1.0 - waiting) - tariff
 
     def bids(self, x: torch.Tensor, gain: torch.Tensor) -> torch.Tensor:
         """Return the fraction of pending work requested at each price (n, P * R)."""
-        pending = self._by_resource(x)[:, :, [NEW, WAITING]].sum(2) / self.queue_unit  # (n, R)
+        pending = _in_units(self._by_resource(x)[:, :, [NEW, WAITING]].sum(2), self.queue_unit)  # (n, R)
         taken = served(gain, self.prices[:, None, None], pending)  # (P, n, R)
         return (taken / pending.clamp(min=1e-6)).clamp(0.0, 1.0).transpose(0, 1).flatten(1)
 
@@ -184,6 +186,11 @@ class CrossResourceTorso(nn.Module):
         order = (resources[:, None] + resources) % len(resources)  # row r starts with resource r
         entities = nn.functional.pad(features[..., order, :], (0, 1), value=1.0)  # (..., R, R, S + 1)
         return self.torso(entities.flatten(0, -3)).unflatten(0, features.shape[:-1])
+
+
+def _in_units(values: torch.Tensor, unit: torch.Tensor) -> torch.Tensor:
+    """Divide ``values`` (n, R) by a network's unit, or each block of rows by that of a stack's member."""
+    return (values.reshape(unit.numel(), -1) / unit.reshape(-1, 1)).view_as(values)
 
 
 def _select(rows: torch.Tensor, columns: Sequence[int]) -> torch.Tensor:

@@ -23,6 +23,7 @@ from torch import nn
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.layers import make_activation
+from camac_dra.models.stacking import stackable
 
 SOFTNESS = 0.01  # temperature of the bid curve, relative to the price scale
 _MAX_KNOTS = 16
@@ -46,6 +47,7 @@ def slack_knots(num_slacks: int) -> np.ndarray:
     return np.unique(np.rint(np.geomspace(1, longest, _MAX_KNOTS)).astype(int))
 
 
+@stackable
 class SlackNetwork(nn.Module):
     """Maps observations to bids, each of which is the fraction of pending work to request at one price.
 

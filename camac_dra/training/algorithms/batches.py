@@ -32,6 +32,30 @@ def _pad_sequences(batch: Batch, steps: int) -> Batch:
     return padded
 
 
+def stack_batches(batches: Sequence[Batch]) -> Batch:
+    """Return the rows of P batches as equal blocks, for a stack of policies.
+
+    Shorter batches repeat their first row. The column ``weights`` is then added: its mean in each block is 1,
+    and it is 0 for the padding.
+    """
+    lengths = [len(batch["actions"]) for batch in batches]
+    joined = concatenate(batches)
+    if min(lengths) == max(lengths):
+        return joined
+    counts = torch.tensor(lengths, device=joined["actions"].device)[:, None]  # (P, 1)
+    offsets = torch.arange(max(lengths), device=counts.device)  # (rows,)
+    is_real = offsets < counts  # (P, rows)
+    rows = (counts.cumsum(0) - counts + offsets * is_real).flatten()
+    padded = {name: column.index_select(0, rows) for name, column in joined.items()}
+    return {**padded, "weights": (is_real * (len(offsets) / counts)).flatten()}
+
+
+def split_batch(batch: Batch, counts: Sequence[int]) -> list[Batch]:
+    """Return consecutive parts of a batch, which have ``counts`` rows."""
+    columns = [column.split(list(counts)) for column in batch.values()]
+    return [dict(zip(batch, part, strict=True)) for part in zip(*columns, strict=True)]
+
+
 def masked_column(batch: Batch, name: str) -> torch.Tensor:
     """Return the tensor ``name`` of a batch, with one row per sample.
 

@@ -8,6 +8,7 @@ path. The fragments come from ``training/rollout/``.
 
 from __future__ import annotations
 
+import math
 import warnings
 from abc import ABC, abstractmethod
 from collections import deque
@@ -296,9 +297,8 @@ class Learner(ABC, Generic[PolicyT]):
         for name in owned:
             self.policies[name].train()
         for minibatch in minibatches:
-            for name in owned:
-                with name_policy_in_errors(name):
-                    history[name] += self._step(name, minibatch.get(name))
+            for name, metrics in self._step_policies(owned, minibatch):
+                history[name].append(metrics)
             self.after_step()
             if self.peers.out_of_time():
                 break
@@ -312,6 +312,14 @@ class Learner(ABC, Generic[PolicyT]):
         }
         self.set_schedules(env_steps)
         return means
+
+    def _step_policies(
+        self, names: Sequence[str], minibatch: dict[str, Batch]
+    ) -> Iterator[tuple[str, UpdateMetrics]]:
+        """Take one optimiser step for each policy, and yield the metrics of those that have any rows."""
+        for name in names:
+            with name_policy_in_errors(name):
+                yield from ((name, metrics) for metrics in self._step(name, minibatch.get(name)))
 
     def _step(self, name: str, batch: Batch | None) -> list[UpdateMetrics]:
         """Take one optimiser step for a policy, and return its metrics if ``batch`` has any rows."""
@@ -337,7 +345,8 @@ class Learner(ABC, Generic[PolicyT]):
         """
         for name, policy in self.policies.items():
             for parameter, value in policy.named_parameters():
-                if not torch.isfinite(value).all():
+                # The sum is a quick first test, but it can overflow.
+                if not math.isfinite(value.detach().sum()) and not value.isfinite().all():
                     raise TrainingDivergedError(
                         f"policy {name!r} has NaN or infinite weights in {parameter}. Try a lower "
                         "model.learning_rate"

@@ -73,8 +73,8 @@ class Optimizer:
         Raises:
             TrainingDivergedError: the loss is not finite.
         """
-        if loss is not None and not math.isfinite(value := loss.item()):
-            raise TrainingDivergedError(f"the loss must be finite, got {value}")
+        if loss is not None:
+            check_loss(loss.item())
         for parameter in self.parameters:
             parameter.grad = None
         if loss is not None:
@@ -93,7 +93,7 @@ class Optimizer:
             raise TrainingDivergedError(f"the gradient norm must be finite, got {norm}")
         for group, group_norm in zip(gradients, norms, strict=True):
             if self._grad_clip is not None and group_norm > self._grad_clip:
-                torch._foreach_mul_(group, self._grad_clip / group_norm)
+                torch._foreach_mul_(group, group[0].new_tensor(self._grad_clip / group_norm))
         self._update_parameters()
         return norm
 
@@ -149,6 +149,12 @@ class Optimizer:
                 )
             restored[name].copy_(to_plain(stored[name]))
         return restored
+
+
+def check_loss(loss: float) -> None:
+    """Raise ``TrainingDivergedError`` if a loss is not finite."""
+    if not math.isfinite(loss):
+        raise TrainingDivergedError(f"the loss must be finite, got {loss}")
 
 
 def in_layout_of(parameter: torch.Tensor, values: torch.Tensor) -> torch.Tensor:

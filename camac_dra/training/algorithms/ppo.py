@@ -1,6 +1,7 @@
 """PPO (Schulman et al. 2017) and the vanilla policy gradient (Williams 1992). The loss is `PPO.loss`.
 
-Axes: T steps, B environments, N agents of which n belong to one policy, D finished episodes.
+Axes: T steps, B environments, N agents of which n belong to one policy, D finished episodes, P
+policies in a stack (``models/stacking.py``).
 
 With ``factored_credit``, each component of an action gets its own reward. The arrays of rewards, values,
 advantages and log-probabilities then have an extra last axis for the components.
@@ -9,6 +10,9 @@ advantages and log-probabilities then have an extra last axis for the components
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -18,7 +22,14 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import MASKED_LOGIT, ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stack_scalers
-from camac_dra.training.algorithms.batches import concatenate, masked_column, minibatches
+from camac_dra.models.stacking import ACTING_PARTS, can_stack, from_rows, plan_stacks, stack_actors, to_rows
+from camac_dra.training.algorithms.batches import (
+    concatenate,
+    masked_column,
+    minibatches,
+    split_batch,
+    stack_batches,
+)
 from camac_dra.training.algorithms.learner import (
     Batch,
     Fragment,
@@ -28,11 +39,12 @@ from camac_dra.training.algorithms.learner import (
     name_policy_in_errors,
     total_env_steps,
 )
-from camac_dra.training.algorithms.optimization import LearningScheduler
+from camac_dra.training.algorithms.optimization import LearningScheduler, check_loss
 from camac_dra.utils.errors import TrainingDivergedError
 
 VALUE_WEIGHT = 0.5  # weight of the value loss relative to the policy loss
 MIN_ADVANTAGE_STD = 1e-4  # in reward units; smaller variation is noise, and must not be amplified
+_TRAINED_PARTS = (*ACTING_PARTS, "value", "return_scaler")
 
 
 class ActorCritic(Actor):
@@ -144,10 +156,7 @@ class PPO(Learner[ActorCritic]):
         """
         reward_units = self.reward_units(fragments)
         self.initialize_return_scales(reward_units)
-        sampled = {}
-        for name in self.policies:
-            with name_policy_in_errors(name):
-                sampled[name] = self.compute_rows(name, fragments)
+        sampled = self._compute_all_rows(fragments)
         batches = {}
         for name, parts in self.peers.route_rows(sampled).items():
             batch = concatenate(parts)
@@ -158,12 +167,35 @@ class PPO(Learner[ActorCritic]):
 
     def compute_rows(self, name: str, fragments: list[Fragment]) -> Batch:
         """Return the experience of a policy's agents, with advantages and value targets in reward units."""
-        policy = self.policies[name]
-        agents = self.team.members(name)
+        return concatenate(self._targets(self.policies[name], self.team.members(name), fragments))
+
+    def _targets(
+        self, policy: ActorCritic, agents: slice | np.ndarray, fragments: list[Fragment]
+    ) -> list[Batch]:
+        """Return `compute_targets` of each fragment."""
         gamma = self.config.model.gamma
         gae_lambda = self.config.training.gae_lambda
         scaler = self._team_scaler() if policy.centralized_critic else None
-        return concatenate([compute_targets(f, policy, agents, gamma, gae_lambda, scaler) for f in fragments])
+        return [compute_targets(f, policy, agents, gamma, gae_lambda, scaler) for f in fragments]
+
+    def _compute_all_rows(self, fragments: list[Fragment]) -> dict[str, Batch]:
+        """Return `compute_rows` of every policy, computed in stacks where possible."""
+        rows: dict[str, Batch] = {}
+        if self._learns_in_stacks:
+            members = {name: np.asarray(self.team.members(name)) for name in self.policies}
+            steps = max(fragment.env_steps for fragment in fragments)
+            for names in plan_stacks({name: steps * len(agents) for name, agents in members.items()}):
+                agents = np.concatenate([members[name] for name in names])
+                with suppress(TrainingDivergedError), torch.no_grad():  # the loop below names the policy
+                    parts = self._targets(self._stack(names), agents, fragments)
+                    counts = [[int(f.active[:, :, members[n]].sum()) for n in names] for f in fragments]
+                    by_policy = zip(*map(split_batch, parts, counts), strict=True)
+                    rows.update(zip(names, map(concatenate, by_policy), strict=True))
+        for name in self.policies:
+            if name not in rows:
+                with name_policy_in_errors(name):
+                    rows[name] = self.compute_rows(name, fragments)
+        return {name: rows[name] for name in self.policies}
 
     def prepare_batch(self, name: str, batch: Batch, reward_unit: float) -> Batch:
         """Return a batch with standardised advantages and normalised value targets.
@@ -222,34 +254,89 @@ class PPO(Learner[ActorCritic]):
         the policy gradient with an action-dependent factored baseline (Wu et al. 2018). A component gets no
         credit for rewards that it cannot influence (factored policy gradients, Spooner et al. 2021).
         """
+        return self._loss(self.policies[name], batch)
+
+    def _loss(self, policy: ActorCritic, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
+        """Return the `loss` and its metrics: scalars for one policy, and (P,) for a stack."""
         training = self.config.training
-        distribution, values = self.policies[name].evaluate(batch)
-        actions, old_log_prob, advantages, targets = (
-            masked_column(batch, column) for column in ("actions", "log_probs", "advantages", "targets")
+        distribution, values = policy.evaluate(batch)
+        blocks = (policy.stack_size,) if policy.stack_size > 1 else ()
+        shape = (*blocks, len(values) // policy.stack_size, -1)  # ([P,] rows, C or 1)
+        old_log_prob, advantages, targets = (
+            masked_column(batch, column).reshape(shape) for column in ("log_probs", "advantages", "targets")
         )
-        log_prob = distribution.log_prob(actions)
+
+        def mean(x: torch.Tensor) -> torch.Tensor:
+            return (x * batch["weights"].view(shape) if "weights" in batch else x).mean((-2, -1))
+
+        log_prob = distribution.log_prob(masked_column(batch, "actions")).reshape(shape)
         log_ratio = log_prob - old_log_prob
         ratio = log_ratio.exp()
-        surrogate = advantages * log_prob
-        if self.clips:
-            clipped = ratio.clamp(1.0 - training.clip_param, 1.0 + training.clip_param)
-            surrogate = torch.minimum(advantages * ratio, advantages * clipped)
-        policy_loss = -surrogate.sum() / len(actions)
-        error = values - targets
-        value_loss = error.square().mean()
-        entropy = distribution.entropy().mean()
-        loss = policy_loss + VALUE_WEIGHT * value_loss - self.entropy_coeff * entropy
+        surrogate = advantages * (ratio if self.clips else log_prob)
+        if self.clips:  # the minimum of both, in a form with a shorter backward pass
+            clipped = advantages * ratio.detach().clamp(1.0 - training.clip_param, 1.0 + training.clip_param)
+            surrogate = torch.where(clipped < surrogate, clipped, surrogate)
+        components = advantages.shape[-1]
+        policy_loss = mean(surrogate) * -components
+        error = values.reshape(shape) - targets
+        value_loss = mean(error * error)
+        entropy = mean(distribution.entropy().reshape(shape))
+        loss = policy_loss.add(value_loss, alpha=VALUE_WEIGHT).sub(entropy, alpha=self.entropy_coeff)
         with torch.no_grad():
-            error_variance, target_variance = torch.stack([error, targets]).flatten(1).var(1, correction=0)
+            both = torch.stack([error, targets])
+            error_variance, target_variance = mean((both - mean(both)[..., None, None]).square())
             metrics = {
                 "policy_loss": policy_loss,
                 "value_loss": value_loss,
                 "entropy": entropy,
                 # Schulman's estimate of KL(sampling policy || current policy)
-                "kl_from_sampling": (ratio - 1.0 - log_ratio).sum() / len(actions),
+                "kl_from_sampling": mean(ratio - 1.0 - log_ratio) * components,
                 "explained_variance": 1.0 - error_variance / target_variance.clamp(min=1e-8),
             }
         return loss, metrics
+
+    # Stacks of policies
+
+    @property
+    def _learns_in_stacks(self) -> bool:
+        """Whether policies are trained in stacks. Subclasses and replaced losses see one policy at a time."""
+        return (
+            type(self) in (PPO, PolicyGradient) and "loss" not in vars(self) and self._has_stackable_policies
+        )
+
+    @cached_property
+    def _has_stackable_policies(self) -> bool:
+        policies = list(self.policies.values())
+        return can_stack(policies, _TRAINED_PARTS) and not policies[0].memory_size
+
+    def _stack(self, names: Sequence[str]) -> ActorCritic:
+        return stack_actors([self.policies[name] for name in names], _TRAINED_PARTS)
+
+    def _step_policies(
+        self, names: Sequence[str], minibatch: dict[str, Batch]
+    ) -> Iterator[tuple[str, UpdateMetrics]]:
+        if not self._learns_in_stacks:
+            yield from super()._step_policies(names, minibatch)
+            return
+        rows = {name: self.count_rows(minibatch[name]) for name in names if name in minibatch}
+        for stack in plan_stacks(rows, padded=True):
+            step = self._step_stack if len(stack) > 1 else super()._step_policies
+            yield from step(stack, minibatch)
+
+    def _step_stack(
+        self, names: Sequence[str], minibatch: dict[str, Batch]
+    ) -> Iterator[tuple[str, UpdateMetrics]]:
+        """Compute several policies' gradients in one pass, and let each policy's optimiser apply its own."""
+        losses, metrics = self._loss(self._stack(names), stack_batches([minibatch[name] for name in names]))
+        by_policy = torch.stack([losses, *metrics.values()], dim=1).tolist()
+        for name in names:
+            self.optimizers[name].compute_gradients(None)
+        losses.sum().backward()
+        for name, (loss, *values) in zip(names, by_policy, strict=True):
+            with name_policy_in_errors(name):
+                check_loss(loss)
+                norm = self.optimizers[name].apply_gradients()
+            yield name, {"loss": loss, "gradient_norm": norm, **dict(zip(metrics, values, strict=True))}
 
     def set_schedules(self, env_steps: int) -> None:
         """Set the learning rate and the entropy coefficient to their values at ``env_steps``."""
@@ -285,7 +372,8 @@ def compute_targets(
 
     The advantages and value targets are in reward units. Each tensor in the batch has one row per step,
     environment and agent, sorted in that order. Steps in which an agent is inactive are left out. For a
-    recurrent network, each tensor instead holds whole sequences, with the shape (B * n, T, ...).
+    recurrent network, each tensor instead holds whole sequences, with the shape (B * n, T, ...). The
+    rows of a stack are sorted by policy first.
 
     A centralised critic needs the observations of all agents, which ``team_scaler`` scales. If
     ``team_scaler`` is None, the policy's own scaler is used.
@@ -344,9 +432,9 @@ def _flatten_steps(
     if fragment.memory is not None:
         sequences = {name: column.flatten(1, 2).transpose(0, 1) for name, column in columns.items()}
         return {**sequences, "memory": as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)}
-    active = fragment.active[:, :, agents]
+    active = to_rows(as_tensor(fragment.active[:, :, agents]), 2, policy.stack_size).numpy()
     rows = slice(None) if active.all() else np.flatnonzero(active)
-    return {name: column.flatten(0, 2)[rows] for name, column in columns.items()}
+    return {name: to_rows(column, 2, policy.stack_size)[rows] for name, column in columns.items()}
 
 
 def _fragment_inputs(
@@ -377,7 +465,7 @@ def _scaled_inputs(
     if not policy.centralized_critic:
         raw = raw[:, :, agents]
     if team_scaler is None:
-        x = policy.scaled(raw.flatten(0, 2)).unflatten(0, raw.shape[:3])
+        x = from_rows(policy.scaled(to_rows(raw, 2, policy.stack_size)), raw.shape[:3], policy.stack_size)
     else:
         x = team_scaler(raw.reshape(*raw.shape[:3], *policy.input_shape))
     if not policy.centralized_critic:
@@ -393,9 +481,10 @@ def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor |
 
     The inputs and the result all start with the axes (T, B, n): steps, environments and agents.
     """
-    values = policy.values(x.flatten(0, 2), None if joint is None else joint.flatten(0, 2))
+    size = policy.stack_size
+    values = policy.values(to_rows(x, 2, size), None if joint is None else to_rows(joint, 2, size))
     returns = values if policy.return_scaler is None else policy.return_scaler.to_returns(values)
-    return returns.unflatten(0, x.shape[:3]).cpu().numpy()
+    return from_rows(returns, x.shape[:3], size).cpu().numpy()
 
 
 def _episode_starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:

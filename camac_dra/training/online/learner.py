@@ -10,7 +10,8 @@ from typing import Generic
 import numpy as np
 import torch
 
-from camac_dra.models.layers import Network, stack_networks
+from camac_dra.models.layers import Network
+from camac_dra.models.stacking import stack_networks
 
 LearnerState = dict[str, np.ndarray]
 """The learned state of n agents. The first axis of every array indexes the agents."""
