@@ -23,8 +23,10 @@ PYTHON ?= $(shell for p in python3 python3.13 python3.12 python3.11 python3.14; 
 bin := $(VENV)/bin
 pip := $(bin)/python -m pip install -qq --disable-pip-version-check
 installed_torch := $(VENV)/.installed-torch-$(TORCH_BUILD)
-installed := $(VENV)/.installed
-installed_dev := $(VENV)/.installed-dev
+libraries := $(VENV)/.installed
+dev_libraries := $(VENV)/.installed-dev
+installed := $(VENV)/.compiled
+installed_dev := $(installed) $(dev_libraries)
 code := camac_dra tests docs/generate_api.py setup.py install_torch.py $(wildcard experiments)
 
 .DEFAULT_GOAL := help
@@ -45,14 +47,17 @@ $(installed_torch): requirements.txt | $(bin)/python
 	@$(bin)/python install_torch.py --build $(TORCH_BUILD)
 	@touch $@
 
-$(installed): requirements.txt setup.py $(installed_torch)
+$(libraries): requirements.txt setup.py $(installed_torch)
 	@echo "Installing into $(VENV); once, this takes a few minutes"
 	@$(pip) -r requirements.txt
 	@$(pip) --no-deps --no-build-isolation --editable .
+	@touch $@
+
+$(installed): $(libraries)
 	@$(bin)/python -m camac_dra.holding.precompile
 	@touch $@
 
-$(installed_dev): requirements-dev.txt $(installed)
+$(dev_libraries): requirements-dev.txt $(libraries)
 	@echo "Installing what tests and linters need into $(VENV)"
 	@$(pip) -r requirements-dev.txt
 	@touch $@

@@ -159,8 +159,6 @@ def ray_session() -> Iterator[Any]:
     from tests.fork_server import ray_with_forked_workers
 
     with ray_with_forked_workers(num_cpus=RAY_CPUS, num_gpus=0, object_store_memory=OBJECT_STORE_BYTES):
-        # It polls the logs of every worker that ever ran, though none is printed: up to 5 % of a core.
-        ray._private.worker._global_node.kill_log_monitor()
         yield ray
         fail_on_new_actors(set(), "The run")
 

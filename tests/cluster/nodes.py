@@ -25,8 +25,12 @@ ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "tests" / "tools" / "nodes.sh"
 HEAD = "10.77.0.1:6379"
 SETTINGS = dict(re.findall(r"^export (\w+)=(\w+)$", (ROOT / "cluster" / "env.sh").read_text(), re.MULTILINE))
-# Other tests share the nodes' cores. At Ray's default niceness of 15, workers would starve beside them.
-NORMAL_PRIORITY = {"RAY_worker_niceness": "0"}
+BESIDE_OTHER_TESTS = {
+    "RAY_worker_niceness": "0",  # at Ray's default of 15, workers would starve
+    # Every job ships its code, so it cannot use the workers that Ray starts in advance.
+    "RAY_enable_worker_prestart": "0",
+    "RAY_prestart_worker_first_driver": "0",
+}
 PROJECT = "camac-dra"  # in the home folder
 
 
@@ -64,7 +68,7 @@ class Nodes:
         }
         # Commands get the cluster's settings except its token mode, which they must detect themselves.
         shared = {name: value for name, value in SETTINGS.items() if name != "RAY_AUTH_MODE"}
-        shared |= {"OMP_NUM_THREADS": "1", **NORMAL_PRIORITY}
+        shared |= {"OMP_NUM_THREADS": "1", **BESIDE_OTHER_TESTS}
         self._variables = inherited | shared | {k: str(v) for k, v in script_variables.items()}
         self._started: dict[int, tuple[str, Mapping[str, str]]] = {}  # how Ray was started on each
 
@@ -114,7 +118,9 @@ class Nodes:
 
     def _start_ray(self, node: int) -> None:
         extra_options, variables = self._started[node]
-        role = "--head --port=6379 --include-dashboard=false" if node == 1 else f"--address={HEAD}"
+        role = (
+            "--head --port=6379 --include-dashboard=false --no-monitor" if node == 1 else f"--address={HEAD}"
+        )
         size = "--num-cpus=2 --memory=4000000000 --object-store-memory=300000000"
         quiet = "--include-log-monitor=false"  # it polls the workers' logs, which no driver prints
         command = f"cd; ray start {role} --node-ip-address=10.77.0.{node} {size} {quiet} {extra_options}"

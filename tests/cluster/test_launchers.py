@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.cluster.jobs import RUN
-from tests.cluster.nodes import NORMAL_PRIORITY, PROJECT, ROOT, eventually
+from tests.cluster.nodes import BESIDE_OTHER_TESTS, PROJECT, ROOT, eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
@@ -17,7 +17,7 @@ OPTIONS = (
     "--config rllib_configs/test.yaml --num_workers 3 --training.num_episodes 48 "
     "--training.evaluation_time_limit 0 --training.name same"
 )
-PROFILE = "".join(f"export {name}={value}\n" for name, value in NORMAL_PRIORITY.items()) + ". ~/.bashrc\n"
+PROFILE = "".join(f"export {name}={value}\n" for name, value in BESIDE_OTHER_TESTS.items()) + ". ~/.bashrc\n"
 
 
 def episode_rewards(run):

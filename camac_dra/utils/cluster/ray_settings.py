@@ -71,7 +71,12 @@ def start_ray(**options: Any) -> None:
     if not has_token():
         os.environ[TOKEN] = secrets.token_hex(32)
     options = {"address": "local", "include_dashboard": False, **QUIET_OPTIONS, **options}
-    with _on_loopback(), _in_separate_process_groups(), without_dashboard_process():
+    with (
+        _on_loopback(),
+        _in_separate_process_groups(),
+        without_dashboard_process(),
+        _without_monitors(forwards_logs=options["log_to_driver"]),
+    ):
         try:
             with _ending_processes_on_error():
                 ray.init(**options)
@@ -218,6 +223,22 @@ def without_dashboard_process() -> Iterator[None]:
         yield
     finally:
         services.start_api_server = original
+
+
+@contextmanager
+def _without_monitors(*, forwards_logs: bool) -> Iterator[None]:
+    """Start Ray without the autoscaler's process, and without the one that forwards logs unless it is needed.
+
+    Each takes over a second of CPU time to start. `ray.init` lacks these options of ``ray start``.
+    """
+    from ray._private import parameter
+
+    original = parameter.RayParams
+    parameter.RayParams = partial(original, no_monitor=True, include_log_monitor=forwards_logs)  # type: ignore[assignment, misc]
+    try:
+        yield
+    finally:
+        parameter.RayParams = original  # type: ignore[misc]
 
 
 @contextmanager
