@@ -13,7 +13,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
-import pandas as pd
 
 from camac_dra.environment.state import Past
 from camac_dra.utils.errors import OutputError
@@ -115,4 +114,5 @@ class PlantHistory:
 def _by_name(values: np.ndarray, names: np.ndarray, wanted: Sequence[str], axis: int) -> np.ndarray:
     """Reorder an axis from ``names`` to ``wanted``, with NaN for new names."""
     padded = np.insert(values, len(names), np.nan, axis)
-    return padded.take(pd.Index(names).get_indexer(pd.Index(wanted)), axis)
+    position = {name: index for index, name in enumerate(names.tolist())}
+    return padded.take([position.get(name, len(names)) for name in wanted], axis)

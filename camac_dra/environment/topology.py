@@ -13,7 +13,6 @@ from xml.etree.ElementTree import ParseError
 import networkx as nx
 import numpy as np
 
-from camac_dra.environment.diameter import diameter
 from camac_dra.utils.errors import TopologyError, check_one_of, did_you_mean
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.shipped_data import local_copy
@@ -144,7 +143,11 @@ class Topology:
             raise TopologyError(
                 "the diameter is undefined for a disconnected topology. Connect its components with add_edge"
             )
-        return min(len(self.agents) - 1, 1) if self.is_complete else diameter(self.edges, len(self.agents))
+        if self.is_complete:
+            return min(len(self.agents) - 1, 1)
+        from camac_dra.environment.diameter import diameter  # SciPy's graph algorithms are slow to load
+
+        return diameter(self.edges, len(self.agents))
 
     @property
     def is_complete(self) -> bool:
