@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, tzinfo
+from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
 
 import numpy as np
@@ -11,10 +12,12 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queues import Queues
-from camac_dra.environment.dynamics.replay import ReplayDynamics
 from camac_dra.environment.state import Past
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
+
+if TYPE_CHECKING:  # it loads pandas, which agents' processes do not need
+    from camac_dra.environment.dynamics.replay import ReplayDynamics
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +40,8 @@ class TrainingClock:
         They are derived from the training data. If that data is unavailable, the configuration is used
         instead.
         """
+        from camac_dra.environment.dynamics.replay import ReplayDynamics
+
         try:
             kind = dynamics_class(problem)
             if not issubclass(kind, Queues):
@@ -49,7 +54,7 @@ class TrainingClock:
             zone = UTC if replay.timezone is None else ZoneInfo(replay.timezone)
             return cls(None, replay.day_length, zone, str(error))
         trace = queues if isinstance(queues, ReplayDynamics) else None
-        return cls(queues.step_seconds, queues.steps_per_day, _training_timezone(queues), trace=trace)
+        return cls(queues.step_seconds, queues.steps_per_day, _training_timezone(queues, trace), trace=trace)
 
     @property
     def zone_name(self) -> str:
@@ -79,7 +84,7 @@ class TrainingClock:
         return self.trace.recorded_before(np.array([step]))
 
 
-def _training_timezone(queues: Queues) -> tzinfo | None:
+def _training_timezone(queues: Queues, trace: ReplayDynamics | None) -> tzinfo | None:
     """Return the time zone used in training.
 
     There are two special cases:
@@ -90,6 +95,6 @@ def _training_timezone(queues: Queues) -> tzinfo | None:
     """
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC
-    if isinstance(queues, ReplayDynamics) and queues.settings.timezone is None:
-        return queues.times[0].tzinfo
+    if trace is not None and trace.settings.timezone is None:
+        return trace.times[0].tzinfo
     return queues.timezone
