@@ -344,7 +344,6 @@ class CheckedEnvironment:
 
     # Observations
 
-    @np.errstate(over="ignore")  # a number beyond float32 is rejected below
     def _read_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
         """Update the stored observations and action masks from the environment's latest result.
 
@@ -355,6 +354,26 @@ class CheckedEnvironment:
             acting: the agents that act in the next step. Their policies need their observations.
             cut: the agents that were just truncated. Their observations are needed to bootstrap values.
         """
+        if self._has_masks or not self._spaces.keeps_observations or not self._copy_observations():
+            self._convert_observations(acting, cut)
+        if not all_finite(self.rows):
+            self._check_finite(acting + cut + self.present)
+
+    def _copy_observations(self) -> bool:
+        """Store the observations and return True if every agent has one in the common format, and no mask."""
+        rows = self.rows
+        shape = rows.shape[1:]
+        for name, index in self._index.items():
+            value = self.observations.get(name)
+            if type(value) is not np.ndarray or value.dtype != rows.dtype or value.shape != shape:
+                return False
+            if _contains_mask(self.infos.get(name)):
+                return False
+            rows[index] = value
+        return True
+
+    @np.errstate(over="ignore")  # a number beyond float32 is rejected afterwards
+    def _convert_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
         self._check_complete(acting, cut)
         for name, observation in self.observations.items():
             index = self._index.get(name)
@@ -369,8 +388,6 @@ class CheckedEnvironment:
                 if name in acting or name in cut:
                     raise
                 self._warn("unused", f"the observation of absent agent {name!r} does not match its space")
-        if not all_finite(self.rows):
-            self._check_finite(acting + cut + self.present)
 
     def _check_complete(self, acting: list[Hashable], cut: list[Hashable]) -> None:
         for name in acting:

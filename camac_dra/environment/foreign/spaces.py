@@ -63,6 +63,7 @@ class CommonSpaces:
         action: the common action space: zero-based Discrete or MultiDiscrete, or a flat float32 Box.
         masks: the default boolean action masks, or None for continuous actions. The shape is (N, A) for A
             discrete actions, or (N, D * W) for D MultiDiscrete components that are each padded to W choices.
+        keeps_observations: whether an array with the common shape and dtype needs no conversion.
         own_observations: each agent's own observation space, with its mask if it has one.
         own_actions: each agent's own action space.
     """
@@ -89,6 +90,7 @@ class CommonSpaces:
         plain = _strip_masks(names, observations, actions) if self.masked else list(observations)
         self._set_observations(names, plain)
         self._set_actions(names, list(actions))
+        self.keeps_observations = not self.masked and self._to_flatten is None
 
     def mask_of(self, index: int, observation: Any, info: Any) -> np.ndarray:
         """Read the action mask of agent ``index`` from the agent's observation and info.
