@@ -20,6 +20,7 @@ import numpy as np
 from camac_dra.coordination.live_price import LivePrice, PriceSchedule, PriceSource
 from camac_dra.coordination.measured_queues import MeasuredQueues
 from camac_dra.coordination.plant_history import PlantHistory
+from camac_dra.coordination.plant_state import PlantState, check_amounts
 from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.environment.allocation.deadlines import deferrable_backlog
 from camac_dra.environment.dynamics import make_dynamics
@@ -27,45 +28,10 @@ from camac_dra.environment.dynamics.queues import Draw
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import MakeDynamics, VectorEnvironment
-from camac_dra.utils.errors import ConfigurationError, PlantError, check_array, check_each
+from camac_dra.utils.errors import ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _ROUNDING = 1e-9
-_MAX_AMOUNT = 1e15  # a larger amount is treated as a measurement error
-
-
-@dataclass(frozen=True, slots=True)
-class PlantState:
-    """A snapshot of the plant, taken before a decision."""
-
-    step: int  # number of decisions so far
-    observations: np.ndarray  # (N, *shape) float32, one observation per agent
-    present: np.ndarray  # (N,) bool
-    askable: np.ndarray  # (N, R) the largest request that each agent may make in this step
-    fair_share: np.ndarray  # (N, R) the unit in which actions express requests
-    capacity: np.ndarray  # (K, R) capacity of each group; infinite if unlimited
-    weights: np.ndarray  # (N,) value of a served unit
-    menu: np.ndarray | None = None  # (N, L, R) the request for each action level, if levels select plans
-    pending: np.ndarray | None = None  # (N, R) demand waiting to be served; None means `askable`
-    price_known: bool = True  # if False, the price repeats the last valid reading
-
-    def __post_init__(self) -> None:
-        """Raise `PlantError` if a request limit, fair share, weight or capacity is NaN or negative.
-
-        The observations are not checked, because a bad observation affects only the agent that receives it.
-        """
-        for name in ("askable", "fair_share", "weights", "capacity"):
-            _check_amounts(f"observed {name}", getattr(self, name), getattr(self, name).shape)
-
-    def of(self, agents: np.ndarray) -> PlantState:
-        """Return a copy of this snapshot that contains only the agents with the given indices.
-
-        Non-finite values in the observations are replaced by zero.
-        """
-        rows = ("observations", "present", "askable", "fair_share", "weights", "menu", "pending")
-        subset = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
-        subset["observations"][~np.isfinite(subset["observations"])] = 0.0
-        return replace(self, **subset)
 
 
 @dataclass(frozen=True, slots=True)
@@ -591,18 +557,18 @@ class MeasuredPlant(Plant):
         shapes = {"used": cells, "capacity": groups, "present": cells[:1]}
         provided = {name: value for name in shapes if (value := getattr(measurement, name)) is not None}
         checked = {
-            name: _check_amounts(f"measured {name}", value, shapes[name]) for name, value in provided.items()
+            name: check_amounts(f"measured {name}", value, shapes[name]) for name, value in provided.items()
         }
         if measurement.price is not None:
             try:
-                checked["price"] = _check_amounts("measured price", measurement.price, groups[1:])
+                checked["price"] = check_amounts("measured price", measurement.price, groups[1:])
             except PlantError:
                 if first:
                     raise
                 checked["price"] = np.full(groups[1:], np.nan)
         if measurement.future_prices is not None:
             checked["future_prices"] = _as_future_prices(measurement.future_prices, self.env.num_resources)
-        return Measurement(_check_amounts("measured demand", measurement.demand, cells), **checked)
+        return Measurement(check_amounts("measured demand", measurement.demand, cells), **checked)
 
 
 def _as_future_prices(value: Any, num_resources: int) -> np.ndarray:
@@ -611,19 +577,3 @@ def _as_future_prices(value: Any, num_resources: int) -> np.ndarray:
         prices = np.array(value, float)
         return np.broadcast_to(prices[:, None] if prices.ndim == 1 else prices, (len(prices), num_resources))
     return np.full((1, num_resources), np.inf)
-
-
-def _check_amounts(name: str, value: Any, shape: tuple[int, ...]) -> np.ndarray:
-    """Validate an array of measured values, and return a copy.
-
-    Infinite values are allowed for capacities, and negative values are allowed for prices.
-    """
-    values = check_array(name, value, PlantError, shape).copy()  # plants may reuse their buffers
-    if name.endswith("price"):
-        check_each(name, values, np.isfinite(values), "finite", PlantError)
-        return values
-    valid = (values >= 0.0) & (np.isfinite(values) | name.endswith("capacity"))
-    check_each(name, values, valid, "non-negative and not NaN", PlantError)
-    if name.endswith(("demand", "used")):
-        check_each(name, values, values <= _MAX_AMOUNT, f"at most {_MAX_AMOUNT:g}", PlantError)
-    return values

@@ -41,7 +41,7 @@ def checkpoint(config, tmp_path_factory):
 
 
 def price_error(network, observations):
-    change = network.prices(network.view(observations).series).change[0, 0, 0, :12]
+    change = network.prices(network.view(observations).series).change[0, -1, 0, :12]
     return np.abs(CYCLE[SPLIT] + change - CYCLE[SPLIT + 1 : SPLIT + 13]).mean()
 
 
@@ -66,11 +66,29 @@ def test_learning_in_place_improves_the_forecasts(config):
     untrained = new_agents(config).actors[0].torso
     learner, updates = updated(config, times=6)
     assert price_error(learner.acting, observations) < 0.7 * price_error(untrained, observations)
-    assert (updates[-1].loss < updates[0].loss).all()
+    assert (updates[-1].loss[1:] < updates[0].loss[1:]).all()
     regression = learner.acting.arrivals.regression
     assert (regression.coefficients[:, 0, 0] < regression.prior[:, 0, 0] - 0.03).all(), (
         "noise does not persist"
     )
+
+
+@pytest.mark.parametrize("agents", [(0,), (0, 1, 2)])
+def test_an_agent_that_cannot_wait_learns_only_its_arrivals(config, agents):
+    before = updated(config, agents, times=0)[0].get_state()
+    learner, (update,) = updated(config, agents)
+    changed = {name for name, rows in learner.get_state().items() if (rows[0] != before[name][0]).any()}
+    assert {name.split(".")[1] for name in changed} == {"arrivals"}
+    assert (update.skipped, update.accepted.tolist()) == (1, [agent > 0 for agent in agents])
+
+
+def test_agents_with_different_forecasters_each_update_their_own(config):
+    states = [updated(config, [agent], times=agent)[0].get_state() for agent in (1, 2)]
+    together, _ = updated(config, [1, 2], times=0)
+    together.set_state({name: np.concatenate([state[name] for state in states]) for name in states[0]})
+    alone = [updated(config, [agent], times=agent + 1)[1][-1].loss[0] for agent in (1, 2)]
+    assert alone[0] != pytest.approx(alone[1], rel=1e-4)
+    np.testing.assert_allclose(together.update().loss, alone, rtol=1e-5)
 
 
 @pytest.mark.parametrize("rate", [1.0, 1e30])

@@ -154,9 +154,17 @@ def test_weight_updates_are_rejected_when_too_many_prices_are_missing(
 def test_weight_updates_are_accepted_only_if_they_reduce_cost(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
-    cannot_wait = observations.copy()
+    assert not train_on(learner_of(policy, rate=0.0), observations[:60])["accepted"].any()
+
+
+@pytest.mark.slow
+def test_an_agent_that_cannot_wait_is_not_trained(policy: JointPolicy, observations: np.ndarray) -> None:
+    cannot_wait = observations[:60].copy()
     cannot_wait[:, 0, SlackFeature.PATIENCE] = 1.0
-    assert (train_on(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
+    state = train_on(learner_of(policy), cannot_wait)
+    assert (state["accepted"] > 0).tolist() == [False, True, True]
+    np.testing.assert_array_equal(state["candidate.output_weight"][0], state["trained.output_weight"][0])
+    assert train_on(learner_of(policy, [0]), cannot_wait[:, :1])["optimizer_steps"].tolist() == [0]
 
 
 @pytest.mark.slow

@@ -181,7 +181,7 @@ class LearningStore:
         self._unsaved = True
         if progress.update is None:
             return
-        self.updates += len(agents)
+        self.updates += len(agents) - progress.update.skipped
         self.accepted += int(progress.update.accepted.sum())
         for agent, loss in zip(agents.tolist(), progress.update.loss.tolist(), strict=True):
             name = self._team.agent_ids[agent]

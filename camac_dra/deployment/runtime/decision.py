@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from camac_dra.coordination.agreement import CommunicationCost
-from camac_dra.coordination.plant import PlantState
+from camac_dra.coordination.plant_state import PlantState
 from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.groups import Groups

@@ -38,7 +38,7 @@ class LearningResult:
     def text(self) -> str:
         """Return a sentence with the numbers of attempted and accepted updates."""
         if not self.updates:
-            return "no updates yet; the first update needs a full day of decisions"
+            return "no updates yet; the first update needs a full day of decisions, and work that can wait"
         counts = f"{self.updates:,} updates, of which the guard accepted {self.accepted:,}"
         if self.accepted:
             return counts

@@ -73,6 +73,11 @@ class ForecastView:
     due: np.ndarray  # (B, n, R, T + 1) the agent's work that is due by each of `Horizon.edges`
     pool_due: np.ndarray  # (B, n, R, T + 1)
 
+    @property
+    def can_wait(self) -> np.ndarray:
+        """(n,) whether each agent's work may run after the step in which it arrives."""
+        return self.scalars[0, :, 0, Scalar.PATIENCE] > 1
+
     @classmethod
     def of(cls, observations: np.ndarray, num_resources: int) -> ForecastView:
         """Decode the observations (B, n, F) of one step."""

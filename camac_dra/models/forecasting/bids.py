@@ -41,10 +41,9 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
     costs = _cost_scenarios(view, prices)
     amount = view.pool_due[..., 0].copy()  # agents that cannot wait need no plan
     pools = view.scalars[0, :, 0, Scalar.POOL]
-    can_wait = view.scalars[0, :, 0, Scalar.PATIENCE] > 1
     headroom = _common_headroom(view, announcements)
-    for pool in np.unique(pools[can_wait]):
-        members = np.flatnonzero(can_wait & (pools == pool))
+    for pool in np.unique(pools[view.can_wait]):
+        members = np.flatnonzero(view.can_wait & (pools == pool))
         heard = announcements[:, announcements[0, :, 0, _POOL] == pool]
         cost = costs[:, :, members]
         if (cost == cost[:, :, :1]).all():  # one plan serves all members

@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 import numpy as np
 
+from camac_dra.environment.observations.forecast import ForecastView
 from camac_dra.models.forecasting.network import ForecastNetwork
-from camac_dra.training.online.learner import AgentLearner, Update
+from camac_dra.training.online.learner import AgentLearner, Update, assign_rows, select_rows
 
 
 class ForecastLearner(AgentLearner[ForecastNetwork]):
@@ -26,11 +27,31 @@ class ForecastLearner(AgentLearner[ForecastNetwork]):
         self.steps += 1
 
     def update(self, pause: Callable[[], object] = lambda: None) -> Update:
-        """Train a copy of the networks with `ForecastNetwork.learn`, and then act with that copy."""
+        """Train a copy of the networks with `ForecastNetwork.learn`, and then act with that copy.
+
+        An agent whose work cannot wait has no use for prices, and only refits its forecast of arrivals.
+        """
         network = copy.deepcopy(self.acting)
-        series = network.view(self._latest[None]).series
+        view = network.view(self._latest[None])
         pause()
-        update = Update(*network.learn(series, self._settings.learning_rate))
+        if view.can_wait.any():
+            update = self._learn(network, view)
+        else:
+            network.arrivals.update(view.series.arrivals)
+            update = Update.of(view.can_wait)
         self.acting = network
         self._accepted += update.accepted
         return update
+
+    def _learn(self, network: ForecastNetwork, view: ForecastView) -> Update:
+        forecasters = network.price
+        rows = np.flatnonzero(view.can_wait)
+        # All agents see the same prices, so equal forecasters would compute the same update.
+        are_equal = all(
+            (tensor[rows] == tensor[rows[0]]).all() for tensor in forecasters.state_dict().values()
+        )
+        network.price = select_rows(forecasters, rows[:1] if are_equal else rows)
+        loss, accepted = network.learn(view.series, self._settings.learning_rate)
+        assign_rows(forecasters, rows, network.price)
+        network.price = forecasters
+        return Update.of(view.can_wait, loss, accepted)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -9,6 +10,7 @@ from typing import Generic
 
 import numpy as np
 import torch
+from numpy.typing import ArrayLike
 
 from camac_dra.models.layers import Network
 from camac_dra.models.stacking import stack_networks
@@ -34,10 +36,19 @@ class OnlineSettings:
 
 @dataclass(frozen=True)
 class Update:
-    """The result of one online learning update. Each field has one entry per agent, shape (n,)."""
+    """The result of one online learning update of n agents."""
 
-    loss: np.ndarray  # of the candidate; NaN if no step of the history was valid
-    accepted: np.ndarray  # bool, whether the candidate replaced the acting network
+    loss: np.ndarray  # (n,) of the candidate; NaN if skipped, or if no step of the history was valid
+    accepted: np.ndarray  # (n,) bool, whether the candidate replaced the acting network
+    skipped: int = 0  # agents that had nothing to learn, because their work cannot wait
+
+    @classmethod
+    def of(cls, learning: np.ndarray, loss: ArrayLike = np.nan, accepted: ArrayLike = False) -> Update:
+        """Return the update of all agents, given the results of those in the mask ``learning`` (n,)."""
+        update = cls(np.full(len(learning), np.nan), np.zeros(len(learning), bool), int((~learning).sum()))
+        update.loss[learning] = loss
+        update.accepted[learning] = accepted
+        return update
 
 
 class AgentLearner(ABC, Generic[Network]):
@@ -100,3 +111,17 @@ class AgentLearner(ABC, Generic[Network]):
     def _tensors(self) -> dict[str, torch.Tensor]:
         """Return the tensors of the state by name, without copying them."""
         return self.acting.state_dict(prefix="acting.")
+
+
+def select_rows(network: Network, rows: np.ndarray) -> Network:
+    """Return a copy of a stacked network that has only the agents in ``rows``, a mask or indices."""
+    selected = copy.deepcopy(network)
+    for tensor in selected.state_dict(keep_vars=True).values():
+        tensor.data = tensor.data[rows]
+    return selected
+
+
+def assign_rows(network: Network, rows: np.ndarray, source: Network) -> None:
+    """Overwrite the agents in ``rows`` with those of ``source``, which may also hold one for all of them."""
+    for tensor, values in zip(network.state_dict().values(), source.state_dict().values(), strict=True):
+        tensor[rows] = values

@@ -17,6 +17,7 @@ network predicts the cost of waiting).
 from __future__ import annotations
 
 import copy
+import itertools
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -24,11 +25,18 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import torch
 
-from camac_dra.environment.observations.slack import NUM_COLUMNS, pool_load
+from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature, pool_load
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
 from camac_dra.training.algorithms.update_rules import OPTIMIZERS
-from camac_dra.training.online.learner import AgentLearner, LearnerState, OnlineSettings, Update
+from camac_dra.training.online.learner import (
+    AgentLearner,
+    LearnerState,
+    OnlineSettings,
+    Update,
+    assign_rows,
+    select_rows,
+)
 
 _HISTORY_DAYS = 28
 _HALF_LIFE_DAYS = 10.0  # age at which a step is sampled half as often
@@ -95,18 +103,50 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         that network only if it passes the checks in `_accept_or_reject`.
 
         ``pause`` is called at short intervals during the update. It may block, so that an urgent bidding
-        decision can use the CPU first.
+        decision can use the CPU first. Agents whose work cannot wait are skipped.
         """
-        history = ObservationHistory.of(torch.from_numpy(np.stack(self._history.copy(), axis=2)))
+        observed = np.stack(self._history.copy(), axis=2)  # (n, R, T, C)
+        can_wait = (observed[..., SlackFeature.PATIENCE] > 1.0).any(axis=(1, 2))
+        if not can_wait.any():
+            return Update.of(can_wait)
+        part = self._select(can_wait)
+        update = Update.of(can_wait, *part._train(observed[can_wait], pause))
+        self._assign(can_wait, part)
+        self._accepted += update.accepted
+        return update
+
+    def _select(self, rows: np.ndarray) -> OnlineLearner:
+        """Return a learner with copies of the networks and moments of the agents in the mask ``rows``."""
+        part = copy.copy(self)
+        part._agents = list(itertools.compress(self._agents, rows))
+        part.acting = select_rows(self.acting, rows)
+        part._candidate = select_rows(self._candidate, rows)
+        part._trained = select_rows(self._trained, rows)
+        part._adam_states = {  # the step counts stay shared
+            parameter: state | {name: state[name][rows] for name in _ADAM.moments}
+            for parameter, state in zip(part._candidate.parameters(), self._adam_states.values(), strict=True)
+        }
+        return part
+
+    def _assign(self, rows: np.ndarray, part: OnlineLearner) -> None:
+        """Take over what the learner from `_select` has learned."""
+        assign_rows(self._candidate, rows, part._candidate)
+        for state, learned in zip(self._adam_states.values(), part._adam_states.values(), strict=True):
+            for name in _ADAM.moments:
+                state[name][rows] = learned[name]
+        acting = copy.deepcopy(self.acting)
+        assign_rows(acting, rows, part.acting)
+        self.acting = acting
+
+    def _train(self, observed: np.ndarray, pause: Callable[[], object]) -> tuple[np.ndarray, np.ndarray]:
+        """Update the networks in place; return the candidates' losses and the mask of those accepted."""
+        history = ObservationHistory.of(torch.from_numpy(observed))
         loss, acting_loss = self._fit(history, pause)
         self._reset_diverged()
         pause()
         accepted = self._accept_or_reject(history, loss, acting_loss)
-        acting = copy.deepcopy(self.acting)
-        _copy_rows(self._candidate, acting, accepted)
-        self.acting = acting
-        self._accepted += accepted.numpy()
-        return Update(loss.numpy(), accepted.numpy())
+        _copy_rows(self._candidate, self.acting, accepted)
+        return loss.numpy(), accepted.numpy()
 
     def _accept_or_reject(
         self, history: ObservationHistory, loss: torch.Tensor, acting_loss: torch.Tensor
