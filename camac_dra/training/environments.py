@@ -17,7 +17,7 @@ from camac_dra.training.algorithms.learner import Learner, learner_class_for
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.requirements import check_requirements, estimate_training
+from camac_dra.utils.config.requirements import ResourceEstimate, check_requirements, estimate_training
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -32,6 +32,18 @@ def vector_factory(config: Config) -> Callable[[int, int], VectorMultiAgentEnvir
     The factory is sent to remote env runners, together with any callable ``reward_fn``.
     """
     return task_for(config, probe=False).make_env
+
+
+def estimate_run(learner: type[Learner], config: Config, *, on_cluster: bool = False) -> ResourceEstimate:
+    """Return `estimate_training` for what this ``learner`` samples and stores."""
+    return estimate_training(
+        config,
+        learner.sampled,
+        features=learner.stored_features,
+        watched=learner.watched_bytes,
+        sharing=learner.sharing,
+        on_cluster=on_cluster,
+    )
 
 
 def check_training_setup(
@@ -64,10 +76,7 @@ def check_training_setup(
     _warn_of_other_algorithms_settings(config, learner)
     if team is None:
         warn_unused_settings(configured)
-    estimate = partial(
-        estimate_training, sizes=learner.sampled, sharing=learner.sharing, on_cluster=gpu_elsewhere
-    )
-    check_requirements(configured, estimate)
+    check_requirements(configured, partial(estimate_run, learner, on_cluster=gpu_elsewhere))
     if config.environment.reward_fn is not None:
         _check_reward_fn(config.environment)
     if gpu_elsewhere:

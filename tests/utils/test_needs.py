@@ -10,9 +10,11 @@ import pytest
 from gymnasium import spaces
 
 from camac_dra.environment.adapters.dicts import Environment
+from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.environments import check_training_setup
 from camac_dra.utils.config import requirements as needs
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.problem_sizes import sizes_of
 from camac_dra.utils.config.requirements import (
     check_requirements,
     estimate_evaluation,
@@ -21,6 +23,7 @@ from camac_dra.utils.config.requirements import (
 )
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
+from tests.forecasting import forecast_problem
 
 GIB = 2**30
 ROOT = Path(__file__).resolve().parents[2]
@@ -247,3 +250,39 @@ def test_total_envs_is_reported_as_ignored_beside_num_envs(caplog):
     say_once.cache_clear()
     build_config(None, {"training.total_envs": 64, "training.num_envs": 4})
     assert "training.total_envs: 64 has no effect with training.num_envs 4" in caplog.text
+
+
+# Deadlines
+
+
+@pytest.mark.parametrize("observation_type", ["slack", "forecast", "partial", "full"])
+def test_sizes_match_the_observer_for_a_patience_given_as_a_duration(
+    tmp_path: Path, observation_type: str
+) -> None:
+    problem = forecast_problem(tmp_path, patience="2d").environment
+    problem = problem.with_value("observation_type", observation_type).with_value("observation_size", 1)
+    sizes = sizes_of(problem)
+    assert sizes.patience == 48
+    assert (sizes.observation,) == VectorEnvironment(problem).single_observation_space.shape
+
+
+LONG_PATIENCE = {
+    "environment__patience": {f"agent_{index}": 2016 if index else 12 for index in range(10)},
+    "environment__max_episode_length": 4608,
+}
+
+
+def test_a_week_of_patience_fits_in_2_gb_with_bids_by_slack(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert rejection_message(monkeypatch, 2 * 10**9, **LONG_PATIENCE, model__type="market") == ""
+
+
+@pytest.mark.parametrize(
+    "design",
+    [{"model__type": "market", "model__bidding": "queue"}, {"environment__observation_type": "slack"}],
+)
+def test_designs_that_store_whole_queues_are_refused_with_long_patience(
+    monkeypatch: pytest.MonkeyPatch, design: dict[str, str]
+) -> None:
+    message = rejection_message(monkeypatch, 2 * 10**9, **LONG_PATIENCE, **design)
+    assert {"environment.patience", "training.num_envs"} <= set(message.partition("lower: ")[2].split(", "))
+    assert message.startswith("environment.patience of 2016 steps")

@@ -58,9 +58,14 @@ def _row_counts(periods: int) -> list[int]:
 _NUM_ROWS = sum(_row_counts(MAX_PERIODS))  # with padding, so that a policy fits any deadline and step length
 
 
+def observation_size(num_resources: int) -> int:
+    """Return the length of an observation."""
+    return _NUM_ROWS * num_resources
+
+
 def current_features(num_resources: int) -> np.ndarray:
     """Return the indices of the scalars and of the current price in an observation."""
-    table = np.arange(_NUM_ROWS * num_resources).reshape(-1, num_resources)
+    table = np.arange(observation_size(num_resources)).reshape(-1, num_resources)
     return table[[*Scalar, len(Scalar) + WINDOW - 1]].ravel()
 
 
@@ -106,7 +111,7 @@ class ForecastObserver:
         self._pool = np.unique(constraints.membership.T, axis=0, return_inverse=True)[1].ravel()  # (N,)
         self._pools = Groups.from_membership(self._pool == np.unique(self._pool)[:, None])
         self._common_groups = constraints.membership.all(axis=1)  # (K,)
-        self.shape: tuple[int, ...] = (_NUM_ROWS * dynamics.num_resources,)
+        self.shape: tuple[int, ...] = (observation_size(dynamics.num_resources),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
         """Start new episodes, whose history is the scenario's past."""

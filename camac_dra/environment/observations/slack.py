@@ -59,6 +59,11 @@ class SlackFeature(IntEnum):
 NUM_COLUMNS = SlackFeature.POOL_LOAD + 1
 
 
+def observation_size(num_resources: int, patience: int) -> int:
+    """Return the length of an observation, if the longest deadline is ``patience`` steps."""
+    return (NUM_COLUMNS + patience) * num_resources
+
+
 def pool_load(columns: Any) -> Any:
     """Return the load of an agent's resource pool, decoded from the agent's observed features.
 
@@ -130,7 +135,7 @@ class SlackObserver:
         self._day = day_length(dynamics)
         self._lookaheads = np.clip(np.rint(_LOOKAHEADS * self._slacks[-1]).astype(int), 1, self._day) - 1
         self._horizons = np.ceil(_HORIZONS * len(self._slacks)).astype(int)  # in steps
-        self.shape: tuple[int, ...] = ((NUM_COLUMNS + len(self._slacks)) * dynamics.num_resources,)
+        self.shape: tuple[int, ...] = (observation_size(dynamics.num_resources, len(self._slacks)),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
         """Start new episodes, and reset the running averages of the price and of the resource pool's load."""

@@ -10,10 +10,12 @@ import torch
 
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.observations.forecast import current_features
+from camac_dra.environment.observations.timeline import HOURS
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
+from camac_dra.utils.config.problem_sizes import sizes_of
 from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.schema import Config
 
@@ -46,6 +48,11 @@ class ForecastMarket(Learner[Actor]):
     def watch(env: Any) -> np.ndarray | None:
         """Return this step's observations (B, N, F) if they hold a new day of examples."""
         return env.observations if env.state.time % day_length(env.dynamics) == 0 else None
+
+    @classmethod
+    def watched_bytes(cls, config: Config) -> float:
+        """Count one observation a day, as if steps were hours."""
+        return 4 * sizes_of(config.environment).observation / HOURS
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Refit the regressions once, and train the networks for ``num_epochs``."""

@@ -223,6 +223,11 @@ class Learner(ABC, Generic[PolicyT]):
         return None
 
     @classmethod
+    def watched_bytes(cls, config: Config) -> float:
+        """Return the approximate size of what `watch` keeps per agent and step, for the memory check."""
+        return 0.0
+
+    @classmethod
     def stored_features(cls, config: Config) -> slice | np.ndarray:
         """Return the indices, along an observation's last axis, that fragments hold; by default all."""
         return slice(None)

@@ -41,6 +41,7 @@ from camac_dra.models.networks.bidding import LENGTHS, BiddingNetwork, served
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.batches import concatenate
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics, as_tensor
+from camac_dra.utils.config.problem_sizes import sizes_of
 from camac_dra.utils.config.requirements import envs_per_worker
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
@@ -129,6 +130,11 @@ class Market(Learner[Bidder]):
         State objects are never mutated, so no array is copied. The offer's recent arrivals are not needed.
         """
         return replace(env.state, offer=replace(env.state.offer, recent=None))
+
+    @classmethod
+    def watched_bytes(cls, config: Config) -> float:
+        """Count the recent arrivals, of which a state holds one total per step of patience."""
+        return 8 * sizes_of(config.environment).patience * config.environment.num_resources
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Compute targets for the new fragments, then train on both the new data and recent stored data."""

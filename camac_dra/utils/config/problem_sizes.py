@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -24,6 +24,7 @@ class ProblemSizes:
         action: number of choices of a discrete action, or number of components of a continuous action.
         picture: length of a flattened picture after scaling it down; 0 if observations are not pictures.
         value_bytes: size of one value of an observation.
+        patience: the longest deadline in steps; 0 without deadlines.
     """
 
     agents: int
@@ -34,6 +35,7 @@ class ProblemSizes:
     action: int
     picture: int = 0
     value_bytes: int = 4
+    patience: int = 0
 
 
 _measured: dict[Hashable, ProblemSizes] = {}  # by `ForeignFactory.key`
@@ -42,18 +44,20 @@ _measured: dict[Hashable, ProblemSizes] = {}  # by `ForeignFactory.key`
 def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
     """Return the number of agents in a problem, and the sizes of their observations and actions.
 
-    If ``environment.factory`` is set, the factory is imported and called once per process, so it must be
-    trusted code. If the factory fails, the sizes of the built-in allocation environment are returned instead.
-    The factory's error is suppressed here, and surfaces later when the caller builds the environment.
+    The factory, or the scenario if a deadline is a duration, is built once per process, so it must be trusted
+    code. If that fails, `allocation_sizes` is returned, and the error surfaces when the caller builds the
+    environment.
     """
-    if problem.factory is not None:
-        with suppress(Exception):  # third-party code can raise anything
+    with suppress(Exception):  # third-party code can raise anything
+        if problem.factory is not None:
             return _measure(problem)
+        if problem.patience is not None:
+            return _with_deadlines(problem)
     return allocation_sizes(problem)
 
 
 def allocation_sizes(problem: EnvironmentConfig) -> ProblemSizes:
-    """Return the sizes of the allocation problem that these settings describe."""
+    """Return the sizes of the allocation problem that these settings describe, without its deadlines."""
     own = 8 * problem.num_resources + 5
     groups = max(1, problem.constraints.num_groups)
     return ProblemSizes(
@@ -61,9 +65,18 @@ def allocation_sizes(problem: EnvironmentConfig) -> ProblemSizes:
     )
 
 
+def _with_deadlines(problem: EnvironmentConfig) -> ProblemSizes:
+    # An upward import, exempted in the layers contract.
+    from camac_dra.environment.observations.sizes import deadline_features, longest_patience, table_size
+
+    sizes = allocation_sizes(problem)
+    patience = longest_patience(problem)
+    own = sizes.own + deadline_features(problem, patience)
+    observation = table_size(problem, patience) if problem.observes_slack else _observation_size(problem, own)
+    return replace(sizes, observation=observation, row=own, own=own, patience=patience)
+
+
 def _observation_size(problem: EnvironmentConfig, own: int) -> int:
-    if problem.observation_type == "forecast":
-        return 1600 * problem.num_resources  # an upper bound; most of it is history
     if problem.observation_type == "graph":
         dense = problem.topology in ("fully_connected", "star", "random")
         neighbours = min(problem.num_agents if dense else 8, problem.max_neighbors or problem.num_agents)

@@ -8,7 +8,7 @@ configuration from one that contains a mistake.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
@@ -25,7 +25,9 @@ MEMORY_FRACTION = 0.8  # of the machine's memory; the rest is for everything els
 MAX_SECONDS = 3600.0  # for an episode, or an iteration of training
 STACK = 8 * 2**20  # bytes that a thread reserves
 PROCESS = 200 * 2**20  # bytes of a process with torch and Ray that it shares with no other
+FIRST_USE = 40 * 2**20  # bytes of library code and buffers that any training loads after its imports
 CELL = 800  # bytes per agent and resource
+SLACK = 64  # further bytes for each step of patience
 AGENT = 600  # bytes for an agent's name and links
 ROW = 100  # bytes per sampled agent step
 STEP = 4e-4  # seconds per environment step
@@ -49,6 +51,7 @@ MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest 
     "training.replay_buffer_size": 1,
     "training.evaluation_episodes": 1,
     "model.hidden_sizes": [1],
+    "environment.patience": 1,
 }
 
 
@@ -105,9 +108,12 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
         return estimate(config.with_value(path, value)).excess()
 
     sizes = [path for path in settings() if isinstance(config.value_at(path), int | float | list)]
+    sizes.append("environment.patience")  # also if it is a duration, or given by agent
     by_default = {path: excess_with(path, config.default_at(path)) for path in sizes}
     worst = min(by_default, key=by_default.__getitem__)
     cause = f"{worst} {config.value_at(worst)}"
+    if worst == "environment.patience":
+        cause = f"{worst} of {sizes_of(config.environment).patience} steps"
     if config.environment.factory is not None and by_default[worst] > 1.0:
         found = sizes_of(config.environment)
         cause = (
@@ -122,21 +128,23 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
     needs.check_requirements(cause, [*aliases, *helpful])
 
 
-def estimate_episode(config: Config, num_envs: int = 1) -> ResourceEstimate:
+def estimate_episode(
+    config: Config, num_envs: int = 1, sizes: ProblemSizes | None = None
+) -> ResourceEstimate:
     """Estimate the memory and time for one episode in ``num_envs`` environments.
 
     The estimate is zero for a third-party environment (``environment.factory``). This function runs during
-    validation, when the factory's code is not yet trusted and must not be called.
+    validation, when the user's code is not yet trusted and must not be called. Deadlines therefore count only
+    if the ``sizes`` from `sizes_of` are given.
     """
     problem = config.environment
     if problem.factory is not None:
         return ResourceEstimate(0.0)
-    sizes = allocation_sizes(problem)
+    sizes = sizes or allocation_sizes(problem)
     resources = problem.num_resources
     agents = sizes.agents
-    cells = (
-        num_envs * agents * (resources * CELL + 8 * (sizes.observation + problem.message_delay * sizes.own))
-    )
+    queues = resources * (CELL + SLACK * sizes.patience)
+    cells = num_envs * agents * (queues + 8 * (sizes.observation + problem.message_delay * sizes.own))
     memory = cells + agents * (AGENT + problem.constraints.num_groups * 24)
     return ResourceEstimate(
         memory, problem.max_episode_length * (STEP + num_envs * agents * resources * 5e-8)
@@ -150,7 +158,7 @@ def estimate_evaluation(config: Config) -> ResourceEstimate:
     """
     episodes = config.training.evaluation_episodes
     if config.environment.factory is None:
-        return estimate_episode(config, episodes)
+        return _estimate_environments(config, episodes)
     rounds = math.ceil(episodes / MAX_EVALUATION_ENVS)
     return _estimate_environments(config, math.ceil(episodes / rounds))
 
@@ -159,6 +167,8 @@ def estimate_training(
     config: Config,
     sizes: Callable[[Config], tuple[int, int]] | None = None,
     *,
+    features: Callable[[Config], slice | Sized] = lambda config: slice(None),
+    watched: Callable[[Config], float] = lambda config: 0.0,
     sharing: str | None = None,
     on_cluster: bool = False,
 ) -> ResourceEstimate:
@@ -170,6 +180,8 @@ def estimate_training(
         config: the whole configuration.
         sizes: a function that takes the configuration and returns two numbers: the environments per sampling
             process, and the steps per rollout fragment. The default is `sampled`.
+        features: the learner's `Learner.stored_features`.
+        watched: the learner's `Learner.watched_bytes`.
         sharing: the learner's `Learner.sharing`. With None, workers only sample.
         on_cluster: whether workers may run on other machines. If so, their memory is left out of
             the estimate.
@@ -187,12 +199,15 @@ def estimate_training(
         learners = training.num_workers
     rows *= fragments
     weights, units = _network_size(config, problem)
-    fragment = (steps + 1) * num_envs * problem.agents * _row_bytes(problem)
-    learning = _learning_bytes(config, problem, fragments * fragment, rows) + min(
-        rows, training.batch_size * networks
-    ) * (units * 8 + _picture_learning_bytes(config, problem))
+    fragment = (steps + 1) * num_envs * problem.agents * _row_bytes(_stored_sizes(problem, features(config)))
+    seen = steps * num_envs * problem.agents * watched(config)
+    minibatch = min(rows, training.batch_size * networks) * (
+        units * 8 + _picture_learning_bytes(config, problem)
+    )
+    learning = _learning_bytes(config, problem, fragments * fragment, rows) + fragments * seen + minibatch
     memory = (
-        stepping.memory
+        FIRST_USE
+        + stepping.memory
         + estimate_evaluation(config).memory
         + (0.0 if learners else learning)
         + _replay_bytes(config, problem, networks)
@@ -219,6 +234,12 @@ def _input_sizes(config: Config) -> ProblemSizes:
     if config.environment.factory is None or training.agent_ids is False or training.policies == "per_agent":
         return sizes
     return replace(sizes, observation=sizes.observation + sizes.agents, own=sizes.own + sizes.agents)
+
+
+def _stored_sizes(problem: ProblemSizes, features: slice | Sized) -> ProblemSizes:
+    """Return a problem's sizes with only these ``features`` in an observation."""
+    kept = range(problem.observation)[features] if isinstance(features, slice) else features
+    return replace(problem, observation=len(kept))
 
 
 def _picture_learning_bytes(config: Config, problem: ProblemSizes) -> int:
@@ -262,9 +283,9 @@ def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
 
     For a third-party environment, the estimate covers only the arrays of observations and actions.
     """
-    if config.environment.factory is None:
-        return estimate_episode(config, num_envs)
     problem = sizes_of(config.environment)
+    if config.environment.factory is None:
+        return estimate_episode(config, num_envs, problem)
     if not config.reads_pictures:
         problem = replace(problem, value_bytes=4)
     return ResourceEstimate(STEP_COPIES * num_envs * problem.agents * _row_bytes(problem))
