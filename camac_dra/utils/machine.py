@@ -27,6 +27,7 @@ MMAP_THRESHOLD = -3  # glibc's names for mallopt are not exported
 TRIM_THRESHOLD = -1
 MAX_POOLED_BYTES = 32 * 2**20  # larger arrays are still returned to the system immediately
 MAX_RETAINED_BYTES = 512 * 2**20  # maximum bytes of freed memory that a process retains
+RELEASE_INTERVAL = 256  # steps
 
 
 def available_cores() -> int:
@@ -98,6 +99,18 @@ def keep_freed_memory() -> None:
         mallopt = ctypes.CDLL("libc.so.6").mallopt
         mallopt(MMAP_THRESHOLD, MAX_POOLED_BYTES)
         mallopt(TRIM_THRESHOLD, MAX_RETAINED_BYTES)
+
+
+def release_freed_memory(steps: int) -> None:
+    """Return freed memory to the system, if a loop's number of ``steps`` is a multiple of `RELEASE_INTERVAL`.
+
+    Small results that a loop keeps lie between the large temporary tensors of its steps. glibc cannot reuse
+    those gaps for tensors of the same size, so the process would grow with every step. This function has no
+    effect without glibc.
+    """
+    if steps % RELEASE_INTERVAL == 0:
+        with suppress(OSError, AttributeError):
+            ctypes.CDLL("libc.so.6").malloc_trim(0)
 
 
 def provenance() -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import weakref
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -14,6 +15,8 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, work_due_by_sl
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.networks import slack
 from camac_dra.training.algorithm import make_algorithm
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.utils import machine
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from tests.forecasting import forecast_problem
@@ -59,6 +62,18 @@ def test_sampling_releases_the_observations_of_each_step(monkeypatch: pytest.Mon
     monkeypatch.setattr(VectorEnvironment, "step", watched)
     make_algorithm(slack_market(4)).env_runner.sample()
     assert max(alive) == 1
+
+
+def test_long_episodes_return_freed_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    config = slack_market(4)
+    algorithm = make_algorithm(config)
+    libc = Mock()
+    monkeypatch.setattr(machine, "ctypes", Mock(CDLL=lambda name: libc))
+    monkeypatch.setattr(machine, "RELEASE_INTERVAL", 2)
+    algorithm.env_runner.sample()
+    assert libc.malloc_trim.call_count == 2
+    evaluate(algorithm.joint_policy(), config, 1, 0)
+    assert libc.malloc_trim.call_count == 4
 
 
 def test_skipping_empty_parts_of_a_queue_does_not_change_the_bids(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,6 +27,7 @@ from camac_dra.models.heuristics import Heuristic, RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.utils.errors import OracleError, OutOfTimeError
+from camac_dra.utils.machine import release_freed_memory
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget, check_time_left
@@ -171,6 +172,7 @@ def evaluate(
                     watch(before, result, env.state)
                 if bookkeeper is not None:
                     bookkeeper.add(before.price, result.info)
+                release_freed_memory(env.state.time)
                 check_time_left()
         advance_stage(env.state.time / env.episode_length)
         episodes = result.episodes

@@ -24,7 +24,7 @@ from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
-from camac_dra.utils.machine import keep_freed_memory
+from camac_dra.utils.machine import keep_freed_memory, release_freed_memory
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
 
@@ -144,6 +144,7 @@ class EpisodeManager:
             result = self.step(head.to_environment(action))
             results.append(replace(result, observations=_RELEASED, info={}))
             returns.append(self.returns)
+            release_freed_memory(len(results))
             if recurrent:
                 hidden_resets.append(result.done[:, None] | policy.to_forget(result.active))
                 policy.forget(hidden_resets[-1])
