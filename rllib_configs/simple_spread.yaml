@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # A third-party environment: simple_spread of mpe2, the multi-particle environments, where three agents
-# have 25 steps to cover three landmarks without colliding. About three minutes on one core.
+# have 25 steps to cover three landmarks without colliding. About ten minutes on one core.
 #
 #     pip install 'mpe2>=1.1,<1.2'
 #     python -m camac_dra.run --config rllib_configs/simple_spread.yaml

@@ -8,7 +8,8 @@ from gymnasium import spaces
 
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.rollout.monitors import RewardClipper
+from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
+from camac_dra.utils.config.config_loader import build_config
 from tests.environment.other_apis import Parallel
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
 from tests.training.test_foreign_training import foreign
@@ -216,6 +217,15 @@ def test_agents_learn_despite_a_huge_reward(tmp_path, caplog, algorithm, huge):
         trainer.train()
     assert trainer.returns.mean() > 4.5  # of 5; chance is 2.5
     assert "Iteration 2, step 3 of environment 1: 'agent_1'" in caplog.text
+
+
+@pytest.mark.parametrize("reads_rewards", [True, False])
+def test_only_a_learner_that_reads_rewards_hears_of_outliers(reads_rewards):
+    rewards = np.ones((10, 1, 2))
+    rewards[3, 0, 1] = 1e6
+    monitor = ExperienceMonitor(build_config("test"), AGENTS, 0, reads_rewards)
+    active, done = np.ones((10, 1, 2), bool), np.zeros((10, 1), bool)
+    assert len(monitor.check(1, np.zeros((11, 1, 2, 1)), rewards, active, done)) == reads_rewards
 
 
 @pytest.mark.slow

@@ -34,6 +34,7 @@ class ExperienceMonitor:
         self._constancy = ConstancyMonitor(config, agent_ids, reads_rewards)
         self._agent_ids = agent_ids
         self._worker_index = worker_index
+        self._reads_rewards = reads_rewards
 
     def check(
         self,
@@ -53,7 +54,9 @@ class ExperienceMonitor:
             done: (T, B) bool, the steps that ended an episode.
         """
         worker = f" of worker {self._worker_index}" if self._worker_index else ""
-        warnings = self.clipper.clip(rewards, self._agent_ids, f"Iteration {iteration}{worker}")
+        warnings = []
+        if self._reads_rewards:
+            warnings += self.clipper.clip(rewards, self._agent_ids, f"Iteration {iteration}{worker}")
         if self._worker_index <= 1:  # other workers would repeat its findings
             warnings += self._constancy.inspect(observations[:-1], rewards, active, done)
         return tuple(warnings)
