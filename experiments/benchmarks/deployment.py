@@ -19,7 +19,6 @@ import itertools
 import json
 import tempfile
 import time
-from collections import Counter
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -151,7 +150,7 @@ def overhead(quick: bool) -> dict[str, float]:
         "empty_call": (lambda: ray.get(actor.echo.remote(b""), timeout=60.0), cpu_seconds),
     }
     rounds, calls = (1, 20) if quick else (3, 150)
-    milliseconds: Counter[str] = Counter()
+    milliseconds = dict.fromkeys(variants, 0.0)
     with on_ray, without_ray:
         for name, (call, clock) in list(variants.items()) * rounds:
             for _ in range(WARM_UP):

@@ -58,8 +58,8 @@ def differences_from_mpe2(episodes: int) -> dict[str, float]:
     for actions in np.random.default_rng(0).integers(5, size=(25, episodes, 3)):
         for index, entity in enumerate([*batch.world.agents, *batch.world.landmarks]):
             states = [world.entities[index].state for world in worlds]
-            entity.set_pos(torch.tensor(np.float32([state.p_pos for state in states])), None)
-            entity.set_vel(torch.tensor(np.float32([state.p_vel for state in states])), None)
+            entity.set_pos(torch.tensor(np.array([state.p_pos for state in states], np.float32)), None)
+            entity.set_vel(torch.tensor(np.array([state.p_vel for state in states], np.float32)), None)
         results = batch.step(list(torch.tensor(actions.T)))
         expected = [
             env.step(dict(zip(env.agents, row, strict=True)))

@@ -69,9 +69,8 @@ def _demand_at_index(demand: FloatArray, index: np.ndarray) -> FloatArray:
     The demand is zero if the index is past the end of the grid.
     """
     last = demand.shape[-2] - 1
-    *leading, _, resources = np.indices(demand.shape, sparse=True)
-    curves = [axis[..., 0] for axis in leading]
-    return np.where(index > last, 0.0, demand[*curves, np.minimum(index, last), resources[..., 0, :]])
+    curves = np.indices((*demand.shape[:-2], demand.shape[-1]), sparse=True)
+    return np.where(index > last, 0.0, demand[*curves[:-1], np.minimum(index, last), curves[-1]])
 
 
 @dataclass(frozen=True, eq=False, slots=True)

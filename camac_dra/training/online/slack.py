@@ -106,7 +106,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         decision can use the CPU first. Agents whose work cannot wait are skipped.
         """
         observed = np.stack(self._history.copy(), axis=2)  # (n, R, T, C)
-        can_wait = (observed[..., SlackFeature.PATIENCE] > 1.0).any(axis=(1, 2))
+        can_wait = observed[..., SlackFeature.PATIENCE].max(axis=(1, 2)) > 1.0
         if not can_wait.any():
             return Update.of(can_wait)
         part = self._select(can_wait)
