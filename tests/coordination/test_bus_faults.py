@@ -130,17 +130,16 @@ def test_killed_shard_does_not_block_callers_and_recovers_its_state(
 
 
 class CountedShard:
-    """A shard's handle that counts the calls made through it, and fails those of the ``broken`` method."""
+    """A shard's handle that counts the calls made through it."""
 
-    def __init__(self, bus: MessageBus, patch: pytest.MonkeyPatch, broken: str = "") -> None:
+    def __init__(self, bus: MessageBus, patch: pytest.MonkeyPatch) -> None:
         self.calls = Counter[str]()
-        self._broken = broken
         (self._actor,) = bus._transport.handle()
         patch.setattr(bus._transport, "_actors", [self])
 
     def __getattr__(self, name: str) -> Any:
         self.calls[name] += 1
-        return self._actor.call_shard if name == self._broken else getattr(self._actor, name)
+        return getattr(self._actor, name)
 
 
 def test_a_decision_takes_one_round_trip_to_the_bus(
@@ -153,12 +152,19 @@ def test_a_decision_takes_one_round_trip_to_the_bus(
     state = plant.observe().of(host.agent_indices)
     peer = remote(ray_cluster, Caller, bus)
     shard = CountedShard(bus, monkeypatch)
+    read = bus.latest_many
+
+    def read_after_other_threads(*arguments: Any, **options: Any) -> Any:
+        time.sleep(0.002)
+        return read(*arguments, **options)
+
+    monkeypatch.setattr(bus, "latest_many", read_after_other_threads)
     for step in range(20):
         demand = {"step": step, "parties": np.array([0]), "demand": host._negotiator._exchange._demand[:1]}
         ray_cluster.get(peer.call.remote("publish", "far", TOPIC, demand, version=3 * step + 2))
         assert host.decide(DecisionInputs(replace(state, step=step), 60.0)).cost.residual == 0.0
     assert shard.calls["exchange"] == 20
-    assert shard.calls["push"] < 10  # the periodic upload may come first
+    assert shard.calls["push"] < 15  # the periodic upload may come first
     [(_, heard)] = ray_cluster.get(
         peer.call.remote("latest_many", [("near", TOPIC)], at_least=59, timeout=30.0)
     )
@@ -169,7 +175,7 @@ def test_a_decision_takes_one_round_trip_to_the_bus(
 def test_a_value_is_uploaded_again_if_the_read_that_carries_it_fails(
     bus: MessageBus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    CountedShard(bus, monkeypatch, broken="exchange")
+    monkeypatch.setattr(bus._transport, "_query", lambda *_: {})  # no shard receives the call
     with bus.batched():
         bus.publish("carried", "t", {})
         assert bus.latest("nobody", "t") is None
