@@ -6,7 +6,7 @@
 #     python -m camac_dra.run --config rllib_configs/simple_spread.yaml
 #
 # Returns per agent (mean of 200 episodes): random actions -26, a central assignment -8.
-# vmas_simple_spread.yaml has a batched version of the task, with nine times the steps per second.
+# vmas_simple_spread.yaml has a much faster, batched version of the task.
 # Other settings keep their defaults (docs/settings.md).
 
 environment:

@@ -19,7 +19,14 @@ from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versio
     ObservationScaler,
     ReturnScaler,
 )
-from camac_dra.models.stacking import can_stack, from_rows, plan_stacks, stack_actors, to_rows
+from camac_dra.models.stacking import (
+    acting_structure,
+    can_stack,
+    from_rows,
+    plan_stacks,
+    stack_actors,
+    to_rows,
+)
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.validation import shown, warn_once
 from camac_dra.utils.errors import (
@@ -63,7 +70,7 @@ class JointPolicy:
     agreement: Agreement | None = None
     _action_mode = MOST_LIKELY
     _generator: torch.Generator | None = None
-    _stacking: tuple[list[Actor], bool] = ([], False)  # the actors that `can_stack` last saw, and its answer
+    _stacking: tuple[list[Any], bool] = ([], False)  # the last `acting_structure`, and whether it stacks
 
     def __init__(
         self,
@@ -253,8 +260,8 @@ class JointPolicy:
         positions: dict[int, list[int]] = {}  # by policy
         for position, agent in enumerate(requested.tolist()):
             positions.setdefault(self.team.assignment[agent], []).append(position)
-        if self._stacking[0] != self.actors:
-            self._stacking = list(self.actors), can_stack(self.actors)
+        if (structure := acting_structure(self.actors)) != self._stacking[0]:
+            self._stacking = structure, can_stack(self.actors)
         rows = {policy: num_envs * len(own) for policy, own in positions.items()}
         # A stack of forecasters has one member for each agent.
         is_stackable = self._stacking[1] and (not self.forecasts or len(positions) == len(requested))

@@ -118,6 +118,19 @@ def can_stack(actors: Sequence[Actor], parts: Collection[str] = ACTING_PARTS) ->
     return len(actors) > 1 and is_standard and _are_alike(actors, parts)
 
 
+def acting_structure(actors: Sequence[Actor]) -> list[Any]:
+    """Return a cheap value that changes when an acting layer is replaced, or gains or loses a hook."""
+    layers = [actor._modules.get(name) for actor in actors for name in ACTING_PARTS]
+    for layer in layers:  # the list grows by the descendants
+        if layer is not None and layer._modules:
+            layers += layer._modules.values()
+    return [
+        (module, len(module._forward_hooks) + len(module._forward_pre_hooks), "forward" in vars(module))
+        for module in (*actors, *layers)
+        if module is not None
+    ]
+
+
 def _are_alike(modules: Sequence[Any], parts: Collection[str]) -> bool:
     """Return whether modules have the same `_layout`, and whether their ``parts`` can be stacked."""
     layout = _layout(modules[0])

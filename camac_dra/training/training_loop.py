@@ -261,7 +261,7 @@ class TrainingLoop:
         interval = training.min_evaluation_interval
         if interval is None or self._current_score() is not None:
             return False
-        if training.evaluation_interval != "auto":
+        if training.evaluation_interval != "auto" or training.early_stopping:  # stopping needs regular scores
             return counters.iterations % interval == 0
         last = self.history.evaluations[-1] if self.history.evaluations else {"iteration": 0, "env_steps": 0}
         if counters.iterations - last["iteration"] < interval:

@@ -27,6 +27,7 @@ HEAD = "10.77.0.1:6379"
 SETTINGS = dict(re.findall(r"^export (\w+)=(\w+)$", (ROOT / "cluster" / "env.sh").read_text(), re.MULTILINE))
 BESIDE_OTHER_TESTS = {
     "RAY_worker_niceness": "0",  # at Ray's default of 15, workers would starve
+    "RAY_event_stats": "0",
     # Every job ships its code, so it cannot use the workers that Ray starts in advance.
     "RAY_enable_worker_prestart": "0",
     "RAY_prestart_worker_first_driver": "0",

@@ -113,6 +113,23 @@ def test_a_stack_follows_its_members_weights_and_survives_pickling(products: lis
         assert (each.actions(observations)[:, 3] == 2).all()
 
 
+def test_changes_to_one_actor_take_effect_after_a_stack_has_acted(products: list[int]) -> None:
+    policy, observations = distinct_policies(five_agents({}))
+    policy.actions(observations)
+    rows = []
+    hook = policy.actors[2].torso[0].register_forward_hook(lambda _, inputs, __: rows.append(len(inputs[0])))
+    policy.actions(observations)
+    assert rows == [len(observations)]
+    hook.remove()
+    products.clear()
+    policy.actions(observations)
+    assert products
+    policy.actors[2].torso.set_activation("elu")
+    products.clear()
+    policy.actions(observations)
+    assert not products
+
+
 class Doubled(torch.nn.Linear):
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         return 2.0 * super().forward(x)

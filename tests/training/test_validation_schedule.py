@@ -59,6 +59,11 @@ def test_cheap_or_explicit_validation_keeps_its_interval(short_run, interval, ep
     assert validated_iterations(run) == [2, 4, 6, 7]
 
 
+def test_early_stopping_keeps_the_shortest_interval(short_run):
+    _, run = train(short_run("auto", 3).with_value("training.early_stopping", True))
+    assert validated_iterations(run)[:2] == [2, 4]
+
+
 def test_costly_validation_plays_a_tenth_of_the_steps_also_after_resuming(short_run):
     _, whole = train(short_run("auto", 3, "whole"))
     assert validated_iterations(whole) == [3, 7]  # a third one, in iteration 6, would make 18 steps for 140

@@ -12,6 +12,8 @@ import torch
 
 from camac_dra.training.algorithms.learner import Batch
 
+PADDING_WEIGHTS = "padding_weights"
+
 
 def concatenate(parts: Sequence[Batch]) -> Batch:
     """Return one batch of all parts. Sequences that a time limit cut short are padded with inactive steps."""
@@ -35,8 +37,8 @@ def _pad_sequences(batch: Batch, steps: int) -> Batch:
 def stack_batches(batches: Sequence[Batch]) -> Batch:
     """Return the rows of P batches as equal blocks, for a stack of policies.
 
-    Shorter batches repeat their first row. The column ``weights`` is then added: its mean in each block is 1,
-    and it is 0 for the padding.
+    Shorter batches repeat their first row. The column `PADDING_WEIGHTS` is then added: its mean in each block
+    is 1, and it is 0 for the padding.
     """
     lengths = [len(batch["actions"]) for batch in batches]
     joined = concatenate(batches)
@@ -47,7 +49,7 @@ def stack_batches(batches: Sequence[Batch]) -> Batch:
     is_real = offsets < counts  # (P, rows)
     rows = (counts.cumsum(0) - counts + offsets * is_real).flatten()
     padded = {name: column.index_select(0, rows) for name, column in joined.items()}
-    return {**padded, "weights": (is_real * (len(offsets) / counts)).flatten()}
+    return {**padded, PADDING_WEIGHTS: (is_real * (len(offsets) / counts)).flatten()}
 
 
 def split_batch(batch: Batch, counts: Sequence[int]) -> list[Batch]:

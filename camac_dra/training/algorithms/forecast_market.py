@@ -15,11 +15,9 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
-from camac_dra.utils.config.problem_sizes import sizes_of
-from camac_dra.utils.config.requirements import envs_per_worker
+from camac_dra.utils.config.problem_sizes import allocation_sizes, sizes_of
+from camac_dra.utils.config.requirements import MAX_OBSERVED_VALUES, envs_per_worker
 from camac_dra.utils.schema import Config
-
-_MAX_QUEUE_STEPS = 83_886  # steps times agents and resources, between two updates
 
 
 class ForecastMarket(Learner[Actor]):
@@ -36,7 +34,9 @@ class ForecastMarket(Learner[Actor]):
     def sampled(cls, config: Config) -> tuple[int, int]:
         """Return the environments per worker, and the fragment length: an episode, unless it is large."""
         problem = config.environment
-        max_steps = max(1, _MAX_QUEUE_STEPS // (problem.num_agents * problem.num_resources))
+        max_steps = max(
+            1, MAX_OBSERVED_VALUES // (problem.num_agents * allocation_sizes(problem).observation)
+        )
         return envs_per_worker(config, 1), min(problem.max_episode_length, max_steps)
 
     @classmethod

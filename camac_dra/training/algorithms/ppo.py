@@ -12,7 +12,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -24,6 +23,7 @@ from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stack_scalers
 from camac_dra.models.stacking import ACTING_PARTS, can_stack, from_rows, plan_stacks, stack_actors, to_rows
 from camac_dra.training.algorithms.batches import (
+    PADDING_WEIGHTS,
     concatenate,
     masked_column,
     minibatches,
@@ -128,6 +128,7 @@ class PPO(Learner[ActorCritic]):
     sharing = "experience"
     default_num_epochs = 4
     clips = True  # whether to use the clipped surrogate rather than the vanilla policy gradient
+    _learns_in_stacks = False  # decided anew in each `learn`
     entropy_coeff: float
 
     def make_policy(self, generator: torch.Generator) -> ActorCritic:
@@ -143,6 +144,7 @@ class PPO(Learner[ActorCritic]):
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Build a batch per policy, update the normalisers, and train on the batches for several epochs."""
+        self._learns_in_stacks = self._can_learn_in_stacks()
         batches = self.build_batches(fragments)
         self.scale_observations(fragments)  # the batches keep the moments used in sampling
         count = self._minibatches_per_epoch(batches, len(fragments[0].rewards))
@@ -267,7 +269,7 @@ class PPO(Learner[ActorCritic]):
         )
 
         def mean(x: torch.Tensor) -> torch.Tensor:
-            return (x * batch["weights"].view(shape) if "weights" in batch else x).mean((-2, -1))
+            return (x * batch[PADDING_WEIGHTS].view(shape) if PADDING_WEIGHTS in batch else x).mean((-2, -1))
 
         log_prob = distribution.log_prob(masked_column(batch, "actions")).reshape(shape)
         log_ratio = log_prob - old_log_prob
@@ -297,17 +299,13 @@ class PPO(Learner[ActorCritic]):
 
     # Stacks of policies
 
-    @property
-    def _learns_in_stacks(self) -> bool:
-        """Whether policies are trained in stacks. Subclasses and replaced losses see one policy at a time."""
-        return (
-            type(self) in (PPO, PolicyGradient) and "loss" not in vars(self) and self._has_stackable_policies
-        )
-
-    @cached_property
-    def _has_stackable_policies(self) -> bool:
+    def _can_learn_in_stacks(self) -> bool:
+        """Return whether policies can be stacked. Subclasses and replaced losses see one policy at a time."""
         policies = list(self.policies.values())
-        return can_stack(policies, _TRAINED_PARTS) and not policies[0].memory_size
+        is_unchanged = (
+            type(self) in (PPO, PolicyGradient) and getattr(self.loss, "__func__", None) is _OWN_LOSS
+        )
+        return is_unchanged and not policies[0].memory_size and can_stack(policies, _TRAINED_PARTS)
 
     def _stack(self, names: Sequence[str]) -> ActorCritic:
         return stack_actors([self.policies[name] for name in names], _TRAINED_PARTS)
@@ -345,6 +343,9 @@ class PPO(Learner[ActorCritic]):
         end = self.config.training.entropy_coeff_end
         bonus = LearningScheduler("linear", start, end, duration=total_env_steps(self.config))
         self.entropy_coeff = bonus.value(env_steps)
+
+
+_OWN_LOSS = PPO.loss
 
 
 class PolicyGradient(PPO):

@@ -43,10 +43,11 @@ class ExchangeAdvisor:
         if batch_size is not None and share > NOTABLE_SHARE:
             remedy = (
                 f"Each of an iteration's {cost.reductions} minibatches also has a fixed cost, which workers "
-                f"cannot divide. To train faster, set training.batch_size to {batch_size}"
+                f"cannot divide. To train faster, set training.batch_size to {batch_size}, and check "
+                "that the score holds"
             )
         elif share > MAX_SHARE:
-            remedy = "To get more from the cores, set training.num_workers to 0 and train one seed on each"
+            remedy = "For more throughput, set training.num_workers to 0 and train one seed on each core"
         else:
             return None
         self._has_advised = True

@@ -77,7 +77,8 @@ class Search:
         combination of the values of the ``grid`` settings. With no such settings, it runs ``samples`` trials
         in total.
         """
-        self._config = config
+        interval = config.training.min_evaluation_interval  # ASHA needs regular scores
+        self._config = config.with_value("training.evaluation_interval", interval)
         self._space = space
         self._folder = folder
         self._samples = samples

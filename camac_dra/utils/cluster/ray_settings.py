@@ -29,6 +29,7 @@ _log = logging.getLogger(__name__)
 ENVIRONMENT_DEFAULTS = {
     "RAY_USAGE_STATS_ENABLED": "0",  # no usage telemetry
     "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",  # GPUs stay visible to processes that request none
+    "RAY_event_stats": "0",  # these statistics for Ray's own logs take a tenth of a call's CPU time
     "RAY_worker_niceness": "0",  # at Ray's default of 15, an agent gets 3 % of a contended core
 }
 JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job

@@ -77,6 +77,8 @@ def _with_deadlines(problem: EnvironmentConfig) -> ProblemSizes:
 
 
 def _observation_size(problem: EnvironmentConfig, own: int) -> int:
+    if problem.observation_type == "forecast":
+        return 1600 * problem.num_resources  # an upper bound; most of it is history
     if problem.observation_type == "graph":
         dense = problem.topology in ("fully_connected", "star", "random")
         neighbours = min(problem.num_agents if dense else 8, problem.max_neighbors or problem.num_agents)
