@@ -503,7 +503,7 @@ class MessageBus(OpenBus):
     def batched(self) -> AbstractContextManager[None]:
         """Return a block in which this thread's published values travel with its next read.
 
-        That saves a round trip. Without a read, they leave when the block ends, or after about 0.1 seconds.
+        That saves a round trip. Without a read, they leave when the block ends, at the latest.
         """
         return self._client.holding_values()
 

@@ -166,7 +166,7 @@ class JointPolicy:
             action_mode: overrides the policy's action mode for this call.
 
         Raises:
-            ModelError: the network's outputs are not finite.
+            ModelError: the network's outputs are not finite, or the number of agents is wrong.
         """
         mode = self.action_mode if action_mode is None else self._validate_mode(action_mode)
         for actor in self.actors:
@@ -176,6 +176,12 @@ class JointPolicy:
         if self.team is None:
             observations = np.asarray(observations, np.float32)
         else:
+            count = len(self.team.assignment if indices is None else indices)
+            if len(self.actors) > 1 and np.shape(observations)[1:2] != (count,):
+                raise ModelError(
+                    f"observations must have the shape (environments, {count} agents, ...), got "
+                    f"{np.shape(observations)}. For some of the agents, pass their indices as agents"
+                )
             observations = self.team.network_inputs(np.asarray(observations), indices)
         rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
         return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
@@ -260,7 +266,7 @@ class JointPolicy:
         positions: dict[int, list[int]] = {}  # by policy
         for position, agent in enumerate(requested.tolist()):
             positions.setdefault(self.team.assignment[agent], []).append(position)
-        if (structure := acting_structure(self.actors)) != self._stacking[0]:
+        if len(positions) > 1 and (structure := acting_structure(self.actors)) != self._stacking[0]:
             self._stacking = structure, can_stack(self.actors)
         rows = {policy: num_envs * len(own) for policy, own in positions.items()}
         # A stack of forecasters has one member for each agent.

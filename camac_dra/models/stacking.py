@@ -111,11 +111,14 @@ def stackable(kind: type[Network]) -> type[Network]:
 def can_stack(actors: Sequence[Actor], parts: Collection[str] = ACTING_PARTS) -> bool:
     """Return whether the submodules ``parts`` of several actors can be stacked.
 
-    That takes standard layers of equal shapes and options. Users' classes and hooks rule it out.
+    That takes standard layers of equal shapes and options. Users' classes, hooks and shared weights
+    rule it out.
     """
     kind = type(actors[0])
     is_standard = kind.__module__.startswith("camac_dra.") and kind.forward is Actor.forward
-    return len(actors) > 1 and is_standard and _are_alike(actors, parts)
+    parameters = [id(parameter) for actor in actors for parameter in actor.parameters()]
+    are_separate = len(set(parameters)) == len(parameters)
+    return len(actors) > 1 and is_standard and are_separate and _are_alike(actors, parts)
 
 
 def acting_structure(actors: Sequence[Actor]) -> list[Any]:

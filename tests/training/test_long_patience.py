@@ -15,9 +15,11 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, work_due_by_sl
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.networks import slack
 from camac_dra.training.algorithm import make_algorithm
+from camac_dra.training.algorithms.slack_market import SlackMarket
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils import machine
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.requirements import estimate_training
 from camac_dra.utils.schema import Config
 from tests.forecasting import forecast_problem
 from tests.training.test_slack_market import make_columns
@@ -62,6 +64,21 @@ def test_sampling_releases_the_observations_of_each_step(monkeypatch: pytest.Mon
     monkeypatch.setattr(VectorEnvironment, "step", watched)
     make_algorithm(slack_market(4)).env_runner.sample()
     assert max(alive) == 1
+
+
+def test_a_subclass_gets_whole_observations() -> None:
+    class Mine(SlackMarket):
+        pass
+
+    assert Mine.stored_features(slack_market(300)) == slice(None)
+
+
+def test_the_memory_check_does_not_count_the_queue_as_inputs_of_the_network() -> None:
+    def memory(patience: int, policies: str) -> float:
+        config = slack_market(patience, num_agents=30).with_value("training.policies", policies)
+        return estimate_training(config, SlackMarket.sampled, features=SlackMarket.stored_features).memory
+
+    assert memory(2016, "per_agent") < 2 * memory(2016, "shared")
 
 
 def test_long_episodes_return_freed_memory(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,7 +20,7 @@ from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.training.algorithms.ppo import PPO, PolicyGradient
 from camac_dra.training.environments import vector_factory
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import TrainingDivergedError
+from camac_dra.utils.errors import ModelError, TrainingDivergedError
 from camac_dra.utils.schema import Config
 from tests.training.small_algorithms import BOX, EVERYTHING, Make, learner_of
 
@@ -130,12 +130,18 @@ def test_changes_to_one_actor_take_effect_after_a_stack_has_acted(products: list
     assert not products
 
 
+def test_observations_of_too_few_agents_are_rejected() -> None:
+    policy, observations = distinct_policies(five_agents({}))
+    with pytest.raises(ModelError, match=r"5 agents.* got \(2, 3, "):
+        policy.actions(observations[:, :3])
+
+
 class Doubled(torch.nn.Linear):
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         return 2.0 * super().forward(x)
 
 
-@pytest.mark.parametrize("change", ["class", "hook", "shape", "option", "activation"])
+@pytest.mark.parametrize("change", ["class", "hook", "shape", "option", "shared", "activation"])
 def test_changed_or_unequal_networks_are_not_stacked(change: str) -> None:
     actors = list(learner_of(policies="per_agent", **EVERYTHING).policies.values())
     assert can_stack(actors)
@@ -146,6 +152,8 @@ def test_changed_or_unequal_networks_are_not_stacked(change: str) -> None:
         actors[1].torso[0].register_forward_hook(lambda *_: None)
     elif change == "shape":
         actors[2].output = torch.nn.Linear(16, 4)
+    elif change == "shared":
+        actors[1].torso = actors[0].torso
     elif change == "option":
         actors[2].observation_scaler.clip = 1.0
     else:

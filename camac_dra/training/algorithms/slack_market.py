@@ -57,8 +57,11 @@ class SlackMarket(Learner[Actor]):
 
     @classmethod
     def stored_features(cls, config: Config) -> slice:
-        """Leave out the queue, whose size grows with the patience, and on which no waiting cost depends."""
-        return slice(NUM_COLUMNS * config.environment.num_resources)
+        """Leave out the queue, whose size grows with the patience, and on which no waiting cost depends.
+
+        A subclass may read it, and gets whole observations.
+        """
+        return slice(NUM_COLUMNS * config.environment.num_resources if cls is SlackMarket else None)
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Train each policy on its agents' observations from the completed episodes."""

@@ -341,6 +341,7 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     if config.model.convolution:  # builds the same network as the default
         config = config.with_value("model.convolution", None)
     data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config)))
+    data["training"]["evaluation_interval"] = config.training.min_evaluation_interval  # auto trains alike
     for name in left_out:
         del data["training"][name]
     for path in _ADDED_SETTINGS:

@@ -334,7 +334,8 @@ def _network_size(config: Config, problem: ProblemSizes) -> tuple[float, int]:
     extra = [model.recurrent_size] * 2 if model.recurrent_size else []
     if model.type in ENTITY_MODELS:
         extra += [model.attention_width, model.message_size]
-    inputs = problem.row if model.type in ENTITY_MODELS else problem.observation
+    bids_by_slack = model.type == "market" and config.environment.observation_type == "slack"  # no queue
+    inputs = problem.row if model.type in ENTITY_MODELS or bids_by_slack else problem.observation
     widths = [inputs, *model.hidden_sizes, *extra, problem.action]
     layers = [a * b for a, b in pairwise(widths)]
     if "." in model.type or problem.picture:  # the user's class may have convolutions too

@@ -103,6 +103,7 @@ class BarDisplay(Display):
             TextColumn("{task.description}", markup=False),
             console=self._console,
             expand=True,
+            redirect_stdout=sys.stdout is not None and sys.stdout.isatty(),  # a file must get its output
         )
         self._task = self._progress.add_task("", total=total, completed=done, left="", rate="")
         self._progress.start()
