@@ -60,9 +60,9 @@ def make_online_settings(
 def make_online_learner(policy: JointPolicy, agents: Sequence[int], settings: OnlineSettings) -> AgentLearner:
     """Return the learner for some agents of a policy that `learns_online`."""
     networks = agent_networks(policy, agents)
-    return (
-        ForecastLearner(networks, settings) if policy.forecasts else OnlineLearner(networks, agents, settings)
-    )
+    if policy.forecasts:
+        return ForecastLearner(networks, settings)
+    return OnlineLearner(networks, agents, settings, skips_urgent=True)
 
 
 def untrained_policy(policy: object) -> JointPolicy | None:

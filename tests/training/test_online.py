@@ -13,7 +13,13 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.online_learning import LearningPolicy, OnlineLearner, OnlineSettings, agent_networks
+from camac_dra.training.online_learning import (
+    LearningPolicy,
+    OnlineLearner,
+    OnlineSettings,
+    agent_networks,
+    make_online_learner,
+)
 from tests.deadlines import trained_run
 
 
@@ -154,17 +160,21 @@ def test_weight_updates_are_rejected_when_too_many_prices_are_missing(
 def test_weight_updates_are_accepted_only_if_they_reduce_cost(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
-    assert not train_on(learner_of(policy, rate=0.0), observations[:60])["accepted"].any()
+    cannot_wait = observations.copy()
+    cannot_wait[:, 0, SlackFeature.PATIENCE] = 1.0
+    assert (train_on(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
 
 
 @pytest.mark.slow
 def test_an_agent_that_cannot_wait_is_not_trained(policy: JointPolicy, observations: np.ndarray) -> None:
     cannot_wait = observations[:60].copy()
     cannot_wait[:, 0, SlackFeature.PATIENCE] = 1.0
-    state = train_on(learner_of(policy), cannot_wait)
+    settings = OnlineSettings(24, 0.01, 0)
+    state = train_on(make_online_learner(policy, [0, 1, 2], settings), cannot_wait)
     assert (state["accepted"] > 0).tolist() == [False, True, True]
     np.testing.assert_array_equal(state["candidate.output_weight"][0], state["trained.output_weight"][0])
-    assert train_on(learner_of(policy, [0]), cannot_wait[:, :1])["optimizer_steps"].tolist() == [0]
+    alone = train_on(make_online_learner(policy, [0], settings), cannot_wait[:, :1])
+    assert alone["optimizer_steps"].tolist() == [0]
 
 
 @pytest.mark.slow

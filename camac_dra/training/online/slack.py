@@ -56,15 +56,22 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
     """The networks, optimisers and histories of n agents that bid by slack."""
 
     def __init__(
-        self, networks: Sequence[SlackNetwork], agents: Sequence[int], settings: OnlineSettings
+        self,
+        networks: Sequence[SlackNetwork],
+        agents: Sequence[int],
+        settings: OnlineSettings,
+        *,
+        skips_urgent: bool = False,
     ) -> None:
         """Initialise the agents with copies of the offline-trained ``networks``.
 
         ``agents`` holds each agent's index in the whole team. That index is part of the random seed with
-        which the agent samples its minibatches.
+        which the agent samples its minibatches. With ``skips_urgent``, agents whose work cannot wait are not
+        trained, and their loss is NaN. Their bids are the same either way.
         """
         super().__init__(networks, settings)
         self._agents = list(agents)
+        self._skips_urgent = skips_urgent
         self._trained = copy.deepcopy(self.acting)
         self._candidate = copy.deepcopy(self._trained)
         self._adam_states = {part: _ADAM.initial_state(part) for part in self._candidate.parameters()}
@@ -103,15 +110,16 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         that network only if it passes the checks in `_accept_or_reject`.
 
         ``pause`` is called at short intervals during the update. It may block, so that an urgent bidding
-        decision can use the CPU first. Agents whose work cannot wait are skipped.
+        decision can use the CPU first.
         """
         observed = np.stack(self._history.copy(), axis=2)  # (n, R, T, C)
         can_wait = observed[..., SlackFeature.PATIENCE].max(axis=(1, 2)) > 1.0
-        if not can_wait.any():
-            return Update.of(can_wait)
-        part = self._select(can_wait)
-        update = Update.of(can_wait, *part._train(observed[can_wait], pause))
-        self._assign(can_wait, part)
+        rows = can_wait if self._skips_urgent else np.ones_like(can_wait)
+        if not rows.any():
+            return Update.of(rows)
+        part = self._select(rows)
+        update = Update.of(rows, *part._train(observed[rows], pause))
+        self._assign(rows, part)
         self._accepted += update.accepted
         return update
 
