@@ -55,7 +55,7 @@ def _check_outputs(args: argparse.Namespace) -> None:
 
 
 def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    display = prepare_session(quiet=args.quiet)
+    prepare_session(quiet=True)  # bad input gets only its error
     from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
@@ -65,7 +65,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.training.persistence.run_directory import REPORT
-    from camac_dra.utils.reporting.progress import show
+    from camac_dra.utils.reporting.progress import make_display, show
 
     _check_outputs(args)
     folder, config = resolve_checkpoint_and_config(args, overrides)
@@ -83,6 +83,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         if args.record is not None:
             policy = RecordedPolicy(policy)
     names = [name for name in names if name != policy.name]
+    display = make_display(quiet=args.quiet)
     title = f"Evaluating {policy.name} and its baselines"
     with baselines_in_background(config, names) as background, comparison_progress(display, title):
         result = evaluate_against_baselines(policy, config, names, args.checkpoint, background=background)
