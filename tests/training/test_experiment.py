@@ -88,7 +88,8 @@ def test_metrics_are_logged_per_policy_and_per_agent(small: Any) -> None:
     for kind, quantity, mean in (("policy", "loss", np.mean), ("agent", "reward", np.sum)):
         points = [[p.value for p in events.Scalars(f"{quantity}_by_{kind}/{name}")] for name in agents]
         whole = [point.value for point in events.Scalars(f"training/{quantity}")]
-        assert mean(points, axis=0) == pytest.approx(whole, rel=1e-5)
+        # Events hold float32, and rewards of both signs can nearly cancel.
+        assert mean(points, axis=0) == pytest.approx(whole, rel=1e-5, abs=1e-6)
         latest = metrics[f"by_{kind}"][quantity]
         assert [latest[name] for name in agents] == pytest.approx([column[-1] for column in points])
 
