@@ -28,7 +28,7 @@ class SignalAfter(Display):
         self._number = number
         self.said: list[str] = []
 
-    def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:
+    def update(self, done: int, rate: float | None, seconds_left: float | None, remark: str) -> None:
         self._left -= 1
         if self._left == 0:
             os.kill(os.getpid(), self._number)
