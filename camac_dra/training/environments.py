@@ -35,7 +35,7 @@ def vector_factory(config: Config) -> Callable[[int, int], VectorMultiAgentEnvir
 
 
 def estimate_run(learner: type[Learner], config: Config, *, on_cluster: bool = False) -> ResourceEstimate:
-    """Return `estimate_training` for what this ``learner`` samples and stores."""
+    """Return `estimate_training` with this ``learner``'s fragment size and stored features."""
     return estimate_training(
         config,
         learner.sampled,

@@ -29,7 +29,7 @@ def run(latency, rows=200_000, batch_size=2048, num_epochs=4):
 )
 def test_the_advice_comes_once_and_following_it_ends_it(latency, rows, batch_size):
     (advice,) = run(latency, rows)
-    assert f"training.batch_size to {batch_size}," in advice
+    assert advice.endswith(f"training.batch_size to {batch_size}, and check that the score holds")
     assert run(latency, rows, batch_size) == []
 
 

@@ -81,15 +81,15 @@ def test_tensorboard_events_are_logged_once_per_step(finished: Path) -> None:
 
 @pytest.mark.slow
 def test_metrics_are_logged_per_policy_and_per_agent(small: Any) -> None:
-    _, run = train(small(training__policies="per_agent"))
+    # With seed 0, one iteration's rewards cancel to less than the float32 of an event can resolve.
+    _, run = train(small(training__policies="per_agent", training__seed=1))
     metrics = metrics_of(run)
     events = EventAccumulator(str(run)).Reload()
     agents = [f"agent_{i}" for i in range(3)]
     for kind, quantity, mean in (("policy", "loss", np.mean), ("agent", "reward", np.sum)):
         points = [[p.value for p in events.Scalars(f"{quantity}_by_{kind}/{name}")] for name in agents]
         whole = [point.value for point in events.Scalars(f"training/{quantity}")]
-        # Events hold float32, and rewards of both signs can nearly cancel.
-        assert mean(points, axis=0) == pytest.approx(whole, rel=1e-5, abs=1e-6)
+        assert mean(points, axis=0) == pytest.approx(whole, rel=1e-5)
         latest = metrics[f"by_{kind}"][quantity]
         assert [latest[name] for name in agents] == pytest.approx([column[-1] for column in points])
 

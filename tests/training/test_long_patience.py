@@ -1,4 +1,4 @@
-"""Long deadlines: what fragments store, and the shortcuts that keep a step cheap."""
+"""Long deadlines: the contents of fragments, the memory estimate and the cost of a step."""
 
 from __future__ import annotations
 

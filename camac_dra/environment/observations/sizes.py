@@ -1,4 +1,4 @@
-"""What deadlines add to the sizes of a problem, found without building an observer."""
+"""The observation sizes of a problem with deadlines, computed without building an observer."""
 
 from __future__ import annotations
 

@@ -224,7 +224,7 @@ class Learner(ABC, Generic[PolicyT]):
 
     @classmethod
     def watched_bytes(cls, config: Config) -> float:
-        """Return the approximate size of what `watch` keeps per agent and step, for the memory check."""
+        """Return the approximate bytes of `watch`'s results per agent and step, for the memory check."""
         return 0.0
 
     @classmethod

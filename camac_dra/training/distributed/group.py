@@ -35,7 +35,7 @@ class Membership:
 
 @dataclass
 class ExchangeCost:
-    """What a member has spent on exchanges."""
+    """A member's communication time and number of reductions."""
 
     seconds: float = 0.0  # including the wait for other members
     reductions: int = 0  # calls of `Group.all_reduce`

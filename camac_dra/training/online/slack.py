@@ -137,7 +137,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         return part
 
     def _assign(self, rows: np.ndarray, part: OnlineLearner) -> None:
-        """Take over what the learner from `_select` has learned."""
+        """Copy the weights and Adam's moments back from a learner that `_select` returned."""
         assign_rows(self._candidate, rows, part._candidate)
         for state, learned in zip(self._adam_states.values(), part._adam_states.values(), strict=True):
             for name in _ADAM.moments:
