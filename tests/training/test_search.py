@@ -63,7 +63,10 @@ def test_search_counts_as_interrupted_when_trials_are_left_unfinished(
         (tmp_path / "tune").mkdir()
         return []
 
-    trials = [SimpleNamespace(is_finished=lambda: True), SimpleNamespace(is_finished=lambda: False)]
+    trials = [
+        SimpleNamespace(is_finished=lambda: True, relative_logdir="first"),
+        SimpleNamespace(is_finished=lambda: False, relative_logdir="second"),
+    ]
     monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=fit))
     monkeypatch.setattr(search.tune, "ExperimentAnalysis", lambda _: SimpleNamespace(trials=trials))
     with pytest.raises(KeyboardInterrupt, match=r"^$"):
@@ -135,7 +138,11 @@ rewards = itertools.count()
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.filterwarnings("ignore::FutureWarning")
-def test_crashed_trial_is_reported_as_failed(ray_cluster: Any, small: Any, tmp_path: Path) -> None:
+def test_crashed_trial_is_reported_as_failed(
+    ray_cluster: Any, small: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Tune saves its state just before the crash, and does not update the trial in it afterwards."""
+    monkeypatch.setenv("TUNE_GLOBAL_CHECKPOINT_S", "0")
     config = small(environment__reward_fn=f"{__name__}.crash", environment__credit="individual")
     space = {"model.learning_rate": {"grid": [1e-3]}}
     (trial,) = Search(config, space, tmp_path / "search", samples=1).run(resume=False)

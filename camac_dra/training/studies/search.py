@@ -114,22 +114,23 @@ class Search:
             atomic_write_text(self._folder / SEARCH, json.dumps(settings, indent=2) + "\n")
         results = run_tuner(self._tuner(resume=resume))
         errors = {Path(result.path).name: result.error for result in results if result.error}
-        if self._is_finished():
+        if self._is_finished(errors):
             return self._report(errors)
         with suppress(OutputError):  # possibly no trial has been evaluated yet
             self._report(errors)
         raise KeyboardInterrupt  # Tune returns as usual after Ctrl-C
 
-    def _is_finished(self) -> bool:
-        """Return whether Tune's saved state shows that all trials have finished.
+    def _is_finished(self, errors: Mapping[str, Exception]) -> bool:
+        """Return whether every trial has finished or is in ``errors``; True if Tune has no saved state.
 
-        If Tune has no saved state, return True.
+        Tune's saved state can show a trial as running although its process was killed.
         """
         record = (self._folder / TUNE).resolve()
         if not record.is_dir():
             return True
         trials = tune.ExperimentAnalysis(str(record)).trials
-        return sum(trial.is_finished() for trial in trials) >= self._samples * num_grid_points(self._space)
+        finished = sum(trial.is_finished() or trial.relative_logdir in errors for trial in trials)
+        return finished >= self._samples * num_grid_points(self._space)
 
     def _load_settings(self) -> dict[str, Any]:
         try:
