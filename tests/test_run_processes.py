@@ -288,10 +288,13 @@ def test_num_workers_option_starts_ray_without_writing_a_token_file(
 
 @pytest.mark.slow
 def test_training_in_one_process_loads_neither_ray_nor_pandas(root: Path, tmp_path: Path) -> None:
-    """Importing either library would add a quarter of a second to every start."""
+    """Each of these libraries would add a quarter of a second to every start."""
     program = """
 import sys
 from camac_dra import run
+from camac_dra.training import experiment
+if early := {"networkx", "scipy.sparse"} & sys.modules.keys():  # only baselines and reports need them
+    sys.exit(" ".join(early))
 code = run.main(["--config", "test", "--training.report", "false", "--training.output_dir", sys.argv[1]])
 sys.exit(code or " ".join({"ray", "pandas"} & sys.modules.keys()) or 0)
 """

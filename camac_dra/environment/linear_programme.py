@@ -7,8 +7,8 @@ from typing import Any, Literal
 
 import highspy
 import numpy as np
+import scipy
 from numpy.typing import ArrayLike
-from scipy import sparse
 
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.time_limit import check_time_left, seconds_left
@@ -74,10 +74,12 @@ class Solver:
             return Solution(np.zeros(0), 0.0, np.zeros(num_inequalities))
         lower = np.full(num_inequalities, -np.inf)
         if equalities is not None:
-            matrix = sparse.vstack([sparse.csr_array(matrix), sparse.csr_array(equalities[0])])
+            matrix = scipy.sparse.vstack(
+                [scipy.sparse.csr_array(matrix), scipy.sparse.csr_array(equalities[0])]
+            )
             lower = np.concatenate([lower, equalities[1]])
             limits = np.concatenate([limits, equalities[1]])
-        matrix = sparse.csc_array(matrix)
+        matrix = scipy.sparse.csc_array(matrix)
         highs = highspy.Highs()
         for name, value in {**self._options, "time_limit": min(max(seconds_left(), 0.0), 1e9)}.items():
             highs.setOptionValue(name, value)
@@ -104,7 +106,7 @@ class Solver:
 def _load(
     highs: highspy.Highs,
     gain: np.ndarray,
-    matrix: sparse.csc_array,
+    matrix: scipy.sparse.csc_array,
     row_lower: np.ndarray,
     row_upper: np.ndarray,
     upper: np.ndarray,

@@ -1,24 +1,27 @@
-"""The communication topology: a weighted, undirected graph over the agents. Axes: N agents, E edges."""
+"""The communication topology: a weighted, undirected graph over the agents.
+
+The default, a complete graph, works without NetworkX, which is slow to import.
+
+Axes: N agents, E edges.
+"""
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
-from pathlib import Path
-from typing import Any, get_args
-from xml.etree.ElementTree import ParseError
+from typing import TYPE_CHECKING, Any, get_args
 
-import networkx as nx
 import numpy as np
 
-from camac_dra.utils.errors import TopologyError, check_one_of, did_you_mean
+from camac_dra.utils.errors import TopologyError, check_one_of
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
-from camac_dra.utils.shipped_data import local_copy
+
+if TYPE_CHECKING:
+    import networkx as nx
 
 _KINDS: tuple[str, ...] = get_args(TopologyKind)
-_MAX_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake
 _MAX_CELLS = 20_000_000  # entries in the neighbour arrays, 16 bytes each
 
 
@@ -33,8 +36,8 @@ class Topology:
         version: the number of changes so far, for invalidating cached views of the graph.
     """
 
-    def __init__(self, agents: Sequence[str], connections: Iterable[tuple[Any, ...]] = ()) -> None:
-        """Build a graph over `agents` with the edges in `connections`.
+    def __init__(self, agents: Sequence[str], connections: Iterable[tuple[Any, ...]] | None = ()) -> None:
+        """Build a graph over `agents` with the edges in `connections`, or with all edges if that is None.
 
         Each connection is a tuple (a, b) or (a, b, weight). The default weight is 1.
 
@@ -54,20 +57,28 @@ class Topology:
         # The original weights of changed edges; None for an edge that was added.
         self._original_weights: dict[tuple[int, int], float | None] = {}
         # Nodes are agent indices. None stands for a complete graph of unit weights whose edges are implicit.
-        self._graph: nx.Graph | None = nx.empty_graph(len(self.agents))
+        self._graph: nx.Graph | None = None
+        if connections is not None:
+            self._graph = self._graph_of(connections)
+
+    def _graph_of(self, connections: Iterable[tuple[Any, ...]]) -> nx.Graph:
+        import networkx as nx
+
+        graph = nx.empty_graph(len(self.agents))
         for connection in connections:
             if not isinstance(connection, (tuple, list)) or len(connection) not in (2, 3):
                 raise TopologyError(
                     f"a connection must be a tuple (a, b) or (a, b, weight), got {connection!r}"
                 )
             a, b, weight = self._check_edge(*connection)
-            existing = self._graph.get_edge_data(a, b, {"weight": weight})["weight"]
+            existing = graph.get_edge_data(a, b, {"weight": weight})["weight"]
             if existing != weight:
                 raise TopologyError(
                     f"the edge between {connection[0]!r} and {connection[1]!r} is listed with different "
                     f"weights, {existing:g} and {weight:g}"
                 )
-            self._graph.add_edge(a, b, weight=weight)
+            graph.add_edge(a, b, weight=weight)
+        return graph
 
     @classmethod
     def generate(cls, kind: str, agents: Sequence[str], options: TopologyOptions | None = None) -> Topology:
@@ -94,13 +105,14 @@ class Topology:
         """
         options = options or TopologyOptions()  # type: ignore[call-arg]
         check_one_of("topology", kind, _KINDS, TopologyError)
-        if kind == "graphml":
-            topology = cls(agents, _read_graphml(options.file, list(agents)))
-        else:
-            topology = cls(agents)
-            topology._graph = (
-                None if kind == "fully_connected" else _generate_graph(kind, len(agents), options)
-            )
+        topology = cls(agents, None)
+        if kind != "fully_connected":
+            from camac_dra.environment.graphs import generate_graph, read_graphml
+
+            if kind == "graphml":
+                topology._graph = topology._graph_of(read_graphml(options.file, list(agents)))
+            else:
+                topology._graph = generate_graph(kind, len(agents), options)
         named: dict[int | str, str] = dict(enumerate(agents))
         for edge in options.edges:
             a, b = (named.get(agent, str(agent)) for agent in edge.agents)
@@ -131,7 +143,11 @@ class Topology:
 
     def is_connected(self) -> bool:
         """Return whether every agent can reach every other one; a single agent is connected."""
-        return self._graph is None or nx.is_connected(self._graph)
+        if self._graph is None:
+            return True
+        import networkx as nx
+
+        return nx.is_connected(self._graph)
 
     def get_diameter(self) -> int:
         """Return the largest number of hops between two agents; weights are ignored.
@@ -221,6 +237,8 @@ class Topology:
             neighbor = (agent + offset + 1) % size
             length = np.ones(len(agent))
         else:
+            import networkx as nx
+
             rows = nx.to_scipy_sparse_array(graph, format="coo", dtype=float)
             agent, neighbor = rows.coords  # (2E,)
             length = rows.data
@@ -294,8 +312,9 @@ class Topology:
         A fully connected topology starts without a graph object. Its edges are created on the first call.
         """
         if self._graph is None:
-            _check_num_edges(self.num_edges)
-            self._graph = nx.complete_graph(len(self.agents))
+            from camac_dra.environment.graphs import complete_graph
+
+            self._graph = complete_graph(len(self.agents))
         return self._graph
 
 
@@ -306,63 +325,3 @@ def _position_in_row(row: np.ndarray) -> np.ndarray:
     [0, 1, 2, 0, 1].
     """
     return np.arange(len(row)) - np.searchsorted(row, row)
-
-
-def _generate_graph(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
-    """Return a graph of the given kind with nodes 0 to ``size - 1``; `Topology.generate` lists the kinds."""
-    if kind == "star":
-        return nx.star_graph(size - 1)
-    if kind == "tree":
-        return nx.full_rary_tree(options.branching, size)
-    if kind == "grid":
-        width = math.ceil(math.sqrt(size))
-        rectangle = nx.convert_node_labels_to_integers(nx.grid_2d_graph(math.ceil(size / width), width))
-        return rectangle.subgraph(range(size)).copy()
-    if kind == "geometric":
-        radius = options.radius
-        _check_num_edges(math.comb(size, 2) * min(math.pi * radius**2, 1.0) / 2)
-        while not nx.is_connected(graph := nx.random_geometric_graph(size, radius, seed=options.seed)):
-            radius *= 1.1
-        return graph
-    graph = nx.cycle_graph(size) if size > 1 else nx.empty_graph(1)
-    if kind == "random":
-        _check_num_edges(math.comb(size, 2) * options.edge_probability)
-        graph.add_edges_from(nx.fast_gnp_random_graph(size, options.edge_probability, options.seed).edges)
-    return graph
-
-
-def _check_num_edges(edges: float) -> None:
-    if edges > _MAX_EDGES:
-        raise TopologyError(
-            f"the topology would have about {int(edges):,} edges, but the limit is {_MAX_EDGES:,}. Lower"
-            " edge_probability or radius, or use fully_connected, which stores no edges"
-        )
-
-
-def _read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, str, float]]:
-    """Yield the edges (a, b, weight) of a GraphML file, ignoring their direction.
-
-    Raises:
-        TopologyError: the file is unreadable or not GraphML, or its nodes do not match ``agents``.
-    """
-    if file is None:
-        raise TopologyError("topology 'graphml' requires topology_options.file to be set")
-    try:
-        graph = nx.read_graphml(Path(local_copy(file)))
-    except (OSError, ParseError, nx.NetworkXError, KeyError, ValueError) as error:
-        raise TopologyError(f"topology_options.file {file!r} cannot be read as GraphML: {error}") from error
-    numbered = {str(index): name for index, name in enumerate(agents)}
-    names = {}
-    for node, attributes in graph.nodes(data=True):
-        name = str(attributes.get("label", attributes.get("name", node)))
-        names[node] = numbered.get(name.removeprefix("n"), name)
-    if sorted(names.values()) != sorted(agents):
-        unknown = next((name for name in names.values() if name not in agents), "")
-        problem = f"the unknown node {unknown!r}" if unknown else f"{len(names)} nodes"
-        raise TopologyError(
-            f"topology_options.file {file!r} has {problem}. It needs one node for each of the {len(agents)}"
-            f" agents. Name the nodes after the agents (such as {agents[0]!r}), or number them from 0 to "
-            f"{len(agents) - 1}." + did_you_mean(unknown, agents)
-        )
-    for a, b, attributes in graph.edges(data=True):
-        yield names[a], names[b], attributes.get("weight", 1.0)

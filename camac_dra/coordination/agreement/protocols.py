@@ -24,7 +24,6 @@ import numpy as np
 from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, PriceAgreement
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.groups import FloatArray
-from camac_dra.environment.diameter import diameter
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
@@ -145,6 +144,8 @@ def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[
         return min(len(agents) - 1, 1), math.comb(len(agents), 2)
     if len(agents) == len(topology.agents):
         return topology.get_diameter(), topology.num_edges
+    from camac_dra.environment.diameter import diameter  # SciPy's graph algorithms are slow to load
+
     partners = Partners.of("distributed_consensus", topology, np.arange(len(topology.agents)))
     position = {agent: index for index, agent in enumerate(agents)}
     heard = ((agent, other) for agent in agents for other in partners.peers_to_read(agent, 0, position))

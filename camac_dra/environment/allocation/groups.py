@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
+import scipy
 from numpy.typing import ArrayLike, NDArray
-from scipy import sparse
 
 from camac_dra.migrations.names import keep_old_names
 from camac_dra.utils.errors import AllocationError, check_array, check_each
@@ -93,10 +93,12 @@ class Groups:
         """
         per_agent = np.bincount(pair_agents, minlength=num_agents)  # (N,)
         starts = np.concatenate(([0], np.cumsum(np.bincount(pair_groups, minlength=num_groups))))  # (K + 1,)
-        matrix = sparse.csr_array(
-            (np.ones(len(pair_agents)), pair_agents, starts), shape=(num_groups, num_agents)
-        )
-        small = num_groups * num_agents <= _DENSE_CELLS or num_groups == 1
+        shape = (num_groups, num_agents)
+        if num_groups * num_agents <= _DENSE_CELLS or num_groups == 1:
+            matrix = np.zeros(shape)
+            matrix[pair_groups, pair_agents] = 1.0
+        else:
+            matrix = scipy.sparse.csr_array((np.ones(len(pair_agents)), pair_agents, starts), shape=shape)
         return cls(
             num_groups=num_groups,
             num_agents=num_agents,
@@ -108,7 +110,7 @@ class Groups:
             pair_groups=pair_groups,
             pair_agents=pair_agents,
             starts=starts,
-            _matrix=matrix.toarray() if small else matrix,
+            _matrix=matrix,
             _columns=_groups_by_slot(pair_groups, pair_agents, per_agent),
         )
 

@@ -15,8 +15,8 @@ from functools import lru_cache
 from typing import Any
 
 import numpy as np
+import scipy
 from numpy.typing import NDArray
-from scipy import sparse
 
 from camac_dra.environment.allocation.filling import proportional, weighted_max_min
 from camac_dra.environment.allocation.groups import FloatArray, Groups
@@ -81,7 +81,7 @@ class _Programme:
     """
 
     groups: Groups
-    overlaps: sparse.csr_array | FloatArray  # (K * K, N)
+    overlaps: scipy.sparse.csr_array | FloatArray  # (K * K, N)
     requests: FloatArray  # (P, N), 0 for agents that take no part
     per_capacity: FloatArray  # (P, K), 1 / capacity; 0 where a group does not bind
     weights: FloatArray  # (P, N), the largest is 1; 0 for agents that take no part
@@ -232,10 +232,10 @@ def _overlaps(groups: Groups) -> Any:
     Return None if every pair of groups is disjoint or nested.
     """
     pairs = np.ones(len(groups.pair_agents)), groups.pair_agents, groups.starts
-    members = sparse.csr_array(pairs, shape=(groups.num_groups, groups.num_agents))
+    members = scipy.sparse.csr_array(pairs, shape=(groups.num_groups, groups.num_agents))
     common = (members @ members.T).tocoo()  # (K, K)
     sizes = np.diff(groups.starts)  # (K,)
     if (common.data == np.minimum(sizes[common.row], sizes[common.col])).all():
         return None
-    rows = sparse.vstack([members.multiply(members[[group]]) for group in range(groups.num_groups)])
+    rows = scipy.sparse.vstack([members.multiply(members[[group]]) for group in range(groups.num_groups)])
     return rows.toarray() if np.prod(rows.shape) <= _DENSE_CELLS else rows.tocsr()

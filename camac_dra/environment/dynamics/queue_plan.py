@@ -11,8 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from scipy import sparse
-from scipy.sparse.csgraph import connected_components
+import scipy
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Plan
@@ -172,8 +171,10 @@ def independent_parts(
     all_resources = np.arange(config.num_resources)
     is_small = copies * num_periods * config.num_agents * config.num_resources <= CALL_CELLS
     for resources in [all_resources] if is_small or config.coupling == "leontief" else all_resources[:, None]:
-        membership = sparse.csr_array(constraints.membership * binds[:, resources].any(axis=1, keepdims=True))
-        count, label = connected_components(membership.T @ membership, directed=False)
+        membership = scipy.sparse.csr_array(
+            constraints.membership * binds[:, resources].any(axis=1, keepdims=True)
+        )
+        count, label = scipy.sparse.csgraph.connected_components(membership.T @ membership, directed=False)
         size = np.bincount(label, minlength=count) * num_periods * len(resources)
         # Components are packed in order until a part is full.
         part = np.cumsum(size) // CALL_CELLS

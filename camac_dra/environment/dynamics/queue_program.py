@@ -19,7 +19,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import numpy as np
-from scipy import sparse
+import scipy
 
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.utils.errors import OracleError
@@ -100,7 +100,7 @@ class QueueProgram:
         served = data.arrivals - np.diff(backlog, axis=0, prepend=0.0) - lost
         return np.maximum(served, 0.0), float((data.worth * data.arrivals).sum() + unit * bound)
 
-    def _constraints(self, data: QueueData, upper: np.ndarray) -> tuple[sparse.csc_array, np.ndarray]:
+    def _constraints(self, data: QueueData, upper: np.ndarray) -> tuple[scipy.sparse.csc_array, np.ndarray]:
         """Return the matrix ``A`` and the vector ``r`` that express all constraints as ``A x <= r``.
 
         The vector ``x`` holds all backlog variables, followed by all lost-demand variables. A row keeps its
@@ -122,7 +122,7 @@ class QueueProgram:
         rows = np.concatenate([block.rows + offset for block, offset in zip(blocks, offsets, strict=False)])
         columns = np.concatenate([block.columns for block in blocks])
         values = np.concatenate([block.values for block in blocks])
-        matrix = sparse.csc_array((values, (rows, columns)), shape=(offsets[-1], len(upper)))
+        matrix = scipy.sparse.csc_array((values, (rows, columns)), shape=(offsets[-1], len(upper)))
         return matrix, np.concatenate([block.right for block in blocks])
 
     def _service_rows(
@@ -207,7 +207,7 @@ class QueueProgram:
         return np.concatenate([waits.ravel(), lost.ravel()])
 
     def _maximise(
-        self, gain: np.ndarray, matrix: sparse.csc_array, right: np.ndarray, upper: np.ndarray
+        self, gain: np.ndarray, matrix: scipy.sparse.csc_array, right: np.ndarray, upper: np.ndarray
     ) -> tuple[np.ndarray, float]:
         """Maximise ``gain @ x`` subject to ``matrix @ x <= right`` and ``0 <= x <= upper``.
 

@@ -6,7 +6,7 @@ Axes, always in this order: B environments, N agents, M neighbours, R resources,
 from __future__ import annotations
 
 import numpy as np
-from scipy import sparse
+import scipy
 
 from camac_dra.environment.topology import Topology
 
@@ -239,7 +239,7 @@ class NeighbourDemand:
                 return
             cells = (env_index * agents * 3 + row).ravel(), (env_index * num_columns + column).ravel()
             shape = (num_envs * agents * 3, num_envs * num_columns)
-            self._heard = sparse.csr_array((np.ones(row.size), cells), shape=shape)
+            self._heard = scipy.sparse.csr_array((np.ones(row.size), cells), shape=shape)
         else:
             values, group = np.unique(weights, return_inverse=True)
             group = group.reshape(weights.shape)  # (B, N)

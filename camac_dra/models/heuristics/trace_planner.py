@@ -12,7 +12,7 @@ import copy
 from typing import TYPE_CHECKING
 
 import numpy as np
-from scipy import sparse
+import scipy
 
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.dynamics.pooling import AgentClasses
@@ -124,7 +124,7 @@ class TracePlanner(Heuristic):
         ]
         return np.moveaxis(arrivals_by_step(np.concatenate(hourly), series.horizon), -1, 0)
 
-    def _constraint_matrix(self, env: VectorEnvironment) -> sparse.csc_array:
+    def _constraint_matrix(self, env: VectorEnvironment) -> scipy.sparse.csc_array:
         """Return the constraint matrix of the linear programme.
 
         The rows express two constraints for each period: ``served + waiting - previous waiting <= arrivals``
@@ -132,11 +132,13 @@ class TracePlanner(Heuristic):
         """
         membership = self._classes.constraints.membership  # (K, C)
         queues = env.num_envs * membership.shape[1] * env.num_resources
-        identity = sparse.eye_array(len(self._starts) * queues)
-        previous = sparse.eye_array(len(self._starts) * queues, k=-queues)
-        load = sparse.kron(membership, sparse.eye_array(env.num_resources))
-        loads = sparse.kron(sparse.eye_array(len(self._starts) * env.num_envs), load)
-        return sparse.csc_array(sparse.block_array([[identity, identity - previous], [loads, None]]))
+        identity = scipy.sparse.eye_array(len(self._starts) * queues)
+        previous = scipy.sparse.eye_array(len(self._starts) * queues, k=-queues)
+        load = scipy.sparse.kron(membership, scipy.sparse.eye_array(env.num_resources))
+        loads = scipy.sparse.kron(scipy.sparse.eye_array(len(self._starts) * env.num_envs), load)
+        return scipy.sparse.csc_array(
+            scipy.sparse.block_array([[identity, identity - previous], [loads, None]])
+        )
 
     def _max_waiting(self, arrivals: np.ndarray, due: np.ndarray) -> np.ndarray:
         """Return the largest backlog (T, B, C, R) that each class of agents may have after each period.

@@ -1,0 +1,82 @@
+"""The NetworkX graphs behind a `Topology`: generated, or read from a file."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from pathlib import Path
+from xml.etree.ElementTree import ParseError
+
+import networkx as nx
+
+from camac_dra.utils.errors import TopologyError, did_you_mean
+from camac_dra.utils.schema.topology import TopologyOptions
+from camac_dra.utils.shipped_data import local_copy
+
+_MAX_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake
+
+
+def complete_graph(size: int) -> nx.Graph:
+    """Return the graph with all edges between ``size`` nodes; raise `TopologyError` if they are too many."""
+    _check_num_edges(math.comb(size, 2))
+    return nx.complete_graph(size)
+
+
+def generate_graph(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
+    """Return a graph of the given kind with nodes 0 to ``size - 1``; `Topology.generate` lists the kinds."""
+    if kind == "star":
+        return nx.star_graph(size - 1)
+    if kind == "tree":
+        return nx.full_rary_tree(options.branching, size)
+    if kind == "grid":
+        width = math.ceil(math.sqrt(size))
+        rectangle = nx.convert_node_labels_to_integers(nx.grid_2d_graph(math.ceil(size / width), width))
+        return rectangle.subgraph(range(size)).copy()
+    if kind == "geometric":
+        radius = options.radius
+        _check_num_edges(math.comb(size, 2) * min(math.pi * radius**2, 1.0) / 2)
+        while not nx.is_connected(graph := nx.random_geometric_graph(size, radius, seed=options.seed)):
+            radius *= 1.1
+        return graph
+    graph = nx.cycle_graph(size) if size > 1 else nx.empty_graph(1)
+    if kind == "random":
+        _check_num_edges(math.comb(size, 2) * options.edge_probability)
+        graph.add_edges_from(nx.fast_gnp_random_graph(size, options.edge_probability, options.seed).edges)
+    return graph
+
+
+def _check_num_edges(edges: float) -> None:
+    if edges > _MAX_EDGES:
+        raise TopologyError(
+            f"the topology would have about {int(edges):,} edges, but the limit is {_MAX_EDGES:,}. Lower"
+            " edge_probability or radius, or use fully_connected, which stores no edges"
+        )
+
+
+def read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, str, float]]:
+    """Yield the edges (a, b, weight) of a GraphML file, ignoring their direction.
+
+    Raises:
+        TopologyError: the file is unreadable or not GraphML, or its nodes do not match ``agents``.
+    """
+    if file is None:
+        raise TopologyError("topology 'graphml' requires topology_options.file to be set")
+    try:
+        graph = nx.read_graphml(Path(local_copy(file)))
+    except (OSError, ParseError, nx.NetworkXError, KeyError, ValueError) as error:
+        raise TopologyError(f"topology_options.file {file!r} cannot be read as GraphML: {error}") from error
+    numbered = {str(index): name for index, name in enumerate(agents)}
+    names = {}
+    for node, attributes in graph.nodes(data=True):
+        name = str(attributes.get("label", attributes.get("name", node)))
+        names[node] = numbered.get(name.removeprefix("n"), name)
+    if sorted(names.values()) != sorted(agents):
+        unknown = next((name for name in names.values() if name not in agents), "")
+        problem = f"the unknown node {unknown!r}" if unknown else f"{len(names)} nodes"
+        raise TopologyError(
+            f"topology_options.file {file!r} has {problem}. It needs one node for each of the {len(agents)}"
+            f" agents. Name the nodes after the agents (such as {agents[0]!r}), or number them from 0 to "
+            f"{len(agents) - 1}." + did_you_mean(unknown, agents)
+        )
+    for a, b, attributes in graph.edges(data=True):
+        yield names[a], names[b], attributes.get("weight", 1.0)
