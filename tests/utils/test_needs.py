@@ -286,3 +286,15 @@ def test_designs_that_store_whole_queues_are_refused_with_long_patience(
     message = rejection_message(monkeypatch, 2 * 10**9, **LONG_PATIENCE, **design)
     assert {"environment.patience", "training.num_envs"} <= set(message.partition("lower: ")[2].split(", "))
     assert message.startswith("environment.patience of 2016 steps")
+
+
+@pytest.mark.parametrize("zeros", [12, 19, 400])
+def test_absurd_patience_is_refused(monkeypatch: pytest.MonkeyPatch, zeros: int) -> None:
+    message = rejection_message(monkeypatch, 2 * 10**9, environment__patience="1" + "0" * zeros)
+    assert message.startswith("environment.patience of ")
+
+
+def test_refusal_advises_the_count_of_environments_that_the_user_set(monkeypatch: pytest.MonkeyPatch) -> None:
+    advice = rejection_message(monkeypatch, 2 * 10**9, training__total_envs=10**7).partition("lower: ")[2]
+    assert "training.total_envs" in advice
+    assert "training.num_envs" not in advice

@@ -45,6 +45,7 @@ LEARNED_COPIES = 3  # of a fragment in the learner: itself, scaled, and as a bat
 SAMPLED_COPIES = 3  # of a fragment in a worker: itself, and this and the previous one in Ray's object store
 MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest lowering
     "training.num_envs": 1,
+    "training.total_envs": 1,
     "training.fragment_length": 1,
     "training.num_workers": 0,
     "training.batch_size": 1,
@@ -120,7 +121,9 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
             f"environment.factory {config.environment.factory}, with {found.agents} agents that observe "
             f"{found.observation:,} numbers each"
         )
-    lowered = {path: excess_with(path, minimum) for path, minimum in MINIMUM_VALUES.items()}
+    uses_total = config.training.total_envs is not None and config.training.num_envs is None
+    unused = "training.num_envs" if uses_total else "training.total_envs"
+    lowered = {path: excess_with(path, minimum) for path, minimum in MINIMUM_VALUES.items() if path != unused}
     helpful = [
         path for path in sorted(lowered, key=lowered.__getitem__) if lowered[path] < 0.9 * needs.excess()
     ]

@@ -34,6 +34,7 @@ UNIMPORTABLE = "unimportable:"  # prefix of a function that was saved without an
 SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
 SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}  # per unit of duration
 _DURATION = rf"(\d+\.?\d*) ?({'|'.join(SECONDS)})?"  # without a unit, in steps
+_MAX_STEPS = 2**53  # stands for any longer duration, which would overflow NumPy's integers
 DOTTED = r"[^\W\d]\w*(\.[^\W\d]\w*)+"  # a dotted path such as package.module.name
 
 
@@ -112,7 +113,7 @@ def in_steps(length: float | str, step_seconds: float | None) -> int:
         unit = next((name for name in ("d", "h", "min") if (step_seconds or 1.0) % SECONDS[name] == 0), "s")
         minimum = "1" if step_seconds is None else f"1 or {step_seconds / SECONDS[unit]:g}{unit}"
         raise ValueError(f"must be at least one step, got {length!r}. The smallest valid value is {minimum}")
-    return int(steps + 1e-9)
+    return int(min(steps + 1e-9, _MAX_STEPS))
 
 
 # Bounds must precede the validator, or pydantic leaves them out of the JSON schema.
