@@ -241,7 +241,7 @@ class Experiment:
         if (lost := checkpoint.lost or self.algorithm.lost_on_resume()) is not None:
             display.say(lost)
         if moved := self.run.checkpoints.set_aside_after(checkpoint.iteration):
-            display.say(f"Moved {len(moved)} later checkpoints to {moved[0].parent}")
+            display.say(f"Moved {len(moved)} later checkpoint{'s' * (len(moved) > 1)} to {moved[0].parent}")
         self.run.write_config(self.config)
         self.run.add_provenance(_provenance(self.config) | {"resumed_from": str(source)})
 

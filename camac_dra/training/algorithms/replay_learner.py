@@ -244,7 +244,7 @@ class ReplayLearner(Learner[NetworksT]):
             return None
         return (
             "The replay buffer is not in the checkpoint, so it starts empty. "
-            "Set training.checkpoint_replay: true to save it"
+            "Set training.checkpoint_replay: true to save it in later checkpoints"
         )
 
 
