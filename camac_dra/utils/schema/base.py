@@ -7,6 +7,7 @@ import math
 import os
 import re
 from collections.abc import Iterator, Mapping
+from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
@@ -159,13 +160,20 @@ def setting_metadata(section: type[Section], prefix: str = "") -> Iterator[tuple
                 yield from setting_metadata(kind, f"{prefix}{name}.")
 
 
-def _takes_null(field: FieldInfo) -> bool:
-    """Return whether a ``null`` in a configuration file should be passed to ``field`` as None.
+@cache
+def _not_nullable(section: type[Section]) -> frozenset[str]:
+    """Return the settings for which ``null`` selects the default: the optional ones that cannot be None."""
+    return frozenset(
+        name
+        for name, field in section.model_fields.items()
+        if not field.is_required() and type(None) not in get_args(field.annotation)
+    )
 
-    This is the case if the field is required or its type allows None. For any other field, ``null`` selects
-    the default value.
-    """
-    return field.is_required() or type(None) in get_args(field.annotation)
+
+def _default(field: FieldInfo) -> Any:
+    """Return a field's default. Pydantic's own method would inspect the factory's signature each time."""
+    factory: Any = field.default_factory
+    return field.get_default() if factory is None else factory()
 
 
 def shown(value: Any) -> str:
@@ -235,7 +243,7 @@ class Section(BaseModel):
     def _null_means_default(cls, data: Any) -> Any:
         if not isinstance(data, Mapping):
             return {} if data is None else data
-        defaults = {name for name, field in cls.model_fields.items() if not _takes_null(field)}
+        defaults = _not_nullable(cls)
         return {name: value for name, value in data.items() if value is not None or name not in defaults}
 
     @model_validator(mode="after")
@@ -258,7 +266,7 @@ class Section(BaseModel):
         """Return the default of the setting at a dotted path, or None if its section is absent."""
         parent, _, name = path.rpartition(".")
         section = self.value_at(parent) if parent else self
-        return section and type(section).model_fields[name].get_default(call_default_factory=True)
+        return section and _default(type(section).model_fields[name])
 
     def with_value(self, path: str, value: Any) -> Any:
         """Return a copy of this section with a new value at a dotted path. The copy is not validated."""
