@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError, check_one_of, did_you_mean, find_case_duplicates
@@ -31,14 +32,15 @@ _SIMILAR = 0.75  # difflib ratio above which a heading may be a misspelling
 _SAMPLE = 500  # cells
 _MAJORITY = 0.8  # share of the sampled cells
 _DATA = Path(__file__).parents[1] / "environment" / "data"
+_DATE_LENGTH = len("2019-05-01T")
 _OFFSET = re.compile(r"(?:Z|([+-])(\d\d):?(\d\d)?)$")
 
 
 class Trace:
     """A table with fixed columns, and methods that validate a column and convert it to an array.
 
-    Each conversion rereads the file in chunks, so only the returned arrays grow with the number of rows. If
-    a whole column would not fit in memory, iterate over `parts` and convert each part separately.
+    Each conversion rereads a file of several chunks, so only the returned arrays grow with the number of
+    rows. If a whole column would not fit in memory, iterate over `parts` and convert each part separately.
 
     Attributes:
         columns: the column names. Required and optional columns are spelled as the caller spelled them. All
@@ -55,7 +57,7 @@ class Trace:
         """
         self._path = path
         self._file = TextFile(Path(resolve_path(path)), MAX_BYTES)
-        self._part: pd.DataFrame | None = None  # the cells, if this is one of the `parts`
+        self._part: pd.DataFrame | None = None  # the cells, if they are a single chunk
         self._header = self._find_header(required)
         self.columns = _canonical_headings(self._header.names, [*required, *optional])
         for note in self._file.notes + self._header.notes:
@@ -157,15 +159,14 @@ class Trace:
 
         Timestamps are converted to the UTC offset of the first row.
         """
-        first = pd.Series([self._first[self.columns.index(column)]])
-        if re.fullmatch(decimals.NUMBER, first[0]):
+        first = self._first[self.columns.index(column)]
+        if re.fullmatch(decimals.NUMBER, first):
             return pd.Series(self.numbers(column, -np.inf))
-        return self.times(column, pd.to_datetime(first, format="ISO8601", errors="coerce").dt.tz)
+        return self.times(column, pd.to_datetime([first], format="ISO8601", errors="coerce").tz)
 
     def has_utc_offset(self, column: str) -> bool:
         """Return whether the timestamps in a column state their offset from UTC."""
-        first = pd.Series([self._first[self.columns.index(column)]])
-        return not np.isnan(parse_utc_offsets(first)[0])
+        return not np.isnan(_utc_offset(self._first[self.columns.index(column)][_DATE_LENGTH:]))
 
     def times(self, column: str, zone: str | tzinfo | None = None, optional: bool = False) -> pd.Series:
         """Return a column (J,) of ISO 8601 timestamps, converted to the time zone ``zone``.
@@ -175,15 +176,15 @@ class Trace:
         Times without an offset are local to ``zone``, or UTC if no zone is given. Local times that daylight
         saving skips or repeats are rejected. If ``optional`` is true, empty cells become NaT.
         """
-        first = pd.Series([self._first[self.columns.index(column)]])
-        first_offset = parse_utc_offsets(first)[0] if first[0] else None  # seconds ahead of UTC
+        first = self._first[self.columns.index(column)]
+        first_offset = _utc_offset(first[_DATE_LENGTH:]) if first else None  # seconds ahead of UTC
 
         def convert(cells: pd.Series) -> pd.Series:
             nonlocal first_offset
             present = (cells != "").to_numpy() | (not optional)
             times = pd.to_datetime(cells, format="ISO8601", errors="coerce", utc=True).dt.tz_localize(None)
             rule = "must be a date and time as in 2019-05-01T08:15:00-07:00"
-            self._reject_cells(cells, present & times.isna(), column, rule)
+            self._reject_cells(cells, present & times.isna().to_numpy(), column, rule)
             ahead = parse_utc_offsets(cells)
             if first_offset is None:
                 first_offset = next(iter(ahead[present]), None)
@@ -197,7 +198,7 @@ class Trace:
                 return times
             times = times.dt.tz_localize(zone, ambiguous="NaT", nonexistent="NaT").dt.tz_convert(None)
             rule = f"must occur exactly once in {zone}, or have an offset from UTC"
-            self._reject_cells(cells, present & times.isna(), column, rule)
+            self._reject_cells(cells, present & times.isna().to_numpy(), column, rule)
             return times
 
         times = pd.Series(self._convert_column(column, convert, "datetime64[us]")).dt.tz_localize("UTC")
@@ -240,14 +241,15 @@ class Trace:
                 self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
 
     def _scan_rows(self) -> list[decimals.Choice]:
-        """Count the rows, store the first row, and return the decimal separator of each column."""
+        """Count the rows, store the first row or the only chunk, and return the decimal separators."""
         clues = [decimals.Clues() for _ in self.columns]
         for cells in self._read_chunks(range(len(self.columns))):
             self._first = self._first or cells.iloc[0].tolist()
+            self._part = None if self._size else cells
             self._size += len(cells)
             for index, column in enumerate(clues):
-                if _is_numeric(cells[index]):
-                    column.add(pa.array(cells[index]))
+                if _is_numeric(texts := pa.array(cells[index])):
+                    column.add(texts)
         rule = decimals.DecimalRule(self._header.separator, clues)
         return [rule.choose(column) for column in clues]
 
@@ -304,18 +306,23 @@ def parse_utc_offsets(times: pd.Series) -> np.ndarray:
 
     The result is NaN for a timestamp without an offset.
     """
-    codes, ends = pd.factorize(times.str.slice(11).str.slice(-6))  # few are different
-    ahead = np.full(len(ends), np.nan)
-    for number, end in enumerate(ends):
-        if found := _OFFSET.search(end):
-            sign, hours, minutes = found.groups(default="0")
-            ahead[number] = (int(hours) * 3600 + int(minutes) * 60) * (-1.0 if sign == "-" else 1.0)
-    return ahead[codes]
+    codes, ends = pd.factorize(times.str.slice(_DATE_LENGTH).str.slice(-6))  # few are different
+    return np.array([_utc_offset(end) for end in ends.tolist()], float)[codes]
 
 
-def _is_numeric(cells: pd.Series) -> bool:
+def _utc_offset(clock: str) -> float:
+    """Return the UTC offset at the end of a time of day in seconds, or NaN if there is none."""
+    if (found := _OFFSET.search(clock)) is None:
+        return np.nan
+    sign, hours, minutes = found.groups(default="0")
+    return (int(hours) * 3600 + int(minutes) * 60) * (-1.0 if sign == "-" else 1.0)
+
+
+def _is_numeric(cells: pa.Array) -> bool:
     """Return whether the filled cells are mostly numbers, judging by the first of them."""
-    return bool(cells[cells != ""].iloc[:_SAMPLE].str.fullmatch(decimals.NUMBER).mean() > _MAJORITY)
+    filled = cells.filter(pc.not_equal(cells, ""))[:_SAMPLE]
+    numeric = pc.match_substring_regex(filled, f"^(?:{decimals.NUMBER})$")
+    return len(filled) > 0 and bool(pc.mean(numeric).as_py() > _MAJORITY)
 
 
 def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> list[str]:

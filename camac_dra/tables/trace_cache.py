@@ -30,7 +30,7 @@ def read_cached(paths: Sequence[str | None], read: Callable[..., Result], *argum
     return copy.deepcopy(_recent(read, pickle.dumps(arguments), digests))
 
 
-@lru_cache(maxsize=8)
+@lru_cache(maxsize=16)
 def _recent(read: Callable[..., Any], arguments: bytes, digests: tuple[bytes, ...]) -> Any:
     return read(*pickle.loads(arguments))
 

@@ -135,6 +135,8 @@ def with_decimal_point(cells: pd.Series, decimal: str) -> pd.Series:
     """
     plain = cells.str.fullmatch(rf"-?\d+(?:[{decimal}]\d*)?(?:[eE][+-]?\d+)?")
     result = cells if decimal == "." else cells.mask(plain, cells.str.replace(",", ".", regex=False))
+    if plain.all():
+        return result
     others = cells[~plain]
     numbers = others[others.str.fullmatch(NUMBER)]
     if numbers.empty:

@@ -15,6 +15,7 @@ from itertools import chain
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import csv as pa_csv
 
 from camac_dra.utils.errors import TraceError
@@ -119,8 +120,8 @@ def read_rows(
         if len(below.lines):
             check_size(name, len(below.lines), width)
             parsed = below.parse(width, columns, pa.string(), pool)
-            cells = [texts.to_pandas().str.strip() for texts in parsed]
-            yield pd.DataFrame(dict(zip(columns, cells, strict=True))).set_axis(below.lines)
+            cells = [pc.utf8_trim_whitespace(texts, memory_pool=pool).to_pandas().array for texts in parsed]
+            yield pd.DataFrame(dict(zip(columns, cells, strict=True)), below.lines)
 
 
 def _too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceError:

@@ -16,6 +16,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.strict_csv import Trace
+from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, format_some_names
 from camac_dra.utils.schema.base import BUILTIN
 from camac_dra.utils.schema.traces import SessionsConfig
@@ -220,14 +221,8 @@ def read_prices(
     """
     if config.price is None:
         return np.zeros((len(midnights), episode_length, 1)), np.zeros(0)
-    trace = Trace(config.price, ("time", "price"))
-    leads = sorted(int(match[1]) for name in trace.columns if (match := _FORECAST.fullmatch(name)))
-    columns = ["price", *(f"forecast_{lead}min" for lead in leads)]
-    if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
-        trace.warn(f"{format_some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
-    times = trace.times("time", config.timezone)
-    trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be later than the time in the previous line")
-    prices = pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times))
+    prices, leads = read_cached([config.price], _read_price_file, config.price, config.timezone)
+    times = prices.index.to_series()
     slot = pd.Timedelta(minutes=config.slot_minutes)
     begins = midnights.repeat(episode_length) + np.tile(np.arange(episode_length), len(midnights)) * slot
     interval = times.diff().min() if len(times) > 1 else slot
@@ -238,3 +233,15 @@ def read_prices(
             "must cover every slot of every simulated day"
         )
     return newest.to_numpy().reshape(len(midnights), episode_length, -1), np.array(leads, float)
+
+
+def _read_price_file(path: str, timezone: str | None) -> tuple[pd.DataFrame, list[int]]:
+    """Return the prices and forecasts by time, and the forecasts' lead times in minutes."""
+    trace = Trace(path, ("time", "price"))
+    leads = sorted(int(match[1]) for name in trace.columns if (match := _FORECAST.fullmatch(name)))
+    columns = ["price", *(f"forecast_{lead}min" for lead in leads)]
+    if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
+        trace.warn(f"{format_some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
+    times = trace.times("time", timezone)
+    trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be later than the time in the previous line")
+    return pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times)), leads
