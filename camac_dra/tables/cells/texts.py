@@ -8,6 +8,7 @@ Shapes: D distinct texts, J rows.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable
 
 import numpy as np
@@ -24,6 +25,8 @@ def sample_texts(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
     ``codes`` (J,) gives the index of each row's text. If it is passed, rows are sampled instead of distinct
     texts, so frequent texts appear more often.
     """
+    if codes is None and len(texts) <= _SAMPLE_SIZE:
+        return texts
     rows = np.arange(len(texts)) if codes is None else codes[codes >= 0]
     if len(rows) > _SAMPLE_SIZE:  # golden-ratio spacing avoids aliasing with periodic rows
         rows = rows[(np.arange(_SAMPLE_SIZE) * 0.6180339887 % 1.0 * len(rows)).astype(int)]
@@ -33,8 +36,8 @@ def sample_texts(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
 def share(texts: pa.Array, pattern: str) -> float:
     """Return the share of sampled texts that match a pattern, or 0 if there are no texts."""
     fits = re.compile(pattern).search
-    found = [fits(text) is not None for text in sample_texts(texts).to_pylist()]
-    return sum(found) / max(1, len(found))
+    counts = Counter(sample_texts(texts).to_pylist())
+    return sum(count for text, count in counts.items() if fits(text)) / max(1, counts.total())
 
 
 def parts(texts: pa.Array, pattern: str) -> pd.DataFrame:

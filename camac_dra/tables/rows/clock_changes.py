@@ -8,7 +8,8 @@ Shapes: J rows, T steps, N agents, R resources.
 
 from __future__ import annotations
 
-from datetime import datetime
+from collections.abc import Iterator
+from datetime import datetime, time
 from functools import cache
 from zoneinfo import ZoneInfo, available_timezones
 
@@ -81,14 +82,19 @@ def even_out_clock_changes(
 
 
 @cache
-def _dst_zones(year: int) -> list[str]:
+def _dst_zones(year: int) -> list[ZoneInfo]:
     """Return the time zones whose UTC offset changes within two years from the start of ``year``."""
     months = [datetime(year + month // 12, 1 + month % 12, 15) for month in range(24)]
-    return [
-        name
-        for name in sorted(available_timezones())
-        if len({ZoneInfo(name).utcoffset(month) for month in months}) > 1
-    ]
+    zones = map(ZoneInfo, sorted(available_timezones()))
+    return [zone for zone in zones if len({zone.utcoffset(month) for month in months}) > 1]
+
+
+def _zones_changing_on(days: pd.DatetimeIndex) -> Iterator[ZoneInfo]:
+    """Yield the time zones whose UTC offset changes on one of the days."""
+    spans = [(day, datetime.combine(day, time.max.replace(fold=1))) for day in days.to_pydatetime()]
+    for zone in _dst_zones(int(days[0].year)) if spans else ():
+        if any(zone.utcoffset(start) != zone.utcoffset(end) for start, end in spans):
+            yield zone
 
 
 def _find_clock_changes(
@@ -117,7 +123,7 @@ def _find_clock_changes(
     nights = nights[near]
     max_rows = max_rows[near]
     doubled = doubled[near]
-    for zone in _dst_zones(int(local[0].year)) if len(local) else ():
+    for zone in _zones_changing_on(nights.unique()):
         changed = np.asarray(local.tz_localize(zone, ambiguous="NaT", nonexistent="NaT").isna())
         if not changed.any():
             continue

@@ -14,9 +14,11 @@ from itertools import islice, pairwise
 
 SEPARATORS = ",;\t|"
 _LINES = 200  # lines examined to detect the layout
-_CLOCK = re.compile(r"\d+:\d\d.*")
-_DATE = re.compile(r"\d+([-/.])\d+\1\d+.*|\d{4}-\d\d")
-_NUMBER = re.compile(r"[^\w]*\d[\d\W]*([eE][+-]?\d+)?[ A-Za-zµ%]{0,4}")
+_KINDS = re.compile(
+    r"(?P<date>\d+(?P<sign>[-/.])\d+(?P=sign)\d+.*|\d{4}-\d\d)"
+    r"|(?P<clock>\d+:\d\d.*)"
+    r"|(?P<number>[^\w]*\d[\d\W]*([eE][+-]?\d+)?[ A-Za-zµ%]{0,4})"
+)
 _LONG = 90  # longer cells are descriptions, not headings
 _COUNTED = 4  # this many consecutive integers count as headings, such as hours 1 to 24
 
@@ -102,8 +104,8 @@ def kind_of(cell: str) -> str:
 
     The result is ``""`` for any other text.
     """
-    kinds = {"date": _DATE, "clock": _CLOCK, "number": _NUMBER}
-    return next((kind for kind, form in kinds.items() if form.fullmatch(cell)), "")
+    found = _KINDS.fullmatch(cell)
+    return str(found.lastgroup) if found else ""
 
 
 def _usual_kinds(rows: Sequence[Sequence[str]]) -> list[str]:
