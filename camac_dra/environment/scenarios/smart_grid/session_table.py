@@ -23,7 +23,7 @@ from camac_dra.utils.schema.traces import SessionsConfig
 
 _FORECAST = re.compile(r"forecast_(0|[1-9]\d*)min")
 _EXAMPLE = "forecast_60min"
-_RECENT = pd.Timedelta(days=14)
+_RECENT = np.timedelta64(14, "D")
 _MIN_SESSIONS = 30  # minimum number of recent sessions for an estimate
 _STAY_QUANTILE = 0.3  # the quantile that 7 of 10 sessions reach
 
@@ -59,9 +59,12 @@ class SessionTable:
         """
         has_estimate = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
         share = (self.last - self.arrival)[has_estimate] / (self.announced - self.arrival)[has_estimate]
-        day = self.midnights[self.episode[has_estimate]]
-        kept = np.ones(len(self.midnights))
-        for index, midnight in enumerate(self.midnights):
+        midnights = self.midnights.tz_convert(
+            None
+        ).to_numpy()  # (D,) in UTC; NumPy compares them far faster than pandas
+        day = midnights[self.episode[has_estimate]]
+        kept = np.ones(len(midnights))
+        for index, midnight in enumerate(midnights):
             recent = share[(day < midnight) & (day >= midnight - _RECENT)]
             if len(recent) >= _MIN_SESSIONS:
                 kept[index] = np.quantile(recent, _STAY_QUANTILE)
