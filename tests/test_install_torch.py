@@ -77,6 +77,7 @@ class Machine:
         for name in list(os.environ):
             if name.startswith("PIP_") or name.lower().endswith("_proxy"):
                 monkeypatch.delenv(name)
+        monkeypatch.setenv("PATH", str(self.python.parent))  # pip would ask other tools for their versions
         monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
         monkeypatch.setenv("PIP_INDEX_URL", self.sources.as_uri())
         monkeypatch.setenv("PIP_FIND_LINKS", f"{self.sources / 'torch'} {self.sources / 'dependency'}")

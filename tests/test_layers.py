@@ -79,21 +79,21 @@ def test_linter_detects_modules_outside_the_layers(root: Path, tmp_path: Path) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "folder",
-    ["deployment", "training", "coordination", "models", "planning", "environment", "tables", "utils"],
-)
-def test_linter_detects_import_cycles_even_in_type_hints(root: Path, tmp_path: Path, folder: str) -> None:
+def test_linter_detects_import_cycles_even_in_type_hints(root: Path, tmp_path: Path) -> None:
+    folders = "deployment training coordination models planning environment tables utils".split()
+    hint = "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    from . import a"
     make_package(tmp_path, {})
-    package = tmp_path / "camac_dra" / folder
-    package.with_suffix(".py").unlink()
-    package.mkdir()
-    (package / "__init__.py").touch()
-    (package / "a.py").write_text("from . import b")
-    (package / "b.py").write_text("from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    from . import a")
+    for folder in folders:
+        package = tmp_path / "camac_dra" / folder
+        package.with_suffix(".py").unlink()
+        package.mkdir()
+        (package / "__init__.py").touch()
+        (package / "a.py").write_text("from . import b")
+        (package / "b.py").write_text(hint)
     result = lint_imports(root / "pyproject.toml", tmp_path)
     assert result.returncode == 1
-    assert f"No cycles are allowed in camac_dra.{folder}" in result.stdout
+    for folder in folders:
+        assert f"No cycles are allowed in camac_dra.{folder}" in result.stdout
 
 
 def test_only_rllib_and_adapter_packages_import_rllib(root: Path) -> None:

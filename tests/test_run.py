@@ -147,7 +147,8 @@ def test_record_option_escapes_slashes_in_agent_names(root: Path, tmp_path: Path
     target = tmp_path / "trajectories.hdf5"
     names = ("--environment.agent_names", "[ml, ml/train, <b>web</b>]")
     arguments = ["--config", str(root / "rllib_configs" / "test.yaml"), "--training.name", "run", "--quiet"]
-    assert main([*arguments, "--training.output_dir", str(tmp_path), *names]) == 0
+    short = ("--training.num_episodes", "1", "--training.report", "false")
+    assert main([*arguments, "--training.output_dir", str(tmp_path), *names, *short]) == 0
     command = ["evaluate", "--checkpoint", str(tmp_path / "run"), "--episodes", "1", "--heuristics", "none"]
     assert main([*command, "--record", str(target)]) == 0
     assert {"/actions/ml", "/actions/ml%2Ftrain", "/actions/<b>web<%2Fb>"} <= set(FileHandler.load(target))

@@ -17,21 +17,27 @@ def mechanism_rng(seed: int) -> np.random.Generator:
     return np.random.default_rng(np.random.SeedSequence(seed).spawn(3)[1])
 
 
+def assert_close(name: str, got: np.ndarray, wanted: np.ndarray, atol: float) -> None:
+    """Compare finite arrays. `np.testing.assert_allclose` would take longer than the step itself."""
+    assert got.shape == wanted.shape, name
+    assert np.isfinite(wanted).all(), name
+    assert (abs(got - wanted) <= atol + 1e-6 * abs(wanted)).all(), f"{name}: {got} instead of {wanted}"
+
+
 def assert_same(
     result: StepResult, env_index: int, reference: ReferenceEnvironment, expected: Outcome
 ) -> None:
     scale = np.array(reference.nominal_share)  # (N, R)
     for name in ("requests", "grants", "served", "backlog", "lost"):
-        got = result.info[name][env_index] / scale
-        np.testing.assert_allclose(got, getattr(expected, name) / scale, rtol=1e-6, atol=1e-8, err_msg=name)
+        assert_close(name, result.info[name][env_index] / scale, getattr(expected, name) / scale, atol=1e-8)
     for name in ("load", "overload"):
         got = result.info[name][env_index]  # (K, R)
         wanted = np.array(getattr(expected, name))
         finite = np.isfinite(wanted)
-        np.testing.assert_allclose(got[finite], wanted[finite], rtol=1e-6, atol=1e-8, err_msg=name)
+        assert_close(name, got[finite], wanted[finite], atol=1e-8)
         assert (got[~finite] > 1e6).all(), f"{name} of a group without capacity"
-    np.testing.assert_allclose(result.info["values"][env_index], expected.values, rtol=1e-6, atol=1e-7)
-    np.testing.assert_allclose(result.rewards[env_index], expected.rewards, rtol=1e-6, atol=1e-6)
+    assert_close("values", result.info["values"][env_index], np.array(expected.values), atol=1e-7)
+    assert_close("rewards", result.rewards[env_index], np.array(expected.rewards), atol=1e-6)
 
 
 def assert_matches_reference(

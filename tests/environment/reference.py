@@ -1,6 +1,6 @@
 """A slow, straightforward reference implementation of the step: plain loops over lists, for one environment.
 
-It is written from the problem's description, and uses only the package's mechanisms (through `allocate`).
+It is written from the problem's description, and uses only the package's mechanisms.
 Exogenous events and weights are inputs, since they do not depend on any decision.
 """
 
@@ -13,7 +13,8 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.allocation import allocate
+from camac_dra.environment.allocation import get_mechanism
+from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -150,6 +151,7 @@ class ReferenceEnvironment:
         self.agree = agree
         self.rng = rng
         self.limits = limits or Limits.of(config)
+        self.groups = Groups.from_membership(self.limits.membership, self.limits.access)
         self.agents = range(config.num_agents)
         self.resources = range(config.num_resources)
         all_present = [True] * config.num_agents
@@ -237,13 +239,11 @@ class ReferenceEnvironment:
         return Outcome(requests, load, overload, grants, served, backlog, lost_amounts)
 
     def _allocate(self, mechanism: str, requests: Matrix, capacity: Matrix) -> Matrix:
-        grants: np.ndarray = allocate(
-            requests,
-            capacity,
-            mechanism,
-            weights=self.weights,
-            membership=self.limits.membership,
-            access=self.limits.access,
+        (grants,) = get_mechanism(mechanism)(
+            np.array([requests], float) * self.groups.access,
+            np.array([capacity], float),
+            self.groups,
+            weights=np.array([self.weights]),
             rng=self.rng,
         )
         return grants.tolist()

@@ -7,11 +7,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
-from scipy.optimize import linprog, minimize
+from scipy.optimize import Bounds, LinearConstraint, milp, minimize
 
 from camac_dra.environment.allocation import allocate
 
 AMOUNTS = st.integers(0, 8).map(float) | st.floats(1e-2, 8.0)
+
+
+def minimum(cost: np.ndarray, rows: np.ndarray, limits: np.ndarray, bounds: Bounds) -> float:
+    """Return the minimum of cost @ x with rows @ x <= limits. ``milp`` starts faster than ``linprog``."""
+    result = milp(cost, constraints=LinearConstraint(rows, ub=limits), bounds=bounds)
+    assert result.status == 0, result.message
+    return result.fun
 
 
 def levels_by_linear_programmes(top: np.ndarray, coefficients: np.ndarray, limits: np.ndarray) -> np.ndarray:
@@ -32,17 +39,14 @@ def levels_by_linear_programmes(top: np.ndarray, coefficients: np.ndarray, limit
         floors = np.where(open_agents & common, 0.0, low)
         ceiling = np.where(open_agents, top, low)
         above_common = np.hstack([-np.eye(size)[open_agents], np.ones((open_agents.sum(), 1))])
-        result = linprog(
+        return -minimum(
             -objective,
-            A_ub=np.vstack(
+            np.vstack(
                 [np.hstack([rows, np.zeros((len(rows), 1))]), above_common if common else above_common * 0]
             ),
-            b_ub=np.concatenate([ceilings + 1e-12, np.zeros(open_agents.sum())]),
-            bounds=[*zip(np.minimum(floors, ceiling), ceiling, strict=True), (0, None if common else 0)],
-            method="highs",
+            np.concatenate([ceilings + 1e-12, np.zeros(open_agents.sum())]),
+            Bounds(np.append(np.minimum(floors, ceiling), 0), np.append(ceiling, np.inf if common else 0)),
         )
-        assert result.status == 0, result.message
-        return -result.fun
 
     while open_agents.any():
         level = highest(np.append(np.zeros(size), 1.0), common=True)
@@ -134,9 +138,7 @@ def assert_kkt_conditions(
     error = np.ones((len(paid), 1))
     rows = np.vstack([np.hstack([paid, -error]), np.hstack([-paid, -error])[unmet]])
     ceilings = np.concatenate([np.ones(len(paid)), -np.ones(unmet.sum())])
-    solution = linprog(np.eye(paid.shape[1] + 1)[-1], A_ub=rows, b_ub=ceilings, method="highs")
-    assert solution.status == 0, solution.message
-    assert solution.fun < 1e-6
+    assert minimum(np.eye(paid.shape[1] + 1)[-1], rows, ceilings, Bounds(0.0)) < 1e-6
 
 
 SIZES = st.just(0.0) | st.integers(1, 8).map(float) | st.floats(-6, 6).map(lambda power: 10.0**power)

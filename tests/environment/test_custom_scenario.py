@@ -53,7 +53,7 @@ def test_scenario_settings_are_validated() -> None:
 def test_agents_learn_from_per_action_features(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     docks = str(Path(__file__).with_name("docks.yaml"))
     options = ["--training.output_dir", str(tmp_path), "--training.name", "run", "--quiet"]
-    assert main(["--config", docks, *options]) == 0
+    assert main(["--config", docks, "--training.report", "false", *options]) == 0
     comparison = json.loads((tmp_path / "run" / "comparison.json").read_text())
     rows = {row["name"]: row["measures"] for row in comparison["rows"]}
     # The largest open dock is worth 0.8 + 0.2 (0.8 / 2 + 0.2 * 0.8 / 5) = 0.886 in each of 20 steps.

@@ -101,6 +101,8 @@ def test_queued_work_is_lost_when_its_deadline_passes(seed: int, patience: int) 
     env.reset(seed)
     rng = np.random.default_rng(seed)
     lots = np.zeros((0, *env.state.pending.shape))  # oldest first
+    actual = []
+    expected = []
     for _ in range(19):
         lots = np.concatenate([lots, env.state.draw.arrivals[None]])
         info = env.step_requests(env.state.offer.most * rng.random(env.state.pending.shape)).info
@@ -109,8 +111,9 @@ def test_queued_work_is_lost_when_its_deadline_passes(seed: int, patience: int) 
         old = max(0, len(lots) - patience + 1)
         late = lots[:old].sum(axis=0)
         lots = lots[old:]
-        np.testing.assert_allclose(info["lost"], late, atol=1e-9 * env.constraints.unit.max())
-        np.testing.assert_allclose(info["backlog"], lots.sum(axis=0), atol=1e-9 * env.constraints.unit.max())
+        actual.append(np.stack([info["lost"], info["backlog"]]))
+        expected.append([late, lots.sum(axis=0)])
+    np.testing.assert_allclose(actual, expected, atol=1e-9 * env.constraints.unit.max())
 
 
 def test_least_slack_baseline_serves_each_agent_until_one_of_its_groups_is_full() -> None:

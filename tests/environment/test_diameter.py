@@ -36,19 +36,19 @@ def test_diameter_matches_networkx_on_rings_with_a_chord_or_tail(size: int, end:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("graph", "expected"),
+    ("make", "sizes", "expected"),
     [
-        (nx.cycle_graph(5001), 2500),
-        (nx.path_graph(4000), 3999),
-        (nx.star_graph(5000), 2),
-        (nx.full_rary_tree(2, 4095), 22),
-        (nx.grid_2d_graph(40, 100), 138),
-        (nx.complete_bipartite_graph(300, 300), 2),
+        (nx.cycle_graph, [5001], 2500),
+        (nx.path_graph, [4000], 3999),
+        (nx.star_graph, [5000], 2),
+        (nx.full_rary_tree, [2, 4095], 22),
+        (nx.grid_2d_graph, [40, 100], 138),
+        (nx.complete_bipartite_graph, [300, 300], 2),
     ],
     ids=["ring", "path", "star", "tree", "grid", "dense"],
 )
 def test_diameter_of_a_large_graph_is_found_with_few_graph_searches(
-    monkeypatch, graph: nx.Graph, expected: int
+    monkeypatch, make, sizes: list[int], expected: int
 ) -> None:
     searches = []
 
@@ -58,5 +58,5 @@ def test_diameter_of_a_large_graph_is_found_with_few_graph_searches(
 
     original = module._max_eccentricity
     monkeypatch.setattr(module, "_max_eccentricity", counted)
-    assert diameter_of(nx.convert_node_labels_to_integers(graph)) == expected
+    assert diameter_of(nx.convert_node_labels_to_integers(make(*sizes))) == expected
     assert len(searches) <= 5

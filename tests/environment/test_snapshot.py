@@ -48,7 +48,7 @@ def assert_resumes_exactly(config: EnvironmentConfig, num_envs: int = NUM_ENVS) 
         other.set_state(saved)
         rng.bit_generator.state = actions
         for index, (got, wanted) in enumerate(zip(rollout(other, 20, rng), expected, strict=True)):
-            np.testing.assert_array_equal(got, wanted, err_msg=f"array {index}")
+            assert np.array_equal(got, wanted, equal_nan=True), f"array {index}"
 
 
 EVENTS = {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
@@ -139,23 +140,25 @@ def test_options_accept_column_numbers(tmp_path: Path) -> None:
     ("text", "message"),
     [
         (
-            "time," + ",".join(f"c{n}" for n in range(20_000)) + "\n",
+            lambda: "time," + ",".join(f"c{n}" for n in range(20_000)) + "\n",
             "has 20,001 columns, but the limit is 10,000",
         ),
         (
-            "time,user,n\n" + "".join(f"{n // 9000},u{n // 2},1\n" for n in range(220_000)),
+            lambda: "time,user,n\n" + "".join(f"{n // 9000},u{n // 2},1\n" for n in range(220_000)),
             "110,000 different names, but the limit is 100,000 agents",
         ),
         (
-            "time,user,n\n" + "".join(f"{n // 4000},u{n},1\n" for n in range(110_000)),
+            lambda: "time,user,n\n" + "".join(f"{n // 4000},u{n},1\n" for n in range(110_000)),
             "the limit is 100,000 agents",
         ),
-        ("a" * 2**21, "cannot be read as a table"),
+        (lambda: "a" * 2**21, "cannot be read as a table"),
     ],
     ids=["columns", "agents", "agents with a row each", "one word"],
 )
-def test_error_for_an_oversized_table_states_the_limit(tmp_path: Path, text: str, message: str) -> None:
-    (tmp_path / "table.csv").write_text(text)
+def test_error_for_an_oversized_table_states_the_limit(
+    tmp_path: Path, text: Callable[[], str], message: str
+) -> None:
+    (tmp_path / "table.csv").write_text(text())
     with pytest.raises(TraceError, match=message):
         read_demand(tmp_path / "table.csv")
 

@@ -64,8 +64,8 @@ def test_bracketed_timestamps_are_not_mistaken_for_json(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_parquet_file_with_too_many_cells_is_rejected(tmp_path: Path) -> None:
-    """Constant columns are tiny on disk but large in memory."""
-    rows = pa.array(np.zeros(3_000_000, np.int8))
+    """Empty columns are tiny on disk but large in memory."""
+    rows = pa.nulls(3_000_000, pa.int8())
     parquet.write_table(pa.table({f"c{n}": rows for n in range(40)}), tmp_path / "table")
     with pytest.raises(TraceError, match="3,000,000 rows x 40 columns, but the limit is 100,000,000 cells"):
         read_demand(tmp_path / "table")
