@@ -47,8 +47,8 @@ def process_env(root: Path) -> dict[str, str]:
 def run_in_a_process(folder: Path, process_env: dict[str, str], *arguments: str) -> Any:
     """Run the command line in a subprocess, and assert that it leaves Ray stopped."""
     script = (
-        "import sys, ray; from camac_dra.run import main; code = main(sys.argv[1:]);"
-        "assert not ray.is_initialized(); sys.exit(code)"
+        "import sys; from camac_dra.run import main; code = main(sys.argv[1:]);"
+        "assert 'ray' not in sys.modules or not sys.modules['ray'].is_initialized(); sys.exit(code)"
     )
     result = subprocess.run(
         [sys.executable, "-c", script, *arguments],

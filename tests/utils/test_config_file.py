@@ -109,6 +109,14 @@ def test_byte_order_mark_is_stripped(tmp_path: Path) -> None:
         assert read_config_file(write(tmp_path, b"\xef\xbb\xbf" + text, name))[0] == {"model": {"gamma": 1}}
 
 
+def test_parsing_a_text_again_gives_new_data_and_the_same_lines() -> None:
+    text = "a:\n  b: [1]\n"
+    parse_yaml(text, "first")["a"]["b"].append("changed by the caller")
+    places: dict[str, str] = {}
+    assert parse_yaml(text, "second", places) == {"a": {"b": [1]}}
+    assert places == {"a": "line 1", "a.b": "line 2", "a.b.0": "line 2"}
+
+
 def test_yaml_merge_keys_are_resolved(tmp_path: Path) -> None:
     text = "base: &base {a: 1, b: 2}\nother:\n  <<: *base\n  b: 3\n"
     assert read_config_file(write(tmp_path, text))[0]["other"] == {"a": 1, "b": 3}

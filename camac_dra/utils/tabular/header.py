@@ -49,7 +49,9 @@ def find_header_with(head: str, names: Sequence[str]) -> Header | None:
     def fit(row: Header) -> tuple[int, int, int]:
         return len(wanted.intersection(map(folded, row.names))), -row.line, len(row.names)
 
-    return max(rows, key=fit, default=None)
+    # No later row can beat a first line that has all the names.
+    complete = [row for row in rows if row.line == 1 and fit(row)[0] == len(wanted)]
+    return max(complete or rows, key=fit, default=None)
 
 
 def data_above(head: str, header: Header) -> int | None:
