@@ -90,19 +90,18 @@ class ExcessMonitor:
 
     def dry_run(self) -> None:
         """Raise `PlantError` if eviction is enabled but not permitted."""
-        with contextlib.closing(self._api):
-            self._evictor.dry_run([namespace for namespace in self._namespaces() if namespace.active])
+        self._evictor.dry_run([namespace for namespace in self._namespaces() if namespace.active])
 
     def start(self) -> None:
         """Start checking new pods. Raise `PlantError` if pods cannot be listed."""
-        with contextlib.closing(self._api):
-            self._resync()
+        self._resync()
         self.started = True
         threading.Thread(target=self._watch_loop, name="excess-monitor", daemon=True).start()
 
     def close(self) -> None:
         """Stop checking pods. The thread exits after its current request."""
         self._closed.set()
+        self._api.close()
 
     def _resync(self) -> None:
         version = self._api.version("pods")  # before the list: a change may be seen twice, but not missed

@@ -83,8 +83,10 @@ class KubernetesPlant(MeasuredPlant):
         self._miscounted: dict[str, set[str]] = {}  # by namespace: versions of a quota that overcounted
         self._pending: dict[str, float] = {}  # by namespace: when its quota was first seen pending
         self._woken: dict[str, float] = {}  # by path: when each waiting controller was last woken
-        with contextlib.closing(self._api):
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self._api.close)
             super().__init__(config, interval)
+            on_failure.pop_all()
         constraints = self.env.constraints
         self._capacity = Capacity(constraints.membership, self._resources.to_base_units(constraints.capacity))
         self._allowed = self._resources.to_base_units(constraints.agent_limit) * (
@@ -121,8 +123,7 @@ class KubernetesPlant(MeasuredPlant):
         Also check that the quotas would not refuse the pods of the current workloads.
         """
         namespaces = [namespace for namespace in self._snapshot.namespaces if namespace.active]
-        with contextlib.closing(self._api):
-            in_parallel(self._writer.dry_run, namespaces)
+        in_parallel(self._writer.dry_run, namespaces)
         checks.check_requests(self._api.url, namespaces, self._resources)
         self._monitor.dry_run()
         warn_once(f"Quotas will be set in the cluster at {self._api.url}")
