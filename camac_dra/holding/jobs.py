@@ -10,9 +10,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import ArrayLike
 
-from camac_dra.tables.cells.timestamps import DAY
-
-NO_LIMIT = 365 * DAY  # the time limit that Slurm records for a job without one
+NO_LIMIT = 365 * 86_400.0  # seconds: the time limit that Slurm records for a job without one
 JOB = np.dtype(
     [
         ("team", np.int64),  # index
