@@ -44,9 +44,11 @@ def why_unavailable() -> str | None:
 def eventually(condition: Callable[[], Result], seconds: float = 60.0) -> Result:
     """Poll ``condition`` and return its first truthy result. Fail after ``seconds``."""
     deadline = time.monotonic() + seconds
+    pause = 0.05
     while not (result := condition()):
         assert time.monotonic() < deadline, f"the condition still returned {result!r} after {seconds:g} s"
-        time.sleep(0.05)
+        time.sleep(pause)
+        pause = min(2.0 * pause, 0.5)  # most conditions cost requests or processes
     return result
 
 
@@ -64,7 +66,7 @@ class ControlPlane:
         self.url = url
         self.token = (folder / "token").read_text()
         self.kubeconfig = folder / "kubeconfig"
-        self.authority = folder / "certificates" / "apiserver.crt"
+        self.authority = folder / "ca.crt"
         self.pool = urllib3.PoolManager(ca_certs=str(self.authority), timeout=60.0, maxsize=8)
 
     def kubectl(self, *arguments: object, stdin: str = "") -> str:
@@ -88,6 +90,7 @@ class ControlPlane:
     @contextmanager
     def audit(self, user: str) -> Iterator[list[dict[str, Any]]]:
         """Yield a list that is filled, on exit, with the audit events of ``user``'s requests in the block."""
+        assert user.startswith("system:serviceaccount:"), "only service accounts are audited"
         events: list[dict[str, Any]] = []
         started_at = datetime.now(UTC)  # a watch from before the block is logged when it ends
         with (self.folder / "audit.log").open("rb") as log:

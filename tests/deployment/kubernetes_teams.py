@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import uuid
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ ACCOUNT = "system:serviceaccount:camac-dra:camac-dra"
 GROUPS = dict.fromkeys(("jobs", "cronjobs"), "apis/batch/v1") | dict.fromkeys(
     ("deployments", "replicasets", "statefulsets", "daemonsets"), "apis/apps/v1"
 )
+DEPENDENTS = {"deployments": "replicasets", "cronjobs": "jobs"}
 RUNNING = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
 SUCCEEDED = {"status": {"phase": "Succeeded"}}
 AT_ONCE = {"gracePeriodSeconds": 0, "propagationPolicy": "Background"}
@@ -30,6 +32,11 @@ def account_token(plane: ControlPlane) -> str:
         plane.kubectl("apply", "--warnings-as-errors", "-f", MANIFEST)
         file.write_text(plane.kubectl("create", "token", "camac-dra", "-n", "camac-dra", "--duration=24h"))
     return file.read_text().strip()
+
+
+@cache
+def objects_in(manifest: Path) -> list[dict[str, Any]]:
+    return list(yaml.safe_load_all(manifest.read_text()))
 
 
 def kubeconfig(plane: ControlPlane, path: Path, user: dict[str, Any], **cluster: Any) -> str:
@@ -74,14 +81,15 @@ class Team:
     def __init__(self, plane: ControlPlane, name: str, rights: Iterable[Path] = (QUOTA_RIGHTS,)) -> None:
         self.plane = plane
         self.name = f"{name}-{uuid.uuid4().hex[:6]}"
+        self._kinds = {"resourcequotas"}  # that may exist here, besides pods
         plane.request("POST", "/api/v1/namespaces", {"metadata": {"name": self.name}})
-        eventually(lambda: self.get("serviceaccounts/default"))  # pods are refused until then
         for manifest in rights:
             self.grant(manifest)
+        eventually(lambda: self.get("serviceaccounts/default"))  # pods are refused until then
 
     def grant(self, manifest: Path) -> None:
         """Create a manifest's Role and RoleBinding in the namespace, and wait until they take effect."""
-        role, binding = yaml.safe_load_all(manifest.read_text())
+        role, binding = objects_in(manifest)
         path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{self.name}"
         self.plane.request("POST", f"{path}/roles", role)
         self.plane.request("POST", f"{path}/rolebindings", binding)
@@ -105,6 +113,7 @@ class Team:
         return self.get(kind)["items"]
 
     def create(self, kind: str, name: str, spec: Any, tolerate: tuple[int, ...] = (), **meta: Any) -> Any:
+        self._kinds |= {kind, DEPENDENTS.get(kind, kind)}
         body = {"metadata": {"name": name, **meta}, "spec": spec}
         return self.plane.request("POST", self.path(kind), body, tolerate)
 
@@ -163,7 +172,10 @@ class Team:
     def remove(self) -> None:
         """Delete the namespace and all that a plant could see of it, at a tenth of its controller's cost."""
         self.delete()
-        for kind in (*GROUPS, "replicationcontrollers", "pods", "resourcequotas", "limitranges"):
+        for kind in sorted(self._kinds - {"pods"}):
             self.plane.request("DELETE", self.path(kind), AT_ONCE)
+        for pod in self.plane.request("DELETE", self.path("pods"), AT_ONCE)["items"]:
+            if pod["metadata"].get("finalizers"):  # without their namespace, they could never be removed
+                self.patch(f"pods/{pod['metadata']['name']}", {"metadata": {"finalizers": None}})
         finalized = {"metadata": {"name": self.name}, "spec": {"finalizers": []}}
         self.plane.request("PUT", f"/api/v1/namespaces/{self.name}/finalize", finalized, (404, 409))

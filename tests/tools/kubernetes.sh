@@ -10,6 +10,9 @@ mkdir -p "$2"
 dir=$(cd "$2" && pwd)
 PATH="${KUBE:+$KUBE/bin:}$PATH"
 export GOGC=400  # trades memory for less time in Go's garbage collector
+# The controllers of workloads, quotas and namespaces. The others would only add load, as would events.
+controllers=cronjob,daemonset,deployment,job,replicaset,replicationcontroller,statefulset
+controllers+=,resourcequota,namespace,serviceaccount,garbagecollector,podgc
 
 start() {
   local name=$1; shift
@@ -32,7 +35,7 @@ await() {
   local log=$1 end=$((SECONDS + 120)); shift
   until admin "$@"; do
     [ $SECONDS -lt $end ] || { echo "Kubernetes did not start:" >&2; tail -n 5 "$dir/$log.log" >&2; down; exit 1; }
-    sleep 0.3
+    sleep 1
   done
 }
 
@@ -44,26 +47,30 @@ print(*(s.getsockname()[1] for s in [socket.create_server(("127.0.0.1", 0)) for 
   token=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
   printf %s "$token" >"$dir/token"
   echo "$token,admin,1,system:masters" >"$dir/tokens.csv"
-  # One key signs service account tokens and, as the authority ca.crt, client certificates.
-  openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=clients -keyout "$dir/key.pem" -out "$dir/ca.crt" 2>/dev/null
+  # One key identifies the server, and signs tokens and client certificates. RSA would slow every handshake.
+  openssl ecparam -genkey -name prime256v1 -noout -out "$dir/key.pem"
+  openssl req -x509 -key "$dir/key.pem" -out "$dir/ca.crt" -subj /CN=kubernetes \
+    -addext subjectAltName=IP:127.0.0.1 -addext keyUsage=digitalSignature,keyCertSign
   cat >"$dir/audit-policy.yaml" <<END
 apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
-rules: [{level: Metadata}]
+rules: [{level: Metadata, userGroups: ["system:serviceaccounts"]}]
 END
   cat >"$dir/kubeconfig" <<END
 apiVersion: v1
 kind: Config
-clusters: [{name: local, cluster: {server: "https://127.0.0.1:$api", certificate-authority: "$dir/certificates/apiserver.crt"}}]
+clusters: [{name: local, cluster: {server: "https://127.0.0.1:$api", certificate-authority: "$dir/ca.crt"}}]
 users: [{name: admin, user: {token: "$token"}}]
 contexts: [{name: local, context: {cluster: local, user: admin}}]
 current-context: local
 END
-  start etcd etcd --data-dir "$dir/etcd" --unsafe-no-fsync --initial-cluster "default=http://127.0.0.1:$peer" \
+  start etcd etcd --data-dir "$dir/etcd" --unsafe-no-fsync --backend-batch-interval 10s \
+    --initial-cluster "default=http://127.0.0.1:$peer" \
     --listen-client-urls "http://127.0.0.1:$store" --advertise-client-urls "http://127.0.0.1:$store" \
     --listen-peer-urls "http://127.0.0.1:$peer" --initial-advertise-peer-urls "http://127.0.0.1:$peer"
-  start api kube-apiserver --etcd-servers "http://127.0.0.1:$store" --cert-dir "$dir/certificates" \
+  start api kube-apiserver --etcd-servers "http://127.0.0.1:$store" --enable-priority-and-fairness=false \
+    --tls-cert-file "$dir/ca.crt" --tls-private-key-file "$dir/key.pem" --runtime-config /v1/events=false \
     --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --secure-port "$api" --endpoint-reconciler-type none \
     --audit-policy-file "$dir/audit-policy.yaml" --audit-log-path "$dir/audit.log" --audit-log-maxsize 10000 \
     --token-auth-file "$dir/tokens.csv" --client-ca-file "$dir/ca.crt" --authorization-mode RBAC \
@@ -71,7 +78,7 @@ END
     --service-account-key-file "$dir/key.pem" --service-account-signing-key-file "$dir/key.pem"
   await api get --raw /readyz
   start controllers kube-controller-manager --kubeconfig "$dir/kubeconfig" --secure-port 0 --leader-elect=false \
-    --service-account-private-key-file "$dir/key.pem" --use-service-account-credentials
+    --controllers "$controllers"
   await controllers get --raw /api/v1/namespaces/default/serviceaccounts/default
   echo "https://127.0.0.1:$api"
 }

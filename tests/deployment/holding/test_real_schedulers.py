@@ -107,22 +107,25 @@ def run_day(users, cluster: FastMotion, history, jobs, runtime, prices) -> np.nd
 
     for hour in range(24):
         cluster.now = START + hour * HOUR
-        for job in overdue():
+        ending = overdue()
+        for job in ending:
             cluster.let_a_second_pass(job)
             users.finish(job)
         for name, job in zip(rows, jobs, strict=True):
             if job["submit"] == cluster.now:
                 users.submit(name, job["team"], job["limit"], job["deadline"] - job["submit"])
-        eventually(lambda: not overdue())
+        if ending:
+            eventually(lambda: not overdue())
         poll = controller.step(
             cluster.now, HourlyPrices(prices.start, prices.values[: PAST + hour + 1]), decide_here
         )
         assert not poll.problems
         releases[[rows[release.job.name] for release in poll.releases]] = cluster.now
-        queue = sorted(
-            cluster.jobs(JobState.QUEUED), key=lambda job: (releases[rows[job.name]], rows[job.name])
-        )
-        for job in queue[: SLOTS - len(cluster.jobs(JobState.RUNNING))]:
+        released = cluster.jobs(JobState.QUEUED, JobState.RUNNING)
+        queue = [job for job in released if job.state is JobState.QUEUED]
+        queue.sort(key=lambda job: (releases[rows[job.name]], rows[job.name]))
+        running = len(released) - len(queue)
+        for job in queue[: SLOTS - running]:
             users.start(job)
         eventually(is_settled)
     return releases
