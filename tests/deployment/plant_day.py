@@ -6,21 +6,24 @@ The day is paced by decisions, not by seconds, so that its results also hold on 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import json
+import multiprocessing
 import os
 import random
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, Protocol
 
 KILLS = ("crash", "lost machine", "lost machine, then clean")
 TICK = 0.1  # seconds
 TIMEOUT = 240.0  # seconds, for every wait
-COMMAND = [sys.executable, "-m", "camac_dra.run"]
+DOWNTIME = 20  # ticks before each start of `deploy`
+PRELOADED = ["camac_dra.run", "camac_dra.deployment.trial"]  # imports take seconds, so commands are forked
 
 
 class World(Protocol):
@@ -51,13 +54,14 @@ class Day:
         self._interval = interval
         self._decisions = decisions
         self._before = world.limits()
-        self._running: list[subprocess.Popen[bytes]] = []
+        self._running: list[BaseProcess] = []
         folder.mkdir(parents=True, exist_ok=True)
         problem = {"agent_names": world.teams, "resource_limits": world.capacity}
         config = {
             "environment": {**problem, "num_resources": len(world.capacity)},
             "training": {"report": False},
         }
+        (folder / "output.txt").touch()
         (folder / "teams.json").write_text(json.dumps(config))
 
     def run(self, seed: int) -> None:
@@ -68,52 +72,60 @@ class Day:
         finally:
             for process in self._running:
                 process.kill()
-                process.wait()
+                process.join()
 
-    def _start(self, command: str, *arguments: object) -> subprocess.Popen[bytes]:
-        words = [*COMMAND, command, "--plant", self._world.plant, *map(str, arguments)]
-        with (self._folder / "output.txt").open("ab") as output:
-            variables = {**os.environ, **self._world.variables}
-            self._running.append(subprocess.Popen(words, stdout=output, stderr=output, env=variables))
-        return self._running[-1]
+    def _start(self, command: str, *arguments: object) -> BaseProcess:
+        words = [command, "--plant", self._world.plant, *map(str, arguments)]
+        variables = {**os.environ, **self._world.variables}
+        context = multiprocessing.get_context("forkserver")
+        context.set_forkserver_preload(PRELOADED)
+        process = context.Process(target=_run_command, args=(words, variables, self._folder / "output.txt"))
+        process.start()
+        self._running.append(process)
+        return process
 
-    def _deploy(self, log: Path) -> subprocess.Popen[bytes]:
-        """Start `deploy`, and return it once it has made its decisions."""
+    def _deploy(self, log: Path) -> BaseProcess:
+        """Leave the teams alone for a while, start `deploy`, and return it once it has made its decisions."""
+        self._tick(None, DOWNTIME)
         problem = ["--config", self._folder / "teams.json", "--policy", "greedy", *self._options]
         process = self._start(
             "deploy", *problem, "--interval", self._interval, "--steps", 10**6, "--log", log
         )
         deadline = time.monotonic() + TIMEOUT + self._decisions * self._interval
         while (count := _decisions_in(log)) < self._decisions:
-            assert process.poll() is None, f"deploy exited unexpectedly: {self._output()}"
+            assert process.is_alive(), f"deploy exited unexpectedly: {self._output()}"
             assert time.monotonic() < deadline, f"deploy made only {count} decisions: {self._output()}"
-            self._world.tick(count or None)
-            time.sleep(TICK)
+            self._tick(count or None)
         return process
 
-    def _end(self, process: subprocess.Popen[bytes], how: str) -> None:
+    def _end(self, process: BaseProcess, how: str) -> None:
         number = signal.SIGTERM if how == "stop" else signal.SIGKILL
         for pid in [*(children_of(process.pid) if how != "crash" else ()), process.pid]:
             os.kill(pid, number)
-        self._wait_until(lambda: process.poll() is not None, "deploy to end")
+        self._wait_until(lambda: not process.is_alive(), "deploy to end")
         if how == "lost machine":
             assert self._world.limits() != self._before, "the limits must remain when the guard is killed"
             return
         if how == "crash":
-            self._wait_until(lambda: self._world.limits() == self._before, "the guard to remove the limits")
+            self._wait_until(lambda: self._world.limits() == self._before, "the guard to clean up", ticks=10)
         elif how == "stop":
-            assert process.returncode == 128 + signal.SIGTERM, self._output()
+            assert process.exitcode == 128 + signal.SIGTERM, self._output()
         else:
             cleaning = self._start("clean")
-            self._wait_until(lambda: cleaning.poll() is not None, "clean to end")
-            assert cleaning.returncode == 0, self._output()
+            self._wait_until(lambda: not cleaning.is_alive(), "clean to end")
+            assert cleaning.exitcode == 0, self._output()
         assert self._world.limits() == self._before, f"after {how}: {self._world.limits()}"
 
-    def _wait_until(self, done: Callable[[], bool], description: str) -> None:
+    def _wait_until(self, done: Callable[[], bool], description: str, ticks: int = 1) -> None:
+        """Keep the teams going until ``done()``, which is called once every ``ticks``."""
         deadline = time.monotonic() + TIMEOUT
         while not done():
             assert time.monotonic() < deadline, f"timed out waiting for {description}: {self._output()}"
-            self._world.tick(None)
+            self._tick(None, ticks)
+
+    def _tick(self, decisions: int | None, times: int = 1) -> None:
+        for _ in range(times):
+            self._world.tick(decisions)
             time.sleep(TICK)
 
     def _output(self) -> str:
@@ -144,6 +156,19 @@ def children_of(parent: int) -> list[int]:
             if int(stat.read_text().rpartition(")")[2].split()[1]) == parent:
                 children.append(int(stat.parent.name))
     return children
+
+
+def _run_command(words: list[str], variables: dict[str, str], output: Path) -> None:
+    """Run ``camac-dra`` in this process, and exit with its code."""
+    from camac_dra import run
+
+    os.environ.clear()
+    os.environ.update(variables)
+    with output.open("ab") as file:
+        for stream in (sys.stdout, sys.stderr):
+            os.dup2(file.fileno(), stream.fileno())
+    sys.argv[1:] = words
+    ctypes.pythonapi.Py_Exit(run.command())  # multiprocessing would skip the interpreter's shutdown
 
 
 def _decisions_in(log: Path) -> int:
