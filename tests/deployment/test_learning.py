@@ -8,6 +8,7 @@ import threading
 from contextlib import chdir
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -353,7 +354,8 @@ def test_learning_on_ray_matches_local_learning_and_saves_a_checkpoint(
     before = contents(trained)
     options = ["--learn", "--agents_per_actor", "2", "--protocol", "distributed_consensus", "--quiet"]
     files = ["--log", str(tmp_path), "--json", str(tmp_path / "figures.json")]
-    assert run.main(["deploy", "--checkpoint", str(trained), *options, *files]) == 0
+    with patch("camac_dra.deployment.trial.select_heuristics", return_value=[]):  # no assertion reads them
+        assert run.main(["deploy", "--checkpoint", str(trained), *options, *files]) == 0
     assert "agents that keep learning" in capsys.readouterr().out
     assert contents(trained) == before
 
