@@ -63,8 +63,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         fixtures = getattr(item, "fixturenames", ())
         # A group runs in one process, so that its tests share their server or their module's fixtures.
         server = next((name for name in ("kubernetes", "slurm") if f"{name}_session" in fixtures), None)
-        group = "heavy" if item.get_closest_marker("heavy") else server or item.nodeid.partition("::")[0]
-        item.add_marker(pytest.mark.xdist_group(group))
+        group = server if server and "ray_session" not in fixtures else item.nodeid.partition("::")[0]
+        item.add_marker(pytest.mark.xdist_group("heavy" if item.get_closest_marker("heavy") else group))
         if "ray_session" in fixtures:
             item.add_marker("ray")
         if server or item.get_closest_marker("cluster"):
@@ -81,17 +81,18 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _sort_for_speed(items: list[pytest.Item]) -> None:
     """Order the tests so that no process is idle at the end, and no server runs longer than necessary.
 
-    Kubernetes stops after its last test, and Ray, which runs to the end, starts as late as possible.
+    Kubernetes stops after its last test, and Ray, which runs to the end, starts as late as possible. A test
+    that needs both therefore gets a Kubernetes of its own.
     """
 
     def uses(item: pytest.Item, fixture: str) -> bool:
         return fixture in getattr(item, "fixturenames", ())
 
-    files_with_ray = {item.path for item in items if uses(item, "ray_session")}
+    files_with_ray = {item.path for item in items if item.get_closest_marker("ray")}
     items.sort(
         key=lambda item: (
             not (item.get_closest_marker("heavy") or item.get_closest_marker("smoke")),
-            not uses(item, "kubernetes_session"),
+            not uses(item, "kubernetes_session") or uses(item, "ray_session"),
             item.path in files_with_ray,
         )
     )
