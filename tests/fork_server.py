@@ -1,62 +1,64 @@
-"""Fork the workers of the tests' Ray from a process that has already imported the libraries.
+"""Fork the workers and agents of the tests' Rays from a process that has already imported the libraries.
 
-A new interpreter spends seconds on importing torch and SciPy, and the tests start hundreds of actors. Each
-worker is still a separate process that runs Ray's own script. Workers with a runtime environment, and those
-of any other Ray instance, start in a new interpreter.
+A new interpreter spends seconds on importing Ray, torch and SciPy, and the tests start hundreds of actors.
+Each worker is still a separate process that runs Ray's own script. On a node of ``tests/tools/nodes.sh``, it
+has the node's network, processes, host name and files.
 """
 
 from __future__ import annotations
 
+import atexit
+import ctypes
+import fcntl
 import gc
 import importlib
 import json
 import os
 import runpy
 import select
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.tools import forked_worker
+from tests.tools import forked_worker, light_ray, minimal_agent
 
 ROOT = Path(__file__).resolve().parent.parent
-PRELOADED = (
-    "camac_dra.training.experiment",
-    "pandas",  # RLlib imports this and the following
+LIBRARIES = (
+    "filelock",
+    "google.protobuf.json_format",
+    "gymnasium",
+    "jsonschema",
+    "networkx",
+    "pandas",
+    "pydantic.main",
+    "requests",
+    "rich.console",
     "scipy.signal",
     "torch._dynamo",
+    "yaml",
 )
-# No test reads Ray's metrics, and collecting them takes a third of an idle Ray's CPU time.
-WITHOUT_METRICS = {"RAY_enable_metrics_collection": "0", "REPORTER_UPDATE_INTERVAL_MS": "3600000"}
+STREAMS = 3  # standard input, output and error
 
 
 @contextmanager
 def ray_with_forked_workers(**options: Any) -> Iterator[None]:
-    """Run Ray during the block; ``options`` go to `start_ray`. Only Linux can fork torch safely."""
+    """Run a local Ray during the block; ``options`` go to `start_ray`."""
     import pytest
     import ray
-    from ray._private import parameter
 
     from camac_dra.utils.cluster.ray_settings import start_ray
 
-    with _server() as address:
-        with pytest.MonkeyPatch.context() as patch:
-            for name, value in WITHOUT_METRICS.items():
+    with fork_server(["camac_dra.training.experiment", *LIBRARIES, "ray"]) as folder:
+        with light_ray.light_ray(folder), pytest.MonkeyPatch.context() as patch:
+            for name, value in light_ray.WITHOUT_METRICS.items():
                 patch.setenv(name, value)
-            if sys.platform == "linux":
-                script = Path(parameter.__file__).with_name("workers") / "default_worker.py"
-                patch.setenv(forked_worker.RAY_SCRIPT, str(script))
-                patch.setenv(forked_worker.SERVER_SOCKET, address)
-                patch.setattr(
-                    parameter, "RayParams", partial(parameter.RayParams, worker_path=forked_worker.__file__)
-                )
             start_ray(**options)
         try:
             yield
@@ -65,14 +67,22 @@ def ray_with_forked_workers(**options: Any) -> Iterator[None]:
 
 
 @contextmanager
-def _server() -> Iterator[str]:
-    """Run `serve` in a child process, and yield the path of its socket."""
+def fork_server(modules: Sequence[str]) -> Iterator[Path]:
+    """Run `serve` in a child process, and yield a folder with its socket and the scripts that use it.
+
+    The server imports ``modules``. They may include ``ray`` only if it serves one job on one node, because
+    Ray reads their ids on import. Only Linux can fork torch safely; elsewhere, the folder has no socket.
+    """
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as listener:
-        address = os.path.join(folder, "socket")
-        listener.bind(address)
+        for script in (forked_worker, light_ray, minimal_agent):
+            shutil.copy(script.__file__, folder)
+        if sys.platform != "linux":
+            yield Path(folder)
+            return
+        listener.bind(os.path.join(folder, forked_worker.SOCKET))
         listener.listen()
         # Ray writes a worker's process title over its command line, so that must be long enough.
-        command = [sys.executable, "-m", __name__, str(listener.fileno()), " " * 200]
+        command = [sys.executable, "-m", __name__, str(listener.fileno()), " " * 200, *modules]
         with subprocess.Popen(
             command,
             cwd=ROOT,
@@ -83,32 +93,37 @@ def _server() -> Iterator[str]:
         ) as server:
             listener.close()  # if the server fails, workers are refused instead of waiting
             assert server.stdout.readline() == b"ready\n", "the fork server did not start"
-            yield address
+            yield Path(folder)
 
 
-def serve(listener: socket.socket) -> None:
-    """Fork a worker for each connection, until standard input closes."""
-    _preload()
+def serve(listener: socket.socket, modules: Sequence[str]) -> None:
+    """Import ``modules``, then fork a process for each connection, until standard input closes."""
+    atexit.register(os._exit, 0)  # runs last; unloading the libraries would take each worker a second
+    _preload([name for name in modules if name != "ray"])
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the workers
     print("ready", flush=True)
     while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:
         connection, _ = listener.accept()
         with connection, connection.makefile() as reader:
-            _, outputs, _, _ = socket.recv_fds(connection, 1, 2)
+            _, descriptors, _, _ = socket.recv_fds(connection, 1, STREAMS + len(forked_worker.NAMESPACES))
             line = reader.readline()
             if line.endswith("\n"):  # Ray may have killed the client
                 request = json.loads(line)
-                _preload_ray(request["environ"])
+                if "ray" in modules:
+                    _preload_ray(request["environ"])
                 if os.fork() == 0:
                     listener.close()
-                    _run_worker(*outputs, **request)
+                    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+                    _enter_node(descriptors[STREAMS:], request["folder"])
+                    _end_with_client(connection)
+                    _run_script(descriptors[:STREAMS], request["argv"], request["environ"])
                     return
-        for output in outputs:
-            os.close(output)
+        for descriptor in descriptors:
+            os.close(descriptor)
 
 
-def _preload() -> None:
-    for name in PRELOADED:
+def _preload(modules: Sequence[str]) -> None:
+    for name in modules:
         importlib.import_module(name)
     gc.freeze()  # a collection in a worker would copy the shared pages
 
@@ -118,29 +133,50 @@ def _preload_ray(environ: dict[str, str]) -> None:
 
     RLlib must stay out: it seeds Ray's generator of ids, so that all workers would draw the same ones.
     """
-    if "ray" not in sys.modules:
+    if "ray" not in sys.modules and "RAY_JOB_ID" in environ:
         os.environ.update(environ)
-        importlib.import_module("ray")
-        gc.freeze()
+        _preload(["ray"])
 
 
-def _run_worker(stdout: int, stderr: int, argv: list[str], environ: dict[str, str]) -> None:
-    """Give a forked process the state of a new one, and run Ray's worker script in it."""
+def _enter_node(namespaces: Sequence[int], folder: str) -> None:
+    """Continue in the client's namespaces and working folder, if it runs on a node."""
+    if os.path.samefile(namespaces[0], f"/proc/self/ns/{forked_worker.NAMESPACES[0]}"):
+        return
+    libc = ctypes.CDLL(None, use_errno=True)  # Python 3.11 lacks os.setns
+    for namespace in namespaces:
+        if libc.setns(namespace, 0) != 0:
+            raise OSError(ctypes.get_errno(), "cannot enter the node")
+    os.chdir(folder)
+    if os.fork() != 0:  # only children join the node's processes
+        os.wait()
+        os._exit(0)
+
+
+def _end_with_client(connection: socket.socket) -> None:
+    """Have the kernel kill this process when its client ends, because Ray stops an agent by killing that."""
+    fcntl.fcntl(connection, fcntl.F_SETOWN, os.getpid())
+    fcntl.fcntl(connection, fcntl.F_SETSIG, signal.SIGKILL)
+    fcntl.fcntl(connection, fcntl.F_SETFL, os.O_ASYNC)
+
+
+def _run_script(streams: Sequence[int], argv: list[str], environ: dict[str, str]) -> None:
+    """Give a forked process the state of a new one, and run Ray's script in it."""
     import numpy as np
     import torch
 
     os.setpgid(0, 0)  # Ray kills a worker's whole process group
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    os.dup2(stdout, sys.stdout.fileno())
-    os.dup2(stderr, sys.stderr.fileno())
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
     # Equal generators would hide a missing seed, or weights that were never synchronised.
     np.random.seed()  # noqa: NPY002 (RLlib uses the global generator)
     torch.seed()
     os.environ.clear()
     os.environ.update(environ)
+    sys.path[:0] = filter(None, environ.get("PYTHONPATH", "").split(os.pathsep))
     sys.argv = argv
     runpy.run_path(argv[0], run_name="__main__")
 
 
 if __name__ == "__main__":
-    serve(socket.socket(fileno=int(sys.argv[1])))
+    serve(socket.socket(fileno=int(sys.argv[1])), sys.argv[3:])

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tests.cluster.nodes import nodes, why_unavailable
+from tests.fork_server import LIBRARIES, fork_server
 
 
 def skip_or_fail(reason):
@@ -24,21 +25,28 @@ def needs():
     )
 
 
+@pytest.fixture(scope="session")
+def library_server():
+    """Return the folder of a fork server that has not imported the project, which jobs must ship."""
+    with fork_server(LIBRARIES) as folder:
+        yield folder
+
+
 @pytest.fixture
-def machines():
+def machines(library_server):
     """Return three nodes without Ray; only the first has the project."""
     if reason := why_unavailable():
         skip_or_fail(reason)
-    with nodes() as created:
+    with nodes(fork_server=library_server) as created:
         yield created
 
 
 @pytest.fixture(scope="module")
-def cluster():
+def cluster(library_server):
     """Return three Ray nodes with 1, 1 and 2 cores, the last with a fake GPU. Tests must leave them up."""
     if reason := why_unavailable():
         skip_or_fail(reason)
-    with nodes() as created:
+    with nodes(fork_server=library_server) as created:
         created.start_ray(
             {1: "--num-cpus=1 --metrics-export-port=8080", 2: "--num-cpus=1", 3: "--num-cpus=2 --num-gpus=1"}
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import shlex
 import shutil
 import subprocess
 import sys
@@ -18,6 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
+
+from tests.tools.forked_worker import SOCKET
 
 Result = TypeVar("Result")
 
@@ -33,6 +36,7 @@ BESIDE_OTHER_TESTS = {
     "RAY_prestart_worker_first_driver": "0",
 }
 PROJECT = "camac-dra"  # in the home folder
+FORK_SERVER = "tmp/fork_server"  # on a node's disk
 
 
 def why_unavailable() -> str | None:
@@ -86,6 +90,23 @@ class Nodes:
         for name in ("camac_dra", "rllib_configs", "cluster", "experiments"):
             shutil.copytree(ROOT / name, self.home(node) / PROJECT / name, dirs_exist_ok=True)
 
+    def use_fork_server(self, node: int, folder: Path) -> None:
+        """Make `start_ray` on a node use the `tests.fork_server` in ``folder``."""
+        shutil.copytree(folder, self._fork_server(node), copy_function=os.link)
+
+    @contextmanager
+    def new_interpreters(self, node: int) -> Iterator[None]:
+        """Make Ray on a node start its processes without the fork server during the block."""
+        address = self._fork_server(node) / SOCKET
+        hidden = address.rename(address.with_name("hidden"))
+        try:
+            yield
+        finally:
+            hidden.rename(address)
+
+    def _fork_server(self, node: int) -> Path:
+        return self._base / f"n{node}" / FORK_SERVER
+
     def start(self, node: int, command: str, log: Path, **variables: str) -> subprocess.Popen[bytes]:
         """Start a shell command on a node, in its copy of the project if any; output goes to ``log``."""
         arguments = [str(SCRIPT), "sh", str(node), "bash", "-c", f"cd {PROJECT} 2>/dev/null; {command}"]
@@ -124,19 +145,24 @@ class Nodes:
         )
         size = "--num-cpus=2 --memory=4000000000 --object-store-memory=300000000"
         quiet = "--include-log-monitor=false"  # it polls the workers' logs, which no driver prints
-        command = f"cd; ray start {role} --node-ip-address=10.77.0.{node} {size} {quiet} {extra_options}"
-        code, output = self.run(node, command, 120.0, **SETTINGS, **variables)
+        light_ray = f"python /{FORK_SERVER}/light_ray.py ray.scripts.scripts"
+        ray = light_ray if self._fork_server(node).exists() else "ray"
+        env = shlex.join(["env", *(f"{name}={value}" for name, value in variables.items())])
+        options = f"{role} --node-ip-address=10.77.0.{node} {size} {quiet} {extra_options}"
+        code, output = self.run(node, f"cd; {env} {ray} start {options}", 120.0, **SETTINGS)
         if code:
             raise RuntimeError(f"Ray did not start on node {node}: {output}")
 
 
 @contextmanager
-def nodes(count: int = 3) -> Iterator[Nodes]:
-    """Boot ``count`` nodes without Ray, and remove them on exit."""
+def nodes(count: int = 3, fork_server: Path | None = None) -> Iterator[Nodes]:
+    """Boot ``count`` nodes without Ray, and remove them on exit. ``fork_server`` is the folder of one."""
     created = Nodes(Path(tempfile.mkdtemp(prefix="nodes")))
     try:
         created.do("up", count)
         created.install(1)
+        for node in range(1, count + 1) if fork_server else ():
+            created.use_fork_server(node, fork_server)
         yield created
     finally:
         created.do("down")

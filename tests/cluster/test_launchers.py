@@ -1,6 +1,7 @@
 """On real nodes, every launcher in ``cluster/`` reproduces the result of a local run."""
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -25,10 +26,11 @@ def episode_rewards(run):
 
 
 @pytest.fixture(scope="module")
-def local_rewards(tmp_path_factory):
+def local_rewards(tmp_path_factory, library_server):
     folder = tmp_path_factory.mktemp("laptop")
-    command = f"{sys.executable}{RUN.removeprefix('python')} {OPTIONS} --training.output_dir {folder}"
-    subprocess.run(command.split(), cwd=ROOT, check=True, capture_output=True, timeout=280)
+    command = f"{sys.executable} -m light_ray camac_dra.run {OPTIONS} --training.output_dir {folder}"
+    variables = os.environ | {"PYTHONPATH": str(library_server)}
+    subprocess.run(command.split(), cwd=ROOT, env=variables, check=True, capture_output=True, timeout=280)
     return episode_rewards(folder / "same")
 
 
@@ -55,6 +57,7 @@ def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(machines
         return output
 
     run(1, "ray up -y mine.yaml")
+    eventually(lambda: machines.run(3, "pgrep -x raylet")[0] == 0)  # cheaper to poll than `ray status`
     eventually(lambda: "/4.0 CPU" in machines.run(2, "ray status", RAY_AUTH_MODE="token")[1])
     output = run(1, f"ray submit mine.yaml experiments/train.py -- {OPTIONS}")
     assert "Results:     n2:/root/runs/same" in output

@@ -21,15 +21,19 @@ CONFIG = ROOT / "rllib_configs" / "test.yaml"
 TOKEN = "5" * 64
 NODES = """
 import sys
+from pathlib import Path
 from ray.cluster_utils import Cluster
 from camac_dra.utils.cluster.ray_settings import without_dashboard_process
+from tests.tools.light_ray import light_ray
 
-size = {"object_store_memory": 10**8}
-head = {"node_ip_address": "127.0.0.2", "num_cpus": 0, "include_dashboard": False, **size}
-with without_dashboard_process():
+server = Path(sys.argv[1])
+small = {"object_store_memory": 10**8, "include_log_monitor": False, "no_monitor": True}
+head = {"node_ip_address": "127.0.0.2", "num_cpus": 0, "include_dashboard": False, **small}
+with light_ray(server), without_dashboard_process():
     cluster = Cluster(initialize_head=True, head_node_args=head)
 try:
-    cluster.add_node(node_ip_address="127.0.0.3", num_cpus=2, **size)
+    with light_ray(server):
+        cluster.add_node(node_ip_address="127.0.0.3", num_cpus=2, **small)
     print(cluster.address, flush=True)
     sys.stdin.read()
 finally:
@@ -38,10 +42,10 @@ finally:
 
 
 @pytest.fixture
-def two_nodes() -> Iterator[str]:
+def two_nodes(library_server: Path) -> Iterator[str]:
     """Start two token-protected raylets on separate loopback addresses. Only the second has CPUs."""
     process = subprocess.Popen(
-        [sys.executable, "-c", NODES],
+        [sys.executable, "-c", NODES, library_server],
         env={**_node_environment(), "RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": TOKEN},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

@@ -1,6 +1,7 @@
 """Fault tolerance of training, benchmarks and deployments on three real nodes without a shared folder.
 
 These check behaviour and the documented deadlines. ``experiments/benchmarks/cluster.py`` measures speed.
+Tests with their own ``machines`` come first, so that the shared ``cluster`` does not idle beside them.
 """
 
 import json
@@ -29,10 +30,12 @@ def reward(agent_id, allocation, resources):
 """
 # Allows training on a GPU that Ray counts but torch cannot see.
 NO_CUDA = """
+import time
 from camac_dra.training.algorithms.learner import Learner
 Learner.on_gpu = False
 
 def reward(agent_id, allocation, resources):
+    time.sleep(0.0005)
     return 1.0
 """
 
@@ -55,6 +58,80 @@ def write_custom_problem(cluster):
     return "mine.json"
 
 
+def test_package_version_mismatches_are_reported_before_training(machines):
+    other = machines.home(2) / "other" / "numpy-1.0.dist-info"
+    other.mkdir(parents=True)
+    (other / "METADATA").write_text("Name: numpy\nVersion: 1.0\n")
+    machines.start_ray({1: ""})
+    machines.start_ray({2: ""}, PYTHONPATH="/root/other")
+    code, output = machines.run(1, f"{RUN} {TINY} {ON_CLUSTER} --num_gpus 1")
+    assert "On n2 (10.77.0.2): numpy 1.0 (the driver has " in output
+    assert code == 2, output
+    assert "1 GPU needed, but the cluster has 0 of 0 free. Use --num_gpus 0" in output
+
+
+def test_redis_lets_agents_and_bus_survive_a_head_node_restart(machines, needs):
+    shutil.copy(needs("redis-server"), machines.home(2))
+    with Job(machines, "~/redis-server --bind 10.77.0.2 --port 7000 --requirepass secret", 2) as redis:
+        redis.expect("Ready to accept")
+        stored = {"RAY_REDIS_ADDRESS": "10.77.0.2:7000", "RAY_external_storage_namespace": "test"}
+        machines.start_ray({1: "--redis-password secret"}, **stored)
+        machines.start_ray({2: "--num-cpus=1", 3: "--num-cpus=1"})
+        machines.install(2)
+        train_to_deploy(machines, 2)
+        with Deploy(machines, "--steps 100000 --interval 0.2 --coordination.message_timeout 2", 2) as deploy:
+            deploy.undisturbed()
+            machines.do("kill", 1)
+            deploy.undisturbed(15)
+            machines.run(3, "pkill -9 -f '^ray::AgentActor'")
+            deploy.expect("is lost")
+            so_far = len(deploy.decisions())
+            eventually(lambda: len(deploy.decisions()) > so_far + 3)
+            machines.restart(1)  # the new head replaces it
+            deploy.expect("is back")
+            deploy.undisturbed()
+            deploy.signal("TERM")
+            summary = deploy.summary()
+    assert (summary["deaths"], summary["over_capacity"]) == (1, 0)
+
+
+def test_a_run_in_s3_is_resumed_on_another_machine(machines, needs):
+    shutil.copy(needs("weed"), machines.home(3))
+    user = {"name": "me", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin"]}
+    (machines.home(3) / "s3.json").write_text(json.dumps({"identities": [user]}))
+    keys = {
+        "AWS_ACCESS_KEY_ID": "key",
+        "AWS_SECRET_ACCESS_KEY": "secret",
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
+    server = "endpoint_override=10.77.0.3:8333&scheme=http&region=us-east-1"
+    url = f"s3://bucket/runs?{server}"
+    options = (
+        "--training.num_episodes 600 --training.checkpoint_interval 5 --training.evaluation_interval 500"
+    )
+    train = f"{RUN} {TINY} {options} --storage '{url}'"
+    opened = f"fs.FileSystem.from_uri('{url}&allow_bucket_creation=true')[0]"
+    make = f"from pyarrow import fs; {opened}.create_dir('bucket')"
+    listing = f"from camac_dra.training.persistence.stores import Store; print(*Store('{url}').names())"
+    weed = "~/weed server -dir=/tmp -ip=10.77.0.3 -s3 -s3.config=s3.json -master.volumeSizeLimitMB=64"
+    with Job(machines, weed, 3) as s3:
+        eventually(lambda: s3.check() and machines.run(1, f'python -c "{make}"', **keys)[0] == 0)
+        code, output = machines.run(1, train, **keys | {"AWS_SECRET_ACCESS_KEY": "wrong"})
+        assert (code, "cannot be opened" in output) == (2, True), output
+        machines.install(2)
+        with Job(machines, train, **keys):
+            eventually(lambda: "manifest.json" in machines.run(2, f'python -c "{listing}"', **keys)[1])
+            machines.do("kill", 1)
+        code, output = machines.run(2, train, **keys)
+        assert code == 0, output
+        assert "Resuming from" in output
+        stored = output.splitlines()[-2].removeprefix("Stored:").strip()
+        shutil.rmtree(machines.home(2) / PROJECT / "runs")
+        code, output = machines.run(2, f"{RUN} evaluate --checkpoint '{stored}' --heuristics none", **keys)
+        assert code == 0, output
+        s3.signal("KILL")
+
+
 def test_training_survives_a_network_partition_and_the_loss_of_a_node(cluster):
     assert "No module named 'camac_dra'" in cluster.run(2, "python -c 'import camac_dra'")[1]
     with Training(
@@ -68,9 +145,10 @@ def test_training_survives_a_network_partition_and_the_loss_of_a_node(cluster):
         training.sampled_by(4)
         cluster.do("kill", 3)
         training.sampled_by(2)
-        cluster.restart(3)
-        back = time.time()
-        assert training.sampled_by(4) - back <= 60.0
+        with cluster.new_interpreters(3):  # the deadline includes their start
+            cluster.restart(3)
+            back = time.time()
+            assert training.sampled_by(4) - back <= 60.0
         assert training.longest_pause(begun) <= 15.0
         training.signal("TERM")
         assert training.wait() == 143
@@ -94,18 +172,6 @@ def test_unsatisfiable_job_is_rejected_without_creating_files(cluster, options, 
     assert code == 2, output
     assert message in output.splitlines()[-1]
     assert not (cluster.home() / PROJECT / "refused").exists()
-
-
-def test_package_version_mismatches_are_reported_before_training(machines):
-    other = machines.home(2) / "other" / "numpy-1.0.dist-info"
-    other.mkdir(parents=True)
-    (other / "METADATA").write_text("Name: numpy\nVersion: 1.0\n")
-    machines.start_ray({1: ""})
-    assert machines.run(2, f"PYTHONPATH=~/other RAY_AUTH_MODE=token ray start {ON_CLUSTER}")[0] == 0
-    code, output = machines.run(1, f"{RUN} {TINY} {ON_CLUSTER} --num_gpus 1")
-    assert "On n2 (10.77.0.2): numpy 1.0 (the driver has " in output
-    assert code == 2, output
-    assert "1 GPU needed, but the cluster has 0 of 0 free. Use --num_gpus 0" in output
 
 
 def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
@@ -187,65 +253,3 @@ def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
     state = read_checkpoint(find_checkpoint(deploy.folder / "learned", prefer_best=False)).state["online"]
     assert state["steps"].max() - state["steps"].min() < 100, "replacements resume from the last update"
     assert state["accepted"].any()
-
-
-def test_redis_lets_agents_and_bus_survive_a_head_node_restart(machines, needs):
-    shutil.copy(needs("redis-server"), machines.home(2))
-    with Job(machines, "~/redis-server --bind 10.77.0.2 --port 7000 --requirepass secret", 2) as redis:
-        redis.expect("Ready to accept")
-        stored = {"RAY_REDIS_ADDRESS": "10.77.0.2:7000", "RAY_external_storage_namespace": "test"}
-        machines.start_ray({1: "--redis-password secret"}, **stored)
-        machines.start_ray({2: "--num-cpus=1", 3: "--num-cpus=1"})
-        machines.install(2)
-        train_to_deploy(machines, 2)
-        with Deploy(machines, "--steps 100000 --interval 0.2 --coordination.message_timeout 2", 2) as deploy:
-            deploy.undisturbed()
-            machines.do("kill", 1)
-            deploy.undisturbed(15)
-            machines.run(3, "pkill -9 -f '^ray::AgentActor'")
-            deploy.expect("is lost")
-            so_far = len(deploy.decisions())
-            eventually(lambda: len(deploy.decisions()) > so_far + 3)
-            machines.restart(1)  # the new head replaces it
-            deploy.expect("is back")
-            deploy.undisturbed()
-            deploy.signal("TERM")
-            summary = deploy.summary()
-    assert (summary["deaths"], summary["over_capacity"]) == (1, 0)
-
-
-def test_a_run_in_s3_is_resumed_on_another_machine(machines, needs):
-    shutil.copy(needs("weed"), machines.home(3))
-    user = {"name": "me", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin"]}
-    (machines.home(3) / "s3.json").write_text(json.dumps({"identities": [user]}))
-    keys = {
-        "AWS_ACCESS_KEY_ID": "key",
-        "AWS_SECRET_ACCESS_KEY": "secret",
-        "AWS_EC2_METADATA_DISABLED": "true",
-    }
-    server = "endpoint_override=10.77.0.3:8333&scheme=http&region=us-east-1"
-    url = f"s3://bucket/runs?{server}"
-    options = (
-        "--training.num_episodes 600 --training.checkpoint_interval 5 --training.evaluation_interval 500"
-    )
-    train = f"{RUN} {TINY} {options} --storage '{url}'"
-    opened = f"fs.FileSystem.from_uri('{url}&allow_bucket_creation=true')[0]"
-    make = f"from pyarrow import fs; {opened}.create_dir('bucket')"
-    listing = f"from camac_dra.training.persistence.stores import Store; print(*Store('{url}').names())"
-    weed = "~/weed server -dir=/tmp -ip=10.77.0.3 -s3 -s3.config=s3.json -master.volumeSizeLimitMB=64"
-    with Job(machines, weed, 3) as s3:
-        eventually(lambda: s3.check() and machines.run(1, f'python -c "{make}"', **keys)[0] == 0)
-        code, output = machines.run(1, train, **keys | {"AWS_SECRET_ACCESS_KEY": "wrong"})
-        assert (code, "cannot be opened" in output) == (2, True), output
-        machines.install(2)
-        with Job(machines, train, **keys):
-            eventually(lambda: "manifest.json" in machines.run(2, f'python -c "{listing}"', **keys)[1])
-            machines.do("kill", 1)
-        code, output = machines.run(2, train, **keys)
-        assert code == 0, output
-        assert "Resuming from" in output
-        stored = output.splitlines()[-2].removeprefix("Stored:").strip()
-        shutil.rmtree(machines.home(2) / PROJECT / "runs")
-        code, output = machines.run(2, f"{RUN} evaluate --checkpoint '{stored}' --heuristics none", **keys)
-        assert code == 0, output
-        s3.signal("KILL")

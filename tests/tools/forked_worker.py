@@ -1,23 +1,37 @@
-"""The script that the tests' Ray runs to start a worker. It asks `tests.fork_server` for one."""
+"""Run one of Ray's scripts in a process from `tests.fork_server`, whose socket is beside this file.
 
+This takes the place of Ray's ``setup_worker.py``, and has its arguments. Without the socket, the script runs
+in a new interpreter.
+"""
+
+import argparse
 import json
 import os
 import socket
 import sys
 
-SERVER_SOCKET = "CAMAC_TEST_FORK_SERVER"
-RAY_SCRIPT = "CAMAC_TEST_RAY_WORKER"
+SOCKET = "socket"
+NAMESPACES = ("net", "uts", "pid", "mnt")  # those of a node; see nodes.sh
 
 
 def main() -> None:
-    """Start the worker, and exit when it does."""
-    argv = [os.environ[RAY_SCRIPT], *sys.argv[1:]]
-    if "--runtime-env-hash=0" not in argv:  # a runtime environment may change what is imported
-        os.execv(sys.executable, [sys.executable, *argv])
+    """Start the script, and exit when it does."""
+    parser = argparse.ArgumentParser(allow_abbrev=False)
+    parser.add_argument("--language")  # only workers have it
+    parser.add_argument("--serialized-runtime-env-context", dest="context", type=json.loads, default={})
+    options, argv = parser.parse_known_args()
+    address = os.path.join(os.path.dirname(__file__), SOCKET)
+    if options.context.get("command_prefix") or not os.path.exists(address):
+        setup = [os.path.join(os.path.dirname(argv[0]), "setup_worker.py")] if options.language else []
+        os.execv(sys.executable, [sys.executable, *setup, *sys.argv[1:]])
+
+    environ = os.environ | options.context.get("env_vars", {})
+    request = {"argv": argv, "environ": environ, "folder": os.getcwd()}
+    namespaces = [os.open(f"/proc/self/ns/{name}", os.O_RDONLY) for name in NAMESPACES]
     with socket.socket(socket.AF_UNIX) as connection:
-        connection.connect(os.environ[SERVER_SOCKET])
-        socket.send_fds(connection, [b"\0"], [sys.stdout.fileno(), sys.stderr.fileno()])
-        connection.sendall(json.dumps({"argv": argv, "environ": dict(os.environ)}).encode() + b"\n")
+        connection.connect(address)
+        socket.send_fds(connection, [b"\0"], [0, 1, 2, *namespaces])
+        connection.sendall(json.dumps(request).encode() + b"\n")
         connection.recv(1)
 
 

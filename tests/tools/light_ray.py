@@ -1,0 +1,59 @@
+"""Start Ray with forked workers and agents, and without the services that no test uses.
+
+``python light_ray.py MODULE ARGUMENT...`` runs a module that starts Ray, such as ``ray.scripts.scripts``.
+`tests.fork_server` copies this file to its folder. It must run on nodes that lack the project.
+"""
+
+from __future__ import annotations
+
+import os
+import runpy
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
+
+WITHOUT_METRICS = {"RAY_enable_metrics_collection": "0"}
+
+
+@contextmanager
+def light_ray(folder: Path, *, metrics: bool = False) -> Iterator[None]:
+    """Make the Ray nodes that start during the block use the fork server in ``folder``.
+
+    Only with ``metrics`` does a node export them, which needs the full dashboard agent.
+    """
+    from ray._private import parameter, ray_constants, services
+
+    client = str(folder / "forked_worker.py")
+
+    def interpreter(component: str, *_: object) -> list[str]:
+        is_minimal = component == ray_constants.PROCESS_TYPE_DASHBOARD_AGENT and not metrics
+        return [sys.executable, client, *([str(folder / "minimal_agent.py")] if is_minimal else [])]
+
+    with (
+        patch.object(parameter, "RayParams", partial(parameter.RayParams, setup_worker_path=client)),
+        patch.object(services, "_build_python_executable_command_memory_profileable", interpreter),
+    ):
+        yield
+
+
+def main() -> None:
+    """Run the module without Ray's dashboard and client server, and with metrics only if they have a port."""
+    from ray._private import node, services
+
+    del sys.argv[0]
+    metrics = any(argument.startswith("--metrics-export-port") for argument in sys.argv)
+    # No test reads the statistics about the machine that the agent reports.
+    os.environ.update({"REPORTER_UPDATE_INTERVAL_MS": "3600000"} if metrics else WITHOUT_METRICS)
+    with (
+        light_ray(Path(__file__).parent, metrics=metrics),
+        patch.object(services, "start_api_server", return_value=("", None)),
+        patch.object(node.Node, "start_ray_client_server"),
+    ):
+        runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+
+
+if __name__ == "__main__":
+    main()
