@@ -51,8 +51,13 @@ def test_aws_config_is_valid_with_a_gpu_head_node():
 )
 @pytest.mark.parametrize("name", ["rayjob", "raycluster"])
 def test_kubernetes_api_server_accepts_the_manifest(name, kubernetes):
-    definition = gzip.decompress((KUBERAY / f"ray.io_{name}s.yaml.gz").read_bytes())
-    kubernetes.kubectl("create", "-f", "-", stdin=definition.decode())
+    definition = yaml.load(
+        gzip.decompress((KUBERAY / f"ray.io_{name}s.yaml.gz").read_bytes()), yaml.CSafeLoader
+    )
+    spec = definition["spec"]
+    spec["versions"] = [version for version in spec["versions"] if version["storage"]]  # each takes seconds
+    kubernetes.request("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+    eventually(lambda: kubernetes.request("GET", f"/apis/ray.io/v1/{name}s", tolerate=(404,)))
 
     def usable():  # kubectl discovers a new resource kind with a delay
         with suppress(AssertionError):
