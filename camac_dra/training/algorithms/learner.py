@@ -8,7 +8,6 @@ path. The fragments come from ``training/rollout/``.
 
 from __future__ import annotations
 
-import math
 import warnings
 from abc import ABC, abstractmethod
 from collections import deque
@@ -26,7 +25,7 @@ from torch import nn
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import find_model_class
 from camac_dra.models.devices import move_to
-from camac_dra.models.files import tensors_to_arrays, to_plain
+from camac_dra.models.files import is_finite, tensors_to_arrays, to_plain
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
@@ -350,8 +349,7 @@ class Learner(ABC, Generic[PolicyT]):
         """
         for name, policy in self.policies.items():
             for parameter, value in policy.named_parameters():
-                # The sum is a quick first test, but it can overflow.
-                if not math.isfinite(value.detach().sum()) and not value.isfinite().all():
+                if not is_finite(value):
                     raise TrainingDivergedError(
                         f"policy {name!r} has NaN or infinite weights in {parameter}. Try a lower "
                         "model.learning_rate"
