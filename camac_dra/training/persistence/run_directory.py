@@ -129,6 +129,7 @@ class RunDirectory:
         self.path = path
         self._created = created
         self.checkpoints = CheckpointStore(path / FOLDER, keep_checkpoints)
+        self.config_text: str | None = None  # from the latest call of `write_config`
         self._lock: IO[str] | None = lock_directory(path)
 
     @classmethod
@@ -170,7 +171,8 @@ class RunDirectory:
 
     def write_config(self, config: Config) -> None:
         """Write ``config.yaml``."""
-        atomic_write_text(self.path / CONFIG, as_yaml(config))
+        self.config_text = as_yaml(config)
+        atomic_write_text(self.path / CONFIG, self.config_text)
 
     def write_metrics(self, metrics: dict[str, Any]) -> None:
         """Write ``metrics.json``."""
