@@ -99,7 +99,7 @@ def _sort_for_speed(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Exempt the modules and tests from garbage collection, which runs after every test on Ray."""
+    """Exempt the modules and tests from garbage collection, which runs after many tests on Ray."""
     gc.collect()
     gc.freeze()
 
@@ -139,12 +139,12 @@ def fail_on_new_actors(before: set[str], where: str) -> None:
     """Fail when actors besides ``before`` outlive a time of grace; each is reported once, none is killed."""
     deadline = time.monotonic() + GRACE_SECONDS
     while True:
-        gc.collect()
         leaked = {key: name for key, name in live_actors().items() if key not in before | _reported}
         if not leaked:
             return
         if time.monotonic() > deadline:
             break
+        gc.collect()  # a reference cycle may hold an actor's last handle
         time.sleep(0.1)
     _reported.update(leaked)
     pytest.fail(
