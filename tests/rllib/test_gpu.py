@@ -21,12 +21,17 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
 
+RLLIB = {
+    "training.trainer": "rllib",
+    "training.evaluation_interval": None,
+    "training.checkpoint_interval": 100,
+}
 RUNS = {
     "PPO": {**GRAPH, "model.type": "attention"},
     "APPO": {**QUEUES, "training.num_episodes": 8},
     "IMPALA": {**QUEUES, "environment.action_type": "multi_discrete", "training.num_episodes": 8},
-    "DQN": {**QUEUES, "training.batch_size": 4},
-    "SAC": {**CONTINUOUS, "training.batch_size": 4},
+    "DQN": {**QUEUES, "training.batch_size": 4, "training.num_envs": 4},
+    "SAC": {**CONTINUOUS, "training.batch_size": 4, "training.num_envs": 4},
 }
 
 
@@ -41,8 +46,8 @@ def assert_learned_on_the_gpu(cuda):
 @pytest.mark.parametrize("algorithm", RUNS)
 def test_gpu_run_trains_resumes_and_exports_only_cpu_tensors(algorithm, cuda, tmp_path, monkeypatch):
     monkeypatch.setattr(torch_learner, "get_device", lambda *_: CUDA)  # its torch.device(0) needs a driver
-    rllib = {"training.trainer": "rllib", "training.algorithm": algorithm}
-    config = build_config(None, {**SMALL, **RUNS[algorithm], **rllib, "training.output_dir": str(tmp_path)})
+    settings = {**RUNS[algorithm], "training.algorithm": algorithm, "training.output_dir": str(tmp_path)}
+    config = build_config(None, {**SMALL, **RLLIB, **settings})
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         assert_learned_on_the_gpu(cuda)

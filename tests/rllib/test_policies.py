@@ -224,7 +224,7 @@ REJECTED: dict[str, Callable[[], AlgorithmConfig]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("message", REJECTED)
 def test_save_policies_rejects_unsupported_setups(message: str, build: Build, tmp_path: Path) -> None:
-    algorithm = build(REJECTED[message]())
+    algorithm = build(REJECTED[message]().env_runners(num_envs_per_env_runner=1))
     with pytest.raises(ConfigurationError, match=message):
         save_policies(algorithm, tmp_path / "saved")
     assert not (tmp_path / "saved").exists()

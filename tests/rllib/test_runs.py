@@ -19,6 +19,7 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from tests.training.small_runs import as_options
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
@@ -30,6 +31,8 @@ TINY = {
     "training.batch_size": 20,
     "training.num_epochs": 1,
 }
+# Enough for the algorithms that finish their updates within each iteration, unlike APPO and IMPALA.
+FEW_EPISODES = {"training.num_episodes": 8}
 PRICED = {
     "environment": {
         "agent_names": ["vc3sl / large", "vc6YE / large"],
@@ -45,13 +48,13 @@ PRICED = {
 @pytest.mark.parametrize(
     ("algorithm", "overrides"),
     [
-        ("PPO", {"training.policies": "per_agent", "coordination.protocol": "centralized"}),
-        ("PPO", {"model.recurrent_size": 4}),
-        ("PPO", PRICED),
+        ("PPO", {"training.policies": "per_agent", "coordination.protocol": "centralized", **FEW_EPISODES}),
+        ("PPO", {"model.recurrent_size": 4, **FEW_EPISODES}),
+        ("PPO", {**PRICED, **FEW_EPISODES}),
         ("APPO", {"model.type": "gnn"}),
         ("IMPALA", {"environment.factory": "tests.training.foreign_environments.Signals"}),
-        ("DQN", {"training.num_envs": 8}),
-        ("SAC", {"training.num_envs": 8}),
+        ("DQN", {"training.num_envs": 8, **FEW_EPISODES}),
+        ("SAC", {"training.num_envs": 8, **FEW_EPISODES}),
     ],
 )
 def test_run_trains_and_resumes(
@@ -66,13 +69,14 @@ def test_run_trains_and_resumes(
     }
     settings["training.output_dir"] = str(tmp_path)
     config = build_config(root / "rllib_configs" / "test.yaml", settings)
+    episodes = config.training.num_episodes
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         done = experiment.algorithm.counters
         trained = experiment.algorithm.joint_policy()
         best = experiment.best_checkpoint()
-    assert done.env_steps >= 16 * 5
-    assert done.episodes >= 16
+    assert done.env_steps >= episodes * 5
+    assert done.episodes >= episodes
     metrics = json.loads((tmp_path / "run" / "metrics.json").read_text())
     assert len(metrics["training"]["episode_rewards"]) == done.episodes
     assert metrics["curves"]["loss" if algorithm not in ("DQN", "SAC") else "q_value"][-1] is not None
@@ -81,13 +85,13 @@ def test_run_trains_and_resumes(
     policy = load_policy(best, trust=config)
     assert policy.team == trained.team
     options = SessionOptions(trust=config)
-    with Experiment.resume(tmp_path / "run", {"training.num_episodes": 32}, options) as experiment:
+    with Experiment.resume(tmp_path / "run", {"training.num_episodes": 2 * episodes}, options) as experiment:
         before = experiment.algorithm.joint_policy()
         for actor, other in zip(before.actors, trained.actors, strict=True):
             for key, value in actor.inference_weights().items():
                 np.testing.assert_array_equal(value, other.inference_weights()[key], err_msg=key)
         assert experiment.train() is Status.COMPLETE
-        assert experiment.algorithm.counters.env_steps >= 32 * 5
+        assert experiment.algorithm.counters.env_steps >= 2 * episodes * 5
 
 
 @pytest.mark.slow
@@ -116,7 +120,7 @@ def test_train_and_evaluate_commands_work_with_rllib(
         "--training.trainer",
         "rllib",
     ]
-    arguments += [argument for name, value in TINY.items() for argument in (f"--{name}", str(value))]
+    arguments += as_options(TINY)
     assert main([*arguments, "--training.output_dir", str(tmp_path), "--training.name", "run"]) == 0
     assert "of optimum" in capsys.readouterr().out
     assert main(["evaluate", "--checkpoint", str(tmp_path / "run"), "--episodes", "2"]) == 0

@@ -62,7 +62,7 @@ def test_algorithm_trains_and_its_saved_policy_takes_the_same_actions(
     algorithm = small(name, strategy="tests.rllib.small.smallest_first", **settings).build_algo()
     try:
         before = {key: value.copy() for key, value in algorithm.learner_group.get_weights().items()}
-        for _ in range(3):
+        for _ in range(3 if name.startswith(("APPO", "IMPALA")) else 2):  # these two learn with a delay
             result = algorithm.train()
         after = algorithm.learner_group.get_weights()
         save_policies(algorithm, tmp_path / "trained")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,14 @@ def small(root: Path, tmp_path: Path) -> Any:
         return build_config(root / "rllib_configs" / "test.yaml", {**values, **dotted})
 
     return make
+
+
+@pytest.fixture
+def tiny(small: Any) -> Any:
+    """Return a factory like `small`, with the settings `small_runs.SHORT_EPISODES`."""
+    from tests.training.small_runs import SHORT_EPISODES  # loads torch
+
+    return partial(small, **SHORT_EPISODES)
 
 
 @pytest.fixture(scope="session")

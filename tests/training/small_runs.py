@@ -18,6 +18,14 @@ from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
 
 ITERATIONS = 6  # of 4 episodes each
+# Overrides of the configuration `test`, for runs in which it does not matter what is learned.
+# An iteration has 60 rows, in two minibatches.
+SHORT_EPISODES = {
+    "environment.max_episode_length": 5,
+    "training.fragment_length": 5,
+    "training.batch_size": 30,
+    "training.num_epochs": 1,
+}
 
 
 class SignalAfter(Display):
@@ -35,6 +43,11 @@ class SignalAfter(Display):
 
     def say(self, text: str) -> None:
         self.said.append(text)
+
+
+def as_options(settings: dict[str, Any]) -> list[str]:
+    """Return settings, by dotted path, as command-line options."""
+    return [word for name, value in settings.items() for word in (f"--{name}", str(value))]
 
 
 def train(config: Config, display: Display | None = None) -> tuple[Status, Path]:

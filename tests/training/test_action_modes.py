@@ -116,7 +116,7 @@ def test_evaluate_uses_the_action_mode_of_the_checkpoint_unless_overridden(run, 
     assert evaluated(run, tmp_path) == followed
     assert evaluated(run, tmp_path, "--record", str(tmp_path / "steps.hdf5")) == followed
     assert evaluated(run, tmp_path, "--seed", "7")["rows"][0]["reward"] != followed["rows"][0]["reward"]
-    overridden = evaluated(run, tmp_path, "--action_mode", "most_likely")
+    overridden = evaluated(run, tmp_path, "--action_mode", "most_likely", "--episodes", "2")
     assert (overridden["action_mode"], overridden["rows"][0]["reward"]) == ("most_likely", 0.0)
 
 
@@ -163,18 +163,18 @@ def test_progress_line_shows_training_and_validation_scores_on_the_same_scale(tr
 
 
 @pytest.mark.slow
-def test_progress_line_shows_efficiency_when_agents_are_trained_on_marginal_rewards(small):
+def test_progress_line_shows_efficiency_when_agents_are_trained_on_marginal_rewards(tiny):
     display = Remarks()
-    _, run = train(small(environment__credit="marginal"), display)
+    _, run = train(tiny(environment__credit="marginal"), display)
     curves = metrics_of(run)["curves"]
     assert curves["reward"][-1] != pytest.approx(curves["efficiency"][-1], rel=0.1)
     assert display.shown[-1].startswith(f"reward {curves['efficiency'][-1]:.4g}  validation")
 
 
 @pytest.mark.slow
-def test_latest_checkpoint_is_chosen_as_the_best_when_scores_are_tied(small):
+def test_latest_checkpoint_is_chosen_as_the_best_when_scores_are_tied(tiny):
     constant = {"environment__reward_fn": f"{__name__}.constant_reward", "training__checkpoint_interval": 50}
-    _, run = train(small(**constant, training__evaluation_interval=1))
+    _, run = train(tiny(**constant, training__evaluation_interval=1))
     assert len({evaluation["score"] for evaluation in metrics_of(run)["evaluations"]}) == 1
     best = read_manifest(find_checkpoint(run, prefer_best=True))
     assert (best.iteration, best.action_mode) == (ITERATIONS, "most_likely")
@@ -185,8 +185,8 @@ def constant_reward(*_):
 
 
 @pytest.mark.slow
-def test_sampled_action_mode_is_rejected_for_a_dqn_checkpoint(small, capsys):
-    _, run = train(small(model__type="dqn", training__num_episodes=8))
+def test_sampled_action_mode_is_rejected_for_a_dqn_checkpoint(tiny, capsys):
+    _, run = train(tiny(model__type="dqn", training__num_episodes=8))
     assert "score_sampled" not in metrics_of(run)["evaluations"][-1]
     assert main(["evaluate", "--checkpoint", str(run), "--action_mode", "sampled"]) == 2
     assert "trained with dqn" in capsys.readouterr().err

@@ -67,9 +67,10 @@ def test_algorithm_learns_the_toy_task(
 def test_the_same_seed_gives_the_same_learning_curve(make: Make, kind: str, policies: str) -> None:
     settings = {**EVERYTHING, "policies": policies, "num_epochs": 1}
     one, two = (make(INACTIVE_AGENTS, kind, seed=7, **settings) for _ in range(2))
-    assert curve(one, 4) == curve(two, 4)
+    expected = curve(one, 4)
+    assert curve(two, 4) == expected
     assert same(weights(one), weights(two))
-    assert curve(make(INACTIVE_AGENTS, kind, seed=8, **settings), 1) != curve(two, 1)
+    assert curve(make(INACTIVE_AGENTS, kind, seed=8, **settings), 1) != expected[:1]
 
 
 @pytest.mark.slow
@@ -84,13 +85,13 @@ def test_the_same_seed_gives_the_same_learning_curve(make: Make, kind: str, poli
     ],
 )
 def test_resume_is_bit_exact(make: Make, kind: str, settings: dict[str, Any]) -> None:
-    whole = make({"absent": True}, kind, **settings)
+    whole = make({"absent": True}, kind, num_epochs=1, **settings)
     curve(whole, 3)
     file = io.BytesIO()
     torch.save(whole.get_training_state(), file)
     rest = curve(whole, 4)
     file.seek(0)
-    resumed = make({"absent": True}, kind, **settings)
+    resumed = make({"absent": True}, kind, num_epochs=1, **settings)
     curve(resumed, 1)  # this earlier training must not affect the result
     resumed.set_training_state(torch.load(file, weights_only=True))
     assert resumed.lost_on_resume() is None

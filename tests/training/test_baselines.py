@@ -228,8 +228,9 @@ def test_background_evaluates_a_checkpoint_as_the_parent_would(
     spare_core: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(baselines, "MIN_BACKGROUND_CELLS", 0)
-    short = {"training.num_episodes": 1, "environment.max_episode_length": 48}
-    config = build_config("gpu_carbon", {**FOUR_DAYS, **short, "training.output_dir": str(tmp_path)})
+    short = {"training.num_episodes": 1, "environment.max_episode_length": 24}
+    short |= {**FOUR_DAYS, "environment.dynamics.options.evaluation.episode_length": 48}
+    config = build_config("gpu_carbon", {**short, "training.output_dir": str(tmp_path)})
     jobs = [PolicyJob(), PolicyJob(untrained=True), DAY_AHEAD_JOB]
     with (
         baselines_in_background(config, [], awaits_policy=True) as background,

@@ -22,6 +22,7 @@ from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
+from tests.training.small_runs import SHORT_EPISODES, as_options
 
 TINY = {"training.num_episodes": 24, "training.evaluation_interval": 1, "training.checkpoint_interval": 1}
 
@@ -320,8 +321,11 @@ def test_killed_benchmark_resumes_without_repeating_finished_runs(
     folder = tmp_path / "benchmark"
     run = folder / "runs" / "test_own_seed0"
     words = ["benchmark", "--scenarios", "test", "--seeds", "1", "--output", str(folder)]
-    for name, value in {**TINY, "training.num_episodes": 150}.items():
-        words += [f"--{name}", str(value)]
+    settings = {**SHORT_EPISODES, **TINY, "training.num_episodes": 100}
+    words += as_options(settings)
+    rules, _ = grid(["test"], [OWN], 1, folder, settings)
+    assert not execute_runs([rules], folder, [], print)
+    rules_finished = (rules.path / "result.json").stat().st_mtime_ns
     variables = {**os.environ, "PYTHONPATH": str(root)}
     first = subprocess.Popen([sys.executable, "-m", "camac_dra.run", *words], env=variables)
     while not (run / "checkpoints" / "iteration_000003").exists():
@@ -337,6 +341,7 @@ def test_killed_benchmark_resumes_without_repeating_finished_runs(
     assert "iteration_" in sessions[1]["resumed_from"]
     results = {path: path.stat().st_mtime_ns for path in folder.glob("runs/*/result.json")}
     assert len(results) == 2
+    assert results[rules.path / "result.json"] == rules_finished
     assert "best rule" in capsys.readouterr().out
 
     assert main(words) == 0

@@ -73,7 +73,8 @@ def test_dqn_defaults_to_one_action_per_resource_under_a_coordination_protocol(r
 
 
 @pytest.mark.slow
-def test_validation_evaluation_and_resume_use_the_protocol(agreed: Config) -> None:
+def test_validation_evaluation_and_resume_use_the_protocol(tiny: Any) -> None:
+    agreed = tiny(**CONSENSUS, training__num_episodes=8)
     with Experiment.start(agreed) as experiment:
         agreement: Any = experiment.algorithm.env_runner.env.agreement
         assert isinstance(agreement, ProtocolAgreement)
@@ -100,10 +101,10 @@ def test_validation_evaluation_and_resume_use_the_protocol(agreed: Config) -> No
 
 
 @pytest.mark.slow
-def test_resumed_gossip_run_matches_an_uninterrupted_run(small: Any) -> None:
+def test_resumed_gossip_run_matches_an_uninterrupted_run(tiny: Any) -> None:
     settings = {"coordination__protocol": "gossip", "training__name": "whole", "training__num_episodes": 16}
-    _, whole = train(small(**settings))
-    _, cut = train(small(**settings | {"training__name": "cut"}), SignalAfter(2))
+    _, whole = train(tiny(**settings))
+    _, cut = train(tiny(**settings | {"training__name": "cut"}), SignalAfter(2))
     resume(cut)
     assert_same_training(whole, cut)
 

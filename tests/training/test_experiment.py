@@ -95,8 +95,8 @@ def test_metrics_are_logged_per_policy_and_per_agent(small: Any) -> None:
 
 
 @pytest.mark.slow
-def test_divergence_error_names_the_policy(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    with Experiment.start(small(training__policies="per_agent")) as experiment:
+def test_divergence_error_names_the_policy(tiny: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Experiment.start(tiny(training__policies="per_agent")) as experiment:
         learner = experiment.algorithm.learner
         original = learner.loss
 
@@ -133,7 +133,7 @@ def test_seed_determines_the_run(small: Any, finished: Path) -> None:
 
 @pytest.mark.slow
 def test_training_stops_early_when_the_score_stops_improving(
-    small: Any, monkeypatch: pytest.MonkeyPatch
+    tiny: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scores = iter([1.0, 3.0, 2.0, 3.0, 2.5, 9.0])
 
@@ -143,7 +143,7 @@ def test_training_stops_early_when_the_score_stops_improving(
 
     monkeypatch.setattr(training_loop, "validate", scripted)
     status, run = train(
-        small(
+        tiny(
             training__early_stopping=True,
             training__early_stopping_patience=12,
             training__evaluation_interval=1,
@@ -159,11 +159,11 @@ def test_training_stops_early_when_the_score_stops_improving(
 
 
 @pytest.mark.slow
-def test_time_limit_includes_the_time_spent_before_a_resume(small: Any) -> None:
-    status, run = train(small(training__time_limit=1e-6))
+def test_time_limit_includes_the_time_spent_before_a_resume(tiny: Any) -> None:
+    status, run = train(tiny(training__time_limit=1e-6))
     assert status is Status.OUT_OF_TIME
     assert json.loads((run / "metrics.json").read_text())["timing"]["seconds"] == 0.0
-    _, longer = train(small(training__name="longer"), SignalAfter(2))
+    _, longer = train(tiny(training__name="longer"), SignalAfter(2))
     seconds = json.loads((longer / "metrics.json").read_text())["timing"]["seconds"]
     status, _ = resume(longer, training__time_limit=seconds)
     assert status is Status.OUT_OF_TIME
@@ -171,15 +171,15 @@ def test_time_limit_includes_the_time_spent_before_a_resume(small: Any) -> None:
 
 
 @pytest.mark.slow
-def test_final_evaluation_runs_even_without_an_evaluation_interval(small: Any) -> None:
-    _, run = train(small(training__evaluation_interval=None, training__checkpoint_interval=1))
+def test_final_evaluation_runs_even_without_an_evaluation_interval(tiny: Any) -> None:
+    _, run = train(tiny(training__evaluation_interval=None, training__checkpoint_interval=1))
     assert [evaluation["iteration"] for evaluation in metrics_of(run)["evaluations"]] == [ITERATIONS]
     assert read_checkpoint(run / "checkpoints" / f"iteration_{ITERATIONS:06d}").score is not None
 
 
 @pytest.mark.slow
-def test_diverged_run_stops_and_keeps_the_last_good_checkpoint(small: Any) -> None:
-    _, run = train(small(model__activation="relu", training__grad_clip=None), SignalAfter(3))
+def test_diverged_run_stops_and_keeps_the_last_good_checkpoint(tiny: Any) -> None:
+    _, run = train(tiny(model__activation="relu", training__grad_clip=None), SignalAfter(3))
     with pytest.raises(
         TrainingDivergedError,
         match=r"diverged in iteration 4: .*finite.*the last good checkpoint is .*_000003",
@@ -213,9 +213,9 @@ def rewarded_by(config: Config, reward_fn: Any) -> Config:
 
 
 @pytest.mark.slow
-def test_reward_failure_during_training_keeps_the_last_good_checkpoint(small: Any) -> None:
-    config = small(environment__credit="team", training__checkpoint_interval=1)
-    calls = int(1.5 * 80 * config.environment.num_agents)  # within the second iteration
+def test_reward_failure_during_training_keeps_the_last_good_checkpoint(tiny: Any) -> None:
+    config = tiny(environment__credit="team", training__checkpoint_interval=1)
+    calls = int(1.5 * 20 * config.environment.num_agents)  # within the second iteration
     with (
         pytest.raises(
             ConfigurationError,
@@ -276,9 +276,9 @@ def test_reward_function_that_handles_a_zero_allocation_causes_no_warning(
     assert not caplog.records
 
 
-def test_non_finite_weights_are_never_saved(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_finite_weights_are_never_saved(tiny: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """No loss is computed after an iteration's last update, so only a check of the weights can catch this."""
-    with Experiment.start(small(training__checkpoint_interval=1)) as experiment:
+    with Experiment.start(tiny(training__checkpoint_interval=1)) as experiment:
         learner = experiment.algorithm.learner
         learn_once = learner.learn
 
@@ -299,19 +299,19 @@ def test_non_finite_weights_are_never_saved(small: Any, monkeypatch: pytest.Monk
 # The run directory
 
 
-def test_duplicate_or_invalid_run_names_are_rejected(small: Any) -> None:
-    _, run = train(small(training__name="mine", training__num_episodes=4))
+def test_duplicate_or_invalid_run_names_are_rejected(tiny: Any) -> None:
+    _, run = train(tiny(training__name="mine", training__num_episodes=4))
     with pytest.raises(ConfigurationError, match=r"a run named 'mine' already exists in .*resume .*mine"):
-        Experiment.start(small(training__name="mine"))
+        Experiment.start(tiny(training__name="mine"))
     for name in ("../up", "a/b", ".hidden"):
         with pytest.raises(ConfigurationError, match=r"training.name: must be the name of a folder"):
-            Experiment.start(small(training__name=name))
+            Experiment.start(tiny(training__name=name))
     assert [path.name for path in run.parent.iterdir()] == ["mine"]
 
 
 @pytest.mark.slow
-def test_unnamed_runs_started_together_get_separate_folders(small: Any) -> None:
-    runs = {train(small(training__num_episodes=4))[1] for _ in range(2)}
+def test_unnamed_runs_started_together_get_separate_folders(tiny: Any) -> None:
+    runs = {train(tiny(training__num_episodes=4))[1] for _ in range(2)}
     assert len(runs) == 2
 
 
@@ -333,9 +333,9 @@ def test_folder_creation_errors_are_reported(small: Any, monkeypatch: pytest.Mon
 
 @pytest.mark.slow
 def test_full_disk_stops_the_run_and_keeps_the_last_checkpoint(
-    small: Any, monkeypatch: pytest.MonkeyPatch
+    tiny: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    experiment = Experiment.start(small(training__name="full"))
+    experiment = Experiment.start(tiny(training__name="full"))
     original = file_handler._sync
 
     def fill(path: Path) -> None:
@@ -379,8 +379,8 @@ def test_failed_setup_leaves_no_folder(
 
 
 @pytest.mark.slow
-def test_error_for_a_non_finite_model_buffer_suggests_a_fix(small):
+def test_error_for_a_non_finite_model_buffer_suggests_a_fix(tiny):
     causal = {"model__type": "tests.training.custom_model.Causal", "training__num_episodes": 4}
     with pytest.raises(ModelError, match=r"Causal\.mask must be finite .* persistent=False"):
-        train(small(**causal, model__options={"persistent": True}))
-    assert train(small(**causal, model__options={"persistent": False}))[0] is Status.COMPLETE
+        train(tiny(**causal, model__options={"persistent": True}))
+    assert train(tiny(**causal, model__options={"persistent": False}))[0] is Status.COMPLETE

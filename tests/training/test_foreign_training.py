@@ -103,7 +103,8 @@ def test_pettingzoo_environments_can_be_trained(
     section = {"policies": "training"}
     given = {f"{section.get(name, 'environment')}__{name}": value for name, value in settings.items()}
     short = {"training__num_episodes": 4, "training__num_envs": 2, "training__fragment_length": length}
-    config = foreign(tmp_path, factory, length, training__report=False, **short, **given)
+    short |= {"training__evaluation_episodes": 1, "training__report": False}
+    config = foreign(tmp_path, factory, length, **short, **given)
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         result = experiment.evaluate_against_baselines([])
@@ -111,7 +112,7 @@ def test_pettingzoo_environments_can_be_trained(
         policy = load_policy(run)
     assert [entry.name for entry in result.rows] == ["trained", "random"]
     assert all(np.isfinite(entry.returns).all() for entry in result.rows)
-    assert result.rows[0].returns.shape == (3, agents)
+    assert result.rows[0].returns.shape == (1, agents)
     assert policy.team.environment_shape == row
     assert actions in str(policy.team.action_space)
     env = ForeignFactory.of(config.environment).make()
@@ -458,7 +459,8 @@ def test_cli_commands_handle_a_third_party_environment(
 
 @pytest.mark.slow
 def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
-    config = {"factory": SPREAD, "length": 25, "training__num_episodes": 24, "training__fragment_length": 20}
+    config = {"factory": SPREAD, "length": 25, "training__num_episodes": 8, "training__fragment_length": 20}
+    config |= {"training__num_envs": 2, "training__evaluation_episodes": 1}
     _, whole = train(foreign(tmp_path, training__name="whole", **config))
     status, stopped = train(foreign(tmp_path, training__name="stopped", **config), SignalAfter(3))
     assert status is Status.INTERRUPTED
@@ -558,7 +560,10 @@ def test_baseline_error_names_the_expected_signature():
 
 
 def test_command_in_the_message_of_a_failed_run_resumes_it(tmp_path: Path, monkeypatch: Any) -> None:
-    with Experiment.start(foreign(tmp_path / "my runs")) as experiment, monkeypatch.context() as patch:
+    with (
+        Experiment.start(foreign(tmp_path / "my runs", training__report=False)) as experiment,
+        monkeypatch.context() as patch,
+    ):
         patch.setattr(Signals, "step", lambda self, actions: 1 / 0)
         with pytest.raises(ConfigurationError, match="then resume: ") as failure:
             experiment.train()
@@ -568,7 +573,7 @@ def test_command_in_the_message_of_a_failed_run_resumes_it(tmp_path: Path, monke
 
 
 def test_evaluate_command_that_resume_suggests_works(tmp_path: Path, capsys: Any) -> None:
-    _, run = train(foreign(tmp_path))
+    _, run = train(foreign(tmp_path, training__num_episodes=8, training__report=False))
     assert main(["resume", str(run), "--trust", "--training.evaluation_episodes", "2"]) == 2
     _, arguments = capsys.readouterr().err.split(" -m camac_dra.run ")
     assert main(shlex.split(arguments)) == 0

@@ -34,7 +34,7 @@ SMALL = {
     "training.fragment_length": 4,
     "training.num_epochs": 1,
     "training.num_gpus": 1.0,
-    "training.evaluation_interval": None,
+    "training.evaluation_interval": 2,  # before the last checkpoint, which then is written once
     "training.evaluation_episodes": 1,
     "training.checkpoint_interval": 1,
     "training.keep_checkpoints": 5,

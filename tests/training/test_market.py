@@ -189,10 +189,10 @@ OVERLAPPING_GROUPS = [
 )
 def test_recorded_premiums_equal_those_from_clearing_the_bids_again(settings: dict[str, object]) -> None:
     scarce = {"environment.dynamics.synthetic.load": 4.0, "environment.weights": [3.0, 4.0, 5.0]}
-    overrides = {**scarce, "training.num_envs": 2, **settings}
+    overrides = {**scarce, "model.hidden_sizes": [8], "training.num_envs": 2, **settings}
     config = build_config(problem().model_dump(exclude_defaults=True), overrides)
     algorithm = build_algorithm(config, partial(VectorEnvironment, config.environment))
-    learner, _ = learner_and_episode(config)
+    learner = algorithm.learner
     for _ in range(2):  # the second episode follows an automatic reset
         fragment = algorithm.env_runner.sample()
         premiums = [learner._premium(fragment, t) for t in range(STEPS)]

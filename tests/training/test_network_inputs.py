@@ -187,7 +187,7 @@ def evaluate(run, *options):
 
 @pytest.mark.slow
 def test_video_has_a_frame_per_step(tmp_path):
-    _, run = train(foreign(tmp_path, LAMPS))
+    _, run = train(foreign(tmp_path, LAMPS, training__num_episodes=8))
     assert evaluate(run, "--video", str(tmp_path / "episode.gif")) == 0
     with Image.open(tmp_path / "episode.gif") as video:
         assert (video.n_frames, video.size) == (5, (24, 20))
@@ -197,7 +197,7 @@ def test_video_has_a_frame_per_step(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "message"), [("episode.gif", "cannot render"), ("episode.mp4", ".gif")])
 def test_impossible_video_is_an_error_and_leaves_no_file(tmp_path, capsys, name, message):
-    _, run = train(foreign(tmp_path, f"{HERE}.Favour"))
+    _, run = train(foreign(tmp_path, f"{HERE}.Favour", training__num_episodes=8))
     assert evaluate(run, "--video", str(tmp_path / name)) == 2
     assert message in capsys.readouterr().err
     assert not (tmp_path / name).exists()

@@ -27,7 +27,7 @@ from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema import model as schema
 from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AlgorithmSpec
 from tests.training.small_algorithms import Make
-from tests.training.small_runs import assert_same_training, train
+from tests.training.small_runs import SHORT_EPISODES, as_options, assert_same_training, train
 from tests.training.test_foreign_training import foreign
 
 
@@ -90,17 +90,18 @@ def test_new_replay_algorithm_trains_resumes_and_evaluates(
 ) -> None:
     add_row(monkeypatch, "soft_q", SOFT_Q)
     settings = {
-        "--config": root / "rllib_configs" / "test.yaml",
-        "--model.type": "soft_q",
-        "--model.target_update_rate": 0.5,
-        "--training.n_step": 2,
-        "--training.replay_buffer_size": 300,
-        "--training.checkpoint_replay": "true",
-        "--training.learning_rate_schedule": "constant",
-        "--training.evaluation_time_limit": 0,
-        "--training.output_dir": tmp_path,
+        **SHORT_EPISODES,
+        "config": root / "rllib_configs" / "test.yaml",
+        "model.type": "soft_q",
+        "model.target_update_rate": 0.5,
+        "training.n_step": 2,
+        "training.replay_buffer_size": 75,
+        "training.checkpoint_replay": "true",
+        "training.learning_rate_schedule": "constant",
+        "training.evaluation_time_limit": 0,
+        "training.output_dir": tmp_path,
     }
-    command = ["train", *(str(part) for option in settings.items() for part in option)]
+    command = ["train", *as_options(settings)]
     assert main([*command, "--training.name", "whole"]) == 0
     assert main([*command, "--training.name", "halves", "--training.num_episodes", "8"]) == 0
     assert main(["resume", str(tmp_path / "halves"), "--training.num_episodes", "16"]) == 0
@@ -190,8 +191,8 @@ class Unfinished(Learner):
 
 
 @pytest.mark.slow
-def test_learner_named_by_its_path_keeps_its_settings_and_loads_with_trust(small) -> None:
-    config = small(model__type=f"{__name__}.HalfHearted", model__options={"weight": 0.5}, training__n_step=3)
+def test_learner_named_by_its_path_keeps_its_settings_and_loads_with_trust(tiny) -> None:
+    config = tiny(model__type=f"{__name__}.HalfHearted", model__options={"weight": 0.5}, training__n_step=3)
     assert make_algorithm(config).train()["learners"]["shared"]["n_step"] == 3
     _, run = train(config)
     with pytest.raises(CheckpointError, match="trust"):

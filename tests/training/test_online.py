@@ -36,6 +36,14 @@ def observations(policy: JointPolicy) -> np.ndarray:
     return np.stack([env.step_requests(policy.requests(env)).observations[0] for _ in range(168)])
 
 
+@pytest.fixture(scope="module")
+def training_observations(policy: JointPolicy) -> np.ndarray:
+    """Return the frozen agents' observations (T, N, F) in 200 steps of the training data."""
+    env = VectorEnvironment(policy.config.environment)
+    env.reset(0)
+    return np.stack([env.step_requests(policy.requests(env)).observations[0] for _ in range(200)])
+
+
 def learner_of(policy: JointPolicy, agents: Sequence[int] = (0, 1, 2), rate: float = 0.01) -> OnlineLearner:
     return OnlineLearner(agent_networks(policy, agents), agents, OnlineSettings(24, rate, 0))
 
@@ -105,13 +113,10 @@ def test_observation_history_keeps_the_most_recent_four_weeks(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rate", [1e3, 1e30])
-def test_updates_with_diverged_weights_are_rejected(policy: JointPolicy, rate: float) -> None:
-    in_training = VectorEnvironment(policy.config.environment)
-    in_training.reset(0)
-    seen = np.stack(
-        [in_training.step_requests(policy.requests(in_training)).observations[0] for _ in range(200)]
-    )
-    state = train_on(learner_of(policy, rate=rate), seen)
+def test_updates_with_diverged_weights_are_rejected(
+    policy: JointPolicy, training_observations: np.ndarray, rate: float
+) -> None:
+    state = train_on(learner_of(policy, rate=rate), training_observations)
     assert state["accepted"].tolist() == [0, 0, 0]
     np.testing.assert_array_equal(state["acting.output_weight"], state["trained.output_weight"])
     assert np.isfinite(state["candidate.output_weight"]).all()

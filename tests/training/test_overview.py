@@ -29,12 +29,8 @@ def test_number_of_extra_evaluations_for_the_score_curve_depends_on_the_settings
 
 
 @pytest.mark.slow
-def test_logging_overview_curves_does_not_change_training(
-    small: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    config = small(
-        training__num_episodes=40, training__evaluation_episodes=1, training__evaluation_interval=5
-    )
+def test_logging_overview_curves_does_not_change_training(tiny: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = tiny(training__num_episodes=40, training__evaluation_episodes=1, training__evaluation_interval=5)
     with Experiment.start(config) as experiment:
         experiment.train()
         run = experiment.run.path

@@ -21,8 +21,10 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.environment import ObjectiveWeights
 from experiments.trade_offs import CONDITIONED, SWEEP, ParetoStudy
+from tests.training.small_runs import SHORT_EPISODES
 
 SETTINGS: dict[str, Any] = {
+    **SHORT_EPISODES,
     "environment.reward_function": "weighted",
     "environment.objective_weights": "sampled",
     "training.num_episodes": 8,
@@ -175,7 +177,7 @@ def test_the_script_writes_the_front_and_its_hypervolume(
         "--training.num_envs",
         "4",
         "--training.fragment_length",
-        "20",
+        "5",
     ]
     assert run_script(root, monkeypatch, *arguments) == 0
     printed = capsys.readouterr().out

@@ -17,12 +17,14 @@ from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.schema import Config
+from tests.training.small_runs import SHORT_EPISODES
 
 
 @pytest.fixture
 def config(root: Path, tmp_path: Path) -> Any:
     def make(**overrides: Any) -> Config:
         values = {
+            **SHORT_EPISODES,
             "training.num_episodes": 8,
             "training.output_dir": str(tmp_path / "runs"),
             "model.learning_rate": 0.05,

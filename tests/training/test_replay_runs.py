@@ -18,7 +18,15 @@ from camac_dra.run import main
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
-from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of, resume, train
+from tests.training.small_runs import (
+    SHORT_EPISODES,
+    SignalAfter,
+    as_options,
+    assert_same_training,
+    metrics_of,
+    resume,
+    train,
+)
 
 KINDS = {
     "dqn": {"model.type": "dqn"},
@@ -45,7 +53,7 @@ def _restore_environment() -> Iterator[None]:
 def test_the_command_line_trains_and_evaluates(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str
 ) -> None:
-    chosen = [part for name, value in KINDS[kind].items() for part in (f"--{name}", value)]
+    chosen = as_options(SHORT_EPISODES | KINDS[kind])
     given = ["--config", str(root / "rllib_configs" / "test.yaml"), *chosen, "--quiet"]
     assert main([*given, "--training.output_dir", str(tmp_path), "--training.name", "run"]) == 0
     curves = metrics_of(tmp_path / "run")["curves"]
@@ -62,6 +70,7 @@ def assert_policy_copies_agree(run: Path) -> None:
     """Assert that loaded and pickled copies of a run's policy choose the same actions."""
     trained = load_policy(run)
     loaded = load_policy(run)
+    trained.action_mode = loaded.action_mode = "most_likely"
     env = VectorEnvironment(loaded.config.environment, num_envs=1, seed=3)
     observations = env.reset()
     for _ in range(3):
@@ -76,7 +85,7 @@ def assert_policy_copies_agree(run: Path) -> None:
 def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Path, kind: str) -> None:
     def config(name: str, **more: Any) -> Any:
         options = {**KINDS[kind], "training.output_dir": str(tmp_path), "training.name": name, **more}
-        return build_config(root / "rllib_configs" / "test.yaml", options)
+        return build_config(root / "rllib_configs" / "test.yaml", SHORT_EPISODES | options)
 
     _, whole = train(config("whole", **{"training.checkpoint_replay": True}))
     display = SignalAfter(2)
@@ -95,7 +104,8 @@ def test_resuming_without_a_saved_replay_buffer_causes_a_warning(root: Path, tmp
     options = {**KINDS["dqn"], "training.output_dir": str(tmp_path), "training.name": "run"}
     display = SignalAfter(2)
     started = Experiment.start(
-        build_config(root / "rllib_configs" / "test.yaml", options), SessionOptions(display=display)
+        build_config(root / "rllib_configs" / "test.yaml", SHORT_EPISODES | options),
+        SessionOptions(display=display),
     )
     with started as experiment:
         experiment.train()

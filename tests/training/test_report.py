@@ -18,6 +18,7 @@ from camac_dra.training.evaluation.episode_report import record_episode
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.page import MAIN_SERIES, Curves, Finding, Line, Page, PageSection, PageTable
+from tests.training.small_runs import SHORT_EPISODES, as_options
 
 VOID = {"meta", "br", "wbr", "img", "link"}
 
@@ -56,13 +57,15 @@ def checked(text: str) -> Checker:
 @pytest.mark.slow
 def test_run_writes_a_self_contained_page(tmp_path: Path, root: Path) -> None:
     settings = {
+        **SHORT_EPISODES,
         "training.output_dir": str(tmp_path),
         "training.name": "run",
         "training.report": "true",
         "environment.agent_names": "[a, <script>alert(1)</script>, '=1+1']",
     }
-    options = [word for name, value in settings.items() for word in (f"--{name}", value)]
-    assert main(["--config", str(root / "rllib_configs" / "test.yaml"), "--quiet", *options]) == 0
+    assert (
+        main(["--config", str(root / "rllib_configs" / "test.yaml"), "--quiet", *as_options(settings)]) == 0
+    )
     text = (tmp_path / "run" / "report.html").read_text()
     checked(text)
     assert len(text) < 200_000

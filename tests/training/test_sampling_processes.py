@@ -129,6 +129,8 @@ def train_until_actor_rejoins(algorithm: ArrayAlgorithm) -> None:
         algorithm.train()
         sampled.append(counters.env_steps - steps)
         steps = counters.env_steps
+        if sampled[-1] < 60:
+            time.sleep(0.2)  # leaves the CPU to the actor that is starting
     assert sampled[-2:] == [30, 60]
     train(algorithm)
 

@@ -36,13 +36,13 @@ class Scripted(Heuristic):
         return np.full_like(env.state.pending, self._amounts[env.state.time % len(self._amounts)])
 
 
-@pytest.fixture
-def config(tmp_path: Path) -> Config:
+@pytest.fixture(scope="module")  # the same files let the tests share their cached baselines
+def config(tmp_path_factory: pytest.TempPathFactory) -> Config:
     """Return a problem with two held-out days, 4 units of demand per hour, and prices alternating 3 and 1.
 
     Running all work immediately costs 384, and the optimum costs 192.
     """
-    return priced(tmp_path, [3.0, 1.0] * 48, np.full((96, 1), 4.0), 48)
+    return priced(tmp_path_factory.mktemp("prices"), [3.0, 1.0] * 48, np.full((96, 1), 4.0), 48)
 
 
 def compared(config: Config, *amounts: float, names: str | None = "none", **options: Any) -> Comparison:
@@ -222,6 +222,7 @@ def test_gpu_carbon_assumptions_reflect_the_configured_values() -> None:
 @pytest.mark.slow
 def test_comparison_lists_online_learning_agents_in_a_separate_row(config: Config, tmp_path: Path) -> None:
     training = {"num_episodes": 2, "evaluation_episodes": 1, "output_dir": str(tmp_path), "report": False}
+    training |= {"num_envs": 2, "num_epochs": 1}
     environment = config.environment.model_dump(exclude_defaults=True)
     market = build_config({"environment": environment, "model": {"type": "market"}, "training": training})
     with Experiment.start(market) as experiment:

@@ -34,10 +34,10 @@ def space(tmp_path: Path, small: Any) -> dict[str, Any]:
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.filterwarnings("ignore::FutureWarning")
 def test_search_ranks_trials_and_writes_the_best_configuration(
-    ray_cluster: Any, small: Any, space: dict[str, Any], tmp_path: Path
+    ray_cluster: Any, tiny: Any, space: dict[str, Any], tmp_path: Path
 ) -> None:
     folder = tmp_path / "search"
-    config = small(training__num_episodes=16)
+    config = tiny(training__num_episodes=16)
     result = Search(config, space, folder, samples=1).run(resume=False)
     assert sorted(trial.settings["model.learning_rate"] for trial in result) == [1e-3, 3e-3]
     assert all(trial.env_steps > 0 for trial in result)
@@ -151,7 +151,7 @@ def test_crashed_trial_is_reported_as_failed(
 
 
 @pytest.mark.slow
-def test_interrupted_trial_resumes(small: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_trial_resumes(tiny: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     reported: list[int] = []
 
     def report(metrics: dict[str, Any]) -> None:
@@ -161,13 +161,13 @@ def test_interrupted_trial_resumes(small: Any, tmp_path: Path, monkeypatch: pyte
 
     monkeypatch.setattr(search.tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: "t1"))
     monkeypatch.setattr(search.tune, "report", report)
-    config = as_yaml(small())
+    config = as_yaml(tiny())
     folder = str(tmp_path / "trials")
     with pytest.raises(KeyboardInterrupt, match="the machine went down"):
         run_trial({"model.learning_rate": 2e-3}, config=config, folder=folder)
-    assert reported == [160, 320]
+    assert reported == [40, 80]
     run_trial({"model.learning_rate": 2e-3}, config=config, folder=folder)
-    assert reported == [160, 320, 480]
+    assert reported == [40, 80, 120]
     assert build_config(tmp_path / "trials" / "t1" / "config.yaml").model.learning_rate == 2e-3
 
 

@@ -133,10 +133,13 @@ def test_trained_agents_move_work_to_the_cheap_hours(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_resumed_training_is_bit_exact(tmp_path: Path) -> None:
     config = shifting(tmp_path).with_value("training.checkpoint_interval", 2)
+    config = config.with_value("environment.max_episode_length", 16)
     with Experiment.start(config) as experiment:
         experiment.train()
     checkpoints = tmp_path / "run" / "checkpoints"
     straight = read_checkpoint(checkpoints / "iteration_000004").weights["shared"]
+    halfway = read_checkpoint(checkpoints / "iteration_000002").weights["shared"]
+    assert not torch.equal(straight["torso.output_weight"], halfway["torso.output_weight"])
     with Experiment.resume(checkpoints / "iteration_000002") as experiment:
         experiment.train()
     resumed = read_checkpoint(checkpoints / "iteration_000004").weights["shared"]
@@ -156,6 +159,7 @@ def test_a_resumed_training_is_bit_exact(tmp_path: Path) -> None:
 )
 def test_training_runs_on_generated_demand_with_several_resources(tmp_path: Path, settings: dict) -> None:
     small = {"training.num_episodes": 4, "training.num_epochs": 1, "training.output_dir": str(tmp_path)}
+    small |= {"environment.max_episode_length": 8}
     config = build_config("test", {"model.type": "market", "environment.patience": 4, **small, **settings})
     with Experiment.start(config) as experiment:
         experiment.train()

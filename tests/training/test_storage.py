@@ -4,6 +4,7 @@ import hashlib
 import json
 import shutil
 import threading
+from functools import partial
 
 import pytest
 
@@ -15,6 +16,7 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 from camac_dra.utils.file_handler import atomic_write_text
 from tests.real_kubernetes import eventually
+from tests.training.small_runs import SHORT_EPISODES, as_options
 
 
 @pytest.fixture
@@ -32,6 +34,11 @@ def train(root, tmp_path, monkeypatch, capsys):
         return "".join(capsys.readouterr())
 
     return train
+
+
+@pytest.fixture
+def train_briefly(train):
+    return partial(train, *as_options(SHORT_EPISODES))
 
 
 def episodes(run):
@@ -95,14 +102,14 @@ def test_failed_run_is_resumed_by_repeating_the_command(train, monkeypatch):
 
 
 @pytest.mark.slow
-def test_run_resumes_from_remote_storage_after_its_local_copy_is_deleted(train, tmp_path):
+def test_run_resumes_from_remote_storage_after_its_local_copy_is_deleted(train_briefly, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
-    train(*place)
+    train_briefly(*place)
     shutil.rmtree(tmp_path / "runs")
-    assert "different values for environment.num_agents" in train(
+    assert "different values for environment.num_agents" in train_briefly(
         *place, "--environment.num_agents", "4", code=2
     )
-    assert "Resuming from" in train(*place, "--training.num_episodes", "32")
+    assert "Resuming from" in train_briefly(*place, "--training.num_episodes", "32")
     assert episodes(tmp_path / "bucket" / "mine") == 32
     assert not list((tmp_path / "bucket").rglob(".*"))
     url = (tmp_path / "bucket" / "mine").as_uri()
@@ -111,7 +118,7 @@ def test_run_resumes_from_remote_storage_after_its_local_copy_is_deleted(train, 
 
 
 @pytest.mark.slow
-def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
+def test_run_identity_depends_on_data_content_rather_than_path(train_briefly, tmp_path):
     def on(name, amount, *words, code=0):
         for old in tmp_path.glob("*.csv"):
             old.unlink()
@@ -123,7 +130,7 @@ def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
         ]
         (tmp_path / name).write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
         dynamics = f"{{kind: replay, replay: {{demand: {name}}}}}"
-        return train("--storage", "kept", "--environment.dynamics", dynamics, *words, code=code)
+        return train_briefly("--storage", "kept", "--environment.dynamics", dynamics, *words, code=code)
 
     assert "Resuming" not in on("a.csv", 1)
     (run,) = (tmp_path / "kept").iterdir()
@@ -134,15 +141,15 @@ def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
 
 
 @pytest.mark.slow
-def test_stale_local_copy_is_set_aside_in_favour_of_the_run_in_remote_storage(train, tmp_path):
+def test_stale_local_copy_is_set_aside_in_favour_of_the_run_in_remote_storage(train_briefly, tmp_path):
     bucket = tmp_path / "bucket"
     place = "--storage", bucket.as_uri(), "--training.name", "mine"
-    train(*place, "--training.num_episodes", "48")
+    train_briefly(*place, "--training.num_episodes", "48")
     assert main(["evaluate", "--checkpoint", (bucket / "mine").as_uri(), "--heuristics", "none"]) == 0
     shutil.rmtree(bucket)
     other = *place, "--environment.num_agents", "4"
-    train(*other, "--training.output_dir", "other_machine")
-    assert "Resuming" in train(*other)
+    train_briefly(*other, "--training.output_dir", "other_machine")
+    assert "Resuming" in train_briefly(*other)
     assert "num_agents: 4" in (bucket / "mine" / "config.yaml").read_text()
     assert [episodes(old) for old in tmp_path.glob("runs/file/**/mine.replaced_*")] == [48]
     mirror.fetch((bucket / "mine").as_uri(), fetched := next(tmp_path.glob("runs/fetched/**/mine")))
@@ -150,14 +157,14 @@ def test_stale_local_copy_is_set_aside_in_favour_of_the_run_in_remote_storage(tr
 
 
 @pytest.mark.slow
-def test_run_restarts_after_an_interrupted_first_upload(train, tmp_path):
+def test_run_restarts_after_an_interrupted_first_upload(train_briefly, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
-    train(*place)
+    train_briefly(*place)
     shutil.rmtree(tmp_path / "runs")
     for path in (tmp_path / "bucket" / "mine").rglob("*"):
         if path.is_file() and path.name not in ("provenance.json", "config.yaml", "model_weights.pt"):
             path.unlink()
-    assert "Resuming" not in train(*place)
+    assert "Resuming" not in train_briefly(*place)
     assert episodes(tmp_path / "bucket" / "mine") == 16
 
 
@@ -191,13 +198,13 @@ def test_unrelated_folder_is_never_mistaken_for_a_run(train, tmp_path, files):
 
 
 @pytest.mark.slow
-def test_a_ray_job_writes_to_the_home_folder(train, tmp_path, monkeypatch):
+def test_a_ray_job_writes_to_the_home_folder(train_briefly, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv(
         "RAY_JOB_CONFIG_JSON_ENV_VAR", json.dumps({"runtime_env": {"working_dir": "uploaded"}})
     )
     monkeypatch.setattr("camac_dra.cli.session.job_address", lambda: None)
-    train("--training.name", "job")
+    train_briefly("--training.name", "job")
     assert episodes(tmp_path / "home" / "runs" / "job") == 16
 
 

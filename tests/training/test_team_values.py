@@ -173,9 +173,9 @@ def test_runs_resume_exactly(tmp_path, kind):
 
 @pytest.mark.slow
 @BOTH
-def test_allocation_problem_trains_and_loads(small, kind):
+def test_allocation_problem_trains_and_loads(tiny, kind):
     status, run = train(
-        small(model__type=kind, environment__action_type="multi_discrete", training__num_episodes=8)
+        tiny(model__type=kind, environment__action_type="multi_discrete", training__num_episodes=8)
     )
     assert status is Status.COMPLETE
     assert load_policy(run).action_modes == ("most_likely",)

@@ -31,13 +31,17 @@ from tests.training.custom_model import CustomModel
 
 FEATURES = 64
 LEVELS = 4
+STEPS = 5  # per episode
 
 
 @pytest.fixture
 def settings(root: Path) -> dict[str, Any]:
     config = ConfigLoader.load_config(root / "rllib_configs" / "test.yaml")
     del config["model"]["type"]
-    config["training"].update(num_envs=4, learning_rate_schedule="constant")
+    config["environment"].update(max_episode_length=STEPS)
+    config["training"].update(
+        num_envs=4, fragment_length=STEPS, batch_size=15, num_epochs=1, learning_rate_schedule="constant"
+    )
     return config
 
 
@@ -100,18 +104,18 @@ def test_train_returns_per_episode_metrics_and_updates_the_model(settings: dict[
     model = MODELS[kind]()
     before = weights(model)
     trainer = trainer_of(settings, model)
-    results = trainer.train(num_episodes=6, num_steps=8)
+    results = trainer.train(num_episodes=6, num_steps=4)
     names = {"dqn": "dqn", "actor_critic": "actor_critic", "linear": "actor_critic"}
     assert trainer.config.model.type == names.get(kind, class_path(type(model)))
     assert {"episode_rewards", "episode_losses", "success_rate", "jain", "learning_rate"} <= set(results)
     assert {len(values) for values in results.values()} == {6}  # two rounds of three environments
     assert np.isfinite([np.mean(values) for values in results.values()]).all()
-    assert (trainer.episodes, trainer.env_steps) == (6, 6 * 8)
+    assert (trainer.episodes, trainer.env_steps) == (6, 6 * 4)
     assert not same(before, weights(model))
     assert trainer.metrics_tracker.series("training/episode_rewards") == results["episode_rewards"]
     one = trainer.train_episode()
     assert set(one) == set(results)
-    assert (trainer.episodes, trainer.env_steps) == (7, 6 * 8 + 20)
+    assert (trainer.episodes, trainer.env_steps) == (7, 6 * 4 + STEPS)
     success = trainer.metrics_tracker.get_summary()["training/success_rate"]
     assert success == pytest.approx(np.mean([*results["success_rate"], one["success_rate"]]))
 
@@ -141,7 +145,8 @@ def test_trainer_learns_the_small_problem(
     settings: dict[str, Any], kind: str, learning: dict[str, Any]
 ) -> None:
     """The trained model clearly beats the random policy on held-out episodes."""
-    settings["training"].update(learning, num_epochs=4)
+    settings["environment"].update(max_episode_length=20)
+    settings["training"].update(learning, fragment_length=20, num_epochs=4)
     settings["model"].update(gamma=0.9, learning_rate=0.002 if kind == "dqn" else 0.015)
     trainer = trainer_of(settings, MODELS[kind]())
     problem = trainer.env.core.config
@@ -206,7 +211,7 @@ def test_dqn_agent_subclass_is_trained(settings: dict[str, Any]) -> None:
 def test_custom_reward_function_is_used(settings: dict[str, Any]) -> None:
     settings["environment"].update(reward_fn=lambda agent, allocation, resources: 1.0, credit="individual")
     results = trainer_of(settings, dqn()).train(2)
-    assert results["episode_rewards"] == [60.0, 60.0]
+    assert results["episode_rewards"] == [3.0 * STEPS] * 2
 
 
 def test_policy_loads_from_a_checkpoint_whose_reward_function_was_a_lambda(settings, tmp_path):

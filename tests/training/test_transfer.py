@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -19,14 +21,23 @@ from tests.training.small_runs import train
 from tests.training.test_networks_of_all_kinds import config_of
 
 SECOND = {"kind": "synthetic", "synthetic": {"noise": 0.1}}
+Trained = Callable[[str], tuple[Config, Path]]
 
 
-def trained(kind: str, folder: Path, **training: Any) -> tuple[Config, Path]:
-    config = config_of("policy_gradient" if kind == "dqn" else kind, folder, num_episodes=8, **training)
-    if kind == "dqn":
-        model = {"type": "dqn", "hidden_sizes": [8]}
-        config = Config.model_validate({**config.model_dump(), "model": model})
-    return config, train(config)[1]
+@pytest.fixture(scope="module")
+def trained(tmp_path_factory: pytest.TempPathFactory) -> Trained:
+    """Return a function that gives a kind's configuration and run. Each kind is trained once."""
+
+    @cache
+    def run_of(kind: str) -> tuple[Config, Path]:
+        base = "policy_gradient" if kind == "dqn" else kind
+        config = config_of(base, tmp_path_factory.mktemp(kind), num_episodes=2)
+        if kind == "dqn":
+            model = {"type": "dqn", "hidden_sizes": [8]}
+            config = Config.model_validate({**config.model_dump(), "model": model})
+        return config, train(config)[1]
+
+    return run_of
 
 
 def changed(config: Config, **environment: Any) -> EnvironmentConfig:
@@ -38,8 +49,8 @@ KINDS = ["attention", "gnn", "gnn_mean", "attention_centralized", "gru_centraliz
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_policy_trained_on_few_agents_transfers_to_more(kind: str, tmp_path: Path) -> None:
-    config, run = trained(kind, tmp_path)
+def test_policy_trained_on_few_agents_transfers_to_more(kind: str, trained: Trained) -> None:
+    config, run = trained(kind)
     topology = "grid" if config.environment.observation_type == "graph" else "fully_connected"
     problem = changed(config, num_agents=9, topology=topology, dynamics=SECOND)
     own = load_policy(run)
@@ -60,8 +71,8 @@ def test_policy_trained_on_few_agents_transfers_to_more(kind: str, tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_padded_neighbour_rows_do_not_change_actions(tmp_path: Path) -> None:
-    config, run = trained("gnn", tmp_path)
+def test_padded_neighbour_rows_do_not_change_actions(trained: Trained) -> None:
+    config, run = trained("gnn")
     wider = changed(config, max_neighbors=6)
     own = load_policy(run)
     other = load_policy_for(run, wider)
@@ -74,19 +85,19 @@ def test_padded_neighbour_rows_do_not_change_actions(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("kind", "sections", "changes", "message"),
+    ("kind", "changes", "message"),
     [
-        ("per_agent_gnn", {}, {"num_agents": 6}, r"agents: 4 .*shared\), got 4 policies"),
-        ("gnn", {}, {"num_agents": 6, "action_size": 5}, r"actions: Discrete\(4\), here Discrete\(5\)$"),
-        ("gnn", {}, {"num_agents": 6, "resource_limits": {"ram": 1.0}}, r"resources: 2"),
-        ("custom", {}, {"num_agents": 6, "observation_type": "full"}, "got partial in training and full"),
-        ("custom", {}, {"observation_size": 60}, r"got \(27,\) in training and \(60,\) here for tests\."),
+        ("per_agent_gnn", {"num_agents": 6}, r"agents: 4 .*shared\), got 4 policies"),
+        ("gnn", {"num_agents": 6, "action_size": 5}, r"actions: Discrete\(4\), here Discrete\(5\)$"),
+        ("gnn", {"num_agents": 6, "resource_limits": {"ram": 1.0}}, r"resources: 2"),
+        ("custom", {"num_agents": 6, "observation_type": "full"}, "got partial in training and full"),
+        ("custom", {"observation_size": 60}, r"got \(27,\) in training and \(60,\) here for tests\."),
     ],
 )
 def test_incompatible_environment_is_rejected(
-    kind: str, sections: dict[str, Any], changes: dict[str, Any], message: str, tmp_path: Path
+    kind: str, changes: dict[str, Any], message: str, trained: Trained
 ) -> None:
-    config, run = trained(kind, tmp_path, num_epochs=1, **sections)
+    config, run = trained(kind)
     with pytest.raises(CheckpointError, match=f"belongs to another environment: .*{message}"):
         load_policy_for(run, changed(config, **changes))
 
@@ -94,7 +105,7 @@ def test_incompatible_environment_is_rejected(
 @pytest.mark.slow
 def test_full_observation_policy_rejects_a_different_agent_count(tmp_path: Path) -> None:
     """Padding may make the observation sizes equal, but the feature layout still differs."""
-    config = config_of("policy_gradient", tmp_path, num_episodes=8)
+    config = config_of("policy_gradient", tmp_path, num_episodes=2)
     seen = {"environment.observation_type": "full", "environment.observation_size": 200}
     config = build_config(config, seen)
     run = train(config)[1]

@@ -138,7 +138,7 @@ def test_tie_with_the_planner_says_what_agents_add(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("optimal_planner")
 def test_all_outputs_show_the_same_verdict_and_rival(tmp_path: Path) -> None:
-    training = {"num_episodes": 2, "evaluation_episodes": 1, "output_dir": str(tmp_path)}
+    training = {"num_episodes": 2, "evaluation_episodes": 1, "num_epochs": 1, "output_dir": str(tmp_path)}
     environment = alternating(tmp_path).environment.model_dump(exclude_defaults=True)
     with Experiment.start(build_config({"environment": environment, "training": training})) as experiment:
         experiment.train()
