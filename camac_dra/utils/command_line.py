@@ -110,10 +110,9 @@ def run_subcommand(
             add_help=False,
             allow_abbrev=False,
         )
-        if name in argv:  # adding the arguments of all commands takes longer than many of them run
-            subparser.add_argument("-h", "--help", **_HELP)
-            for argument, options in command.arguments.items():
-                subparser.add_argument(argument, **options)
+        subparser.add_argument("-h", "--help", **_HELP)
+        for argument, options in command.arguments.items():
+            subparser.add_argument(argument, **options)
     if argv and argv[0].startswith("validate"):  # these also accept their file as --config FILE
         argv = [word.removeprefix("--config=") for word in argv if word != "--config"]
 
