@@ -104,8 +104,7 @@ class TrainingLoop:
 
     @cached_property
     def _config_text(self) -> str:
-        written = None if self._folder is None else self._folder.config_text
-        return written or as_yaml(self.config)
+        return as_yaml(self.config)
 
     @cached_property
     def _data_digests(self) -> dict[str, str]:

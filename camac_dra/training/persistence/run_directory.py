@@ -129,7 +129,6 @@ class RunDirectory:
         self.path = path
         self._created = created
         self.checkpoints = CheckpointStore(path / FOLDER, keep_checkpoints)
-        self.config_text: str | None = None  # from the latest call of `write_config`
         self._lock: IO[str] | None = lock_directory(path)
 
     @classmethod
@@ -171,8 +170,7 @@ class RunDirectory:
 
     def write_config(self, config: Config) -> None:
         """Write ``config.yaml``."""
-        self.config_text = as_yaml(config)
-        atomic_write_text(self.path / CONFIG, self.config_text)
+        atomic_write_text(self.path / CONFIG, as_yaml(config))
 
     def write_metrics(self, metrics: dict[str, Any]) -> None:
         """Write ``metrics.json``."""
