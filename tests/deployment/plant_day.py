@@ -99,6 +99,7 @@ class Day:
         return process
 
     def _end(self, process: BaseProcess, how: str) -> None:
+        assert process.pid is not None
         number = signal.SIGTERM if how == "stop" else signal.SIGKILL
         for pid in [*(children_of(process.pid) if how != "crash" else ()), process.pid]:
             os.kill(pid, number)

@@ -59,9 +59,8 @@ class SessionTable:
         """
         has_estimate = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
         share = (self.last - self.arrival)[has_estimate] / (self.announced - self.arrival)[has_estimate]
-        midnights = self.midnights.tz_convert(
-            None
-        ).to_numpy()  # (D,) in UTC; NumPy compares them far faster than pandas
+        # (D,) in UTC. NumPy compares times far faster than pandas.
+        midnights = self.midnights.tz_convert(None).to_numpy()
         day = midnights[self.episode[has_estimate]]
         kept = np.ones(len(midnights))
         for index, midnight in enumerate(midnights):
