@@ -40,10 +40,12 @@ LIBRARIES = (
     "pydantic.main",
     "requests",
     "rich.console",
-    "scipy.signal",
-    "torch._dynamo",
+    "scipy.linalg",
+    "scipy.sparse",
+    "torch",
     "yaml",
 )
+RLLIB_LIBRARIES = ("scipy.signal", "torch._dynamo")
 STREAMS = 3  # standard input, output and error
 
 
@@ -55,9 +57,9 @@ def ray_with_forked_workers(**options: Any) -> Iterator[None]:
 
     from camac_dra.utils.cluster.ray_settings import start_ray
 
-    with fork_server(["camac_dra.training.experiment", *LIBRARIES, "ray"]) as folder:
+    with fork_server(["camac_dra.training.experiment", *LIBRARIES, *RLLIB_LIBRARIES, "ray"]) as folder:
         with light_ray.light_ray(folder), pytest.MonkeyPatch.context() as patch:
-            for name, value in light_ray.WITHOUT_METRICS.items():
+            for name, value in light_ray.WITHOUT_MONITORING.items():
                 patch.setenv(name, value)
             start_ray(**options)
         try:

@@ -146,7 +146,8 @@ class Deploy(Job):
 def train_to_deploy(nodes: Nodes, node: int = 1) -> None:
     """Create ``runs/trained`` on a node by training twelve agents under distributed consensus."""
     problem = {"environment.num_agents": 12, "coordination.protocol": "distributed_consensus"}
-    copy_trained_run(nodes, node, "trained", build_config(None, {**problem, "training.num_episodes": 8}))
+    short_run = {"training.num_episodes": 8, "training.evaluation_episodes": 1}
+    copy_trained_run(nodes, node, "trained", build_config(None, problem | short_run))
 
 
 def copy_trained_run(nodes: Nodes, node: int, name: str, config: Config) -> None:

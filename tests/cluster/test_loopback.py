@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.nodes import BESIDE_OTHER_TESTS
+from tests.tools.light_ray import WITHOUT_MONITORING
 
 ROOT = Path(__file__).parents[2]
 TRAIN = ROOT / "experiments" / "train.py"
@@ -60,7 +61,7 @@ def two_nodes(library_server: Path) -> Iterator[str]:
 def _node_environment() -> dict[str, str]:
     """Return the environment variables of a node with the project installed and no Ray address or token."""
     others = {name: value for name, value in os.environ.items() if not name.startswith("RAY_A")}
-    return {**others, **BESIDE_OTHER_TESTS, "PYTHONPATH": str(ROOT)}
+    return {**others, **BESIDE_OTHER_TESTS, **WITHOUT_MONITORING, "PYTHONPATH": str(ROOT)}
 
 
 def _train(folder: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:

@@ -79,7 +79,7 @@ def test_redis_lets_agents_and_bus_survive_a_head_node_restart(machines, needs):
         machines.start_ray({2: "--num-cpus=1", 3: "--num-cpus=1"})
         machines.install(2)
         train_to_deploy(machines, 2)
-        with Deploy(machines, "--steps 100000 --interval 0.2 --coordination.message_timeout 2", 2) as deploy:
+        with Deploy(machines, "--steps 100000 --interval 0.5 --coordination.message_timeout 2", 2) as deploy:
             deploy.undisturbed()
             machines.do("kill", 1)
             deploy.undisturbed(15)
@@ -214,7 +214,7 @@ def test_deployed_agents_restart_elsewhere_when_their_node_is_lost(cluster):
     (cluster.home() / PROJECT / "mine_plant.py").write_text(
         "from camac_dra.coordination.plant import SimulatedPlant as make"
     )
-    options = "--steps 100000 --interval 0.2 --plant mine_plant.make"
+    options = "--steps 100000 --interval 0.5 --plant mine_plant.make"
     with Deploy(cluster, options) as deploy:
         deploy.undisturbed()
         assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))

@@ -15,7 +15,11 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
-WITHOUT_METRICS = {"RAY_enable_metrics_collection": "0"}
+WITHOUT_MONITORING = {
+    "RAY_enable_metrics_collection": "0",
+    "RAY_memory_monitor_refresh_ms": "0",
+    "REPORTER_UPDATE_INTERVAL_MS": "3600000",  # of statistics about the machine
+}
 
 
 @contextmanager
@@ -45,8 +49,7 @@ def main() -> None:
 
     del sys.argv[0]
     metrics = any(argument.startswith("--metrics-export-port") for argument in sys.argv)
-    # No test reads the statistics about the machine that the agent reports.
-    os.environ.update({"REPORTER_UPDATE_INTERVAL_MS": "3600000"} if metrics else WITHOUT_METRICS)
+    os.environ.update(WITHOUT_MONITORING, RAY_enable_metrics_collection=str(int(metrics)))
     with (
         light_ray(Path(__file__).parent, metrics=metrics),
         patch.object(services, "start_api_server", return_value=("", None)),
