@@ -161,8 +161,9 @@ def nodes(count: int = 3, fork_server: Path | None = None) -> Iterator[Nodes]:
     try:
         created.do("up", count)
         created.install(1)
-        for node in range(1, count + 1) if fork_server else ():
-            created.use_fork_server(node, fork_server)
+        if fork_server is not None:
+            for node in range(1, count + 1):
+                created.use_fork_server(node, fork_server)
         yield created
     finally:
         created.do("down")
