@@ -63,7 +63,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         fixtures = getattr(item, "fixturenames", ())
         # A group runs in one process, so that its tests share their server or their module's fixtures.
         server = next((name for name in ("kubernetes", "slurm") if f"{name}_session" in fixtures), None)
-        group = server if server and "ray_session" not in fixtures else item.nodeid.partition("::")[0]
+        has_own_server = server == "kubernetes" and "ray_session" in fixtures
+        group = server if server and not has_own_server else item.nodeid.partition("::")[0]
         item.add_marker(pytest.mark.xdist_group("heavy" if item.get_closest_marker("heavy") else group))
         if "ray_session" in fixtures:
             item.add_marker("ray")

@@ -159,6 +159,8 @@ def _end_with_client(connection: socket.socket) -> None:
     fcntl.fcntl(connection, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(connection, fcntl.F_SETSIG, signal.SIGKILL)
     fcntl.fcntl(connection, fcntl.F_SETFL, os.O_ASYNC)
+    if select.select([connection], [], [], 0)[0]:  # it has ended already
+        os._exit(0)
 
 
 def _run_script(streams: Sequence[int], argv: list[str], environ: dict[str, str]) -> None:

@@ -36,8 +36,8 @@ class Topology:
         version: the number of changes so far, for invalidating cached views of the graph.
     """
 
-    def __init__(self, agents: Sequence[str], connections: Iterable[tuple[Any, ...]] | None = ()) -> None:
-        """Build a graph over `agents` with the edges in `connections`, or with all edges if that is None.
+    def __init__(self, agents: Sequence[str], connections: Iterable[tuple[Any, ...]] = ()) -> None:
+        """Build a graph over `agents` with the edges in `connections`.
 
         Each connection is a tuple (a, b) or (a, b, weight). The default weight is 1.
 
@@ -46,6 +46,10 @@ class Topology:
                 unknown agent, is a self-loop, has a negative or non-finite weight, or is repeated with a
                 different weight.
         """
+        self._connect_fully(agents)
+        self._graph = self._graph_of(connections)
+
+    def _connect_fully(self, agents: Sequence[str]) -> None:
         self.agents = list(agents)
         self._index = {name: index for index, name in enumerate(self.agents)}
         if not self.agents:
@@ -58,8 +62,6 @@ class Topology:
         self._original_weights: dict[tuple[int, int], float | None] = {}
         # Nodes are agent indices. None stands for a complete graph of unit weights whose edges are implicit.
         self._graph: nx.Graph | None = None
-        if connections is not None:
-            self._graph = self._graph_of(connections)
 
     def _graph_of(self, connections: Iterable[tuple[Any, ...]]) -> nx.Graph:
         import networkx as nx
@@ -105,7 +107,8 @@ class Topology:
         """
         options = options or TopologyOptions()  # type: ignore[call-arg]
         check_one_of("topology", kind, _KINDS, TopologyError)
-        topology = cls(agents, None)
+        topology = cls.__new__(cls)
+        topology._connect_fully(agents)
         if kind != "fully_connected":
             from camac_dra.environment.graphs import generate_graph, read_graphml
 

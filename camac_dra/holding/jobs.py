@@ -10,7 +10,9 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import ArrayLike
 
-NO_LIMIT = 365 * 86_400.0  # seconds: the time limit that Slurm records for a job without one
+from camac_dra.utils.schema.base import SECONDS
+
+NO_LIMIT = 365.0 * SECONDS["d"]  # the time limit that Slurm records for a job without one
 JOB = np.dtype(
     [
         ("team", np.int64),  # index

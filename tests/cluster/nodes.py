@@ -156,7 +156,10 @@ class Nodes:
 
 @contextmanager
 def nodes(count: int = 3, fork_server: Path | None = None) -> Iterator[Nodes]:
-    """Boot ``count`` nodes without Ray, and remove them on exit. ``fork_server`` is the folder of one."""
+    """Boot ``count`` nodes without Ray, and remove them on exit.
+
+    ``fork_server`` is the folder of a running `tests.fork_server`.
+    """
     created = Nodes(Path(tempfile.mkdtemp(prefix="nodes")))
     try:
         created.do("up", count)

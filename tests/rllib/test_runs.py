@@ -19,18 +19,13 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from tests.training.small_runs import as_options
+from tests.training.small_runs import SHORT_EPISODES, as_options
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
-TINY = {
-    "environment.max_episode_length": 5,
-    "training.fragment_length": 5,
-    "training.batch_size": 20,
-    "training.num_epochs": 1,
-}
+TINY = SHORT_EPISODES | {"training.batch_size": 20}
 # Enough for the algorithms that finish their updates within each iteration, unlike APPO and IMPALA.
 FEW_EPISODES = {"training.num_episodes": 8}
 PRICED = {

@@ -85,13 +85,13 @@ def test_the_same_seed_gives_the_same_learning_curve(make: Make, kind: str, poli
     ],
 )
 def test_resume_is_bit_exact(make: Make, kind: str, settings: dict[str, Any]) -> None:
-    whole = make({"absent": True}, kind, num_epochs=1, **settings)
+    whole = make({"absent": True}, kind, **settings)
     curve(whole, 3)
     file = io.BytesIO()
     torch.save(whole.get_training_state(), file)
     rest = curve(whole, 4)
     file.seek(0)
-    resumed = make({"absent": True}, kind, num_epochs=1, **settings)
+    resumed = make({"absent": True}, kind, **settings)
     curve(resumed, 1)  # this earlier training must not affect the result
     resumed.set_training_state(torch.load(file, weights_only=True))
     assert resumed.lost_on_resume() is None

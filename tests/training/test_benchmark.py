@@ -22,7 +22,7 @@ from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
-from tests.training.small_runs import SHORT_EPISODES, as_options
+from tests.training.small_runs import as_options
 
 TINY = {"training.num_episodes": 24, "training.evaluation_interval": 1, "training.checkpoint_interval": 1}
 
@@ -321,7 +321,7 @@ def test_killed_benchmark_resumes_without_repeating_finished_runs(
     folder = tmp_path / "benchmark"
     run = folder / "runs" / "test_own_seed0"
     words = ["benchmark", "--scenarios", "test", "--seeds", "1", "--output", str(folder)]
-    settings = {**SHORT_EPISODES, **TINY, "training.num_episodes": 100}
+    settings = {**TINY, "training.num_episodes": 150}
     words += as_options(settings)
     rules, _ = grid(["test"], [OWN], 1, folder, settings)
     assert not execute_runs([rules], folder, [], print)

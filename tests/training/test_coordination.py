@@ -101,10 +101,10 @@ def test_validation_evaluation_and_resume_use_the_protocol(tiny: Any) -> None:
 
 
 @pytest.mark.slow
-def test_resumed_gossip_run_matches_an_uninterrupted_run(tiny: Any) -> None:
+def test_resumed_gossip_run_matches_an_uninterrupted_run(small: Any) -> None:
     settings = {"coordination__protocol": "gossip", "training__name": "whole", "training__num_episodes": 16}
-    _, whole = train(tiny(**settings))
-    _, cut = train(tiny(**settings | {"training__name": "cut"}), SignalAfter(2))
+    _, whole = train(small(**settings))
+    _, cut = train(small(**settings | {"training__name": "cut"}), SignalAfter(2))
     resume(cut)
     assert_same_training(whole, cut)
 

@@ -459,8 +459,7 @@ def test_cli_commands_handle_a_third_party_environment(
 
 @pytest.mark.slow
 def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
-    config = {"factory": SPREAD, "length": 25, "training__num_episodes": 8, "training__fragment_length": 20}
-    config |= {"training__num_envs": 2, "training__evaluation_episodes": 1}
+    config = {"factory": SPREAD, "length": 25, "training__num_episodes": 24, "training__fragment_length": 20}
     _, whole = train(foreign(tmp_path, training__name="whole", **config))
     status, stopped = train(foreign(tmp_path, training__name="stopped", **config), SignalAfter(3))
     assert status is Status.INTERRUPTED

@@ -85,7 +85,7 @@ def assert_policy_copies_agree(run: Path) -> None:
 def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Path, kind: str) -> None:
     def config(name: str, **more: Any) -> Any:
         options = {**KINDS[kind], "training.output_dir": str(tmp_path), "training.name": name, **more}
-        return build_config(root / "rllib_configs" / "test.yaml", SHORT_EPISODES | options)
+        return build_config(root / "rllib_configs" / "test.yaml", options)
 
     _, whole = train(config("whole", **{"training.checkpoint_replay": True}))
     display = SignalAfter(2)

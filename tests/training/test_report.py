@@ -63,9 +63,8 @@ def test_run_writes_a_self_contained_page(tmp_path: Path, root: Path) -> None:
         "training.report": "true",
         "environment.agent_names": "[a, <script>alert(1)</script>, '=1+1']",
     }
-    assert (
-        main(["--config", str(root / "rllib_configs" / "test.yaml"), "--quiet", *as_options(settings)]) == 0
-    )
+    options = as_options(settings)
+    assert main(["--config", str(root / "rllib_configs" / "test.yaml"), "--quiet", *options]) == 0
     text = (tmp_path / "run" / "report.html").read_text()
     checked(text)
     assert len(text) < 200_000

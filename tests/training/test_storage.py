@@ -24,13 +24,13 @@ def train(root, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
 
     def train(*words, code=0):
-        tiny = [
+        given = [
             "--config",
             str(root / "rllib_configs" / "test.yaml"),
             "--training.evaluation_time_limit",
             "0",
         ]
-        assert main([*tiny, *map(str, words)]) == code
+        assert main([*given, *map(str, words)]) == code
         return "".join(capsys.readouterr())
 
     return train
