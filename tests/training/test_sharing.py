@@ -18,7 +18,7 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class_for
-from camac_dra.training.distributed.connections import INTERFACE_VARIABLE, listening_address
+from camac_dra.training.distributed.connections import INTERFACE_VARIABLE, exchange, listening_address
 from camac_dra.training.distributed.group import Group, Membership, open_rendezvous
 from camac_dra.training.distributed.sharing import make_peers
 from camac_dra.training.distributed.worker import weights_checksum
@@ -194,6 +194,15 @@ def test_members_fail_when_a_peer_leaves_or_stays_silent():
     store = open_rendezvous("127.0.0.1")
     with pytest.raises(PeerLostError, match="timeout"):
         Group(Membership((1, 2), store.host, store.port, timeout=0.5), 1)
+
+
+@pytest.mark.parametrize("closed", [socket.SHUT_WR, socket.SHUT_RDWR])
+def test_closed_connection_is_reported_alike_when_receiving_and_sending(closed):
+    own, peer = socket.socketpair()
+    with own, peer:
+        peer.shutdown(closed)
+        with pytest.raises(ConnectionError, match="by peer"):
+            exchange({own: np.zeros(1, np.uint8)}, 1.0)
 
 
 def test_a_connected_peer_that_stays_silent_causes_a_timeout():

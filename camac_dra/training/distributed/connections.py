@@ -139,10 +139,13 @@ class _Transfer:
 
     def advance(self) -> int:
         """Move as many bytes as possible without blocking, and return the selector events to wait for."""
-        with suppress(BlockingIOError):
-            self._send()
-        with suppress(BlockingIOError):
-            self._receive()
+        try:
+            with suppress(BlockingIOError):
+                self._send()
+            with suppress(BlockingIOError):
+                self._receive()
+        except (ConnectionError, EOFError) as error:  # the kind depends on when the peer left
+            raise ConnectionError("connection closed by peer") from error
         writing = selectors.EVENT_WRITE if self._unsent else 0
         reading = selectors.EVENT_READ if self._missing else 0
         return writing | reading
@@ -157,7 +160,7 @@ class _Transfer:
         while self._missing:
             count = self._connection.recv_into(self._missing)
             if not count:
-                raise ConnectionError("connection closed by peer")
+                raise EOFError
             self._missing = self._missing[count:]
             if not self._missing and not self._has_length:
                 self._has_length = True
