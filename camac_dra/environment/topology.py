@@ -47,7 +47,8 @@ class Topology:
                 different weight.
         """
         self._connect_fully(agents)
-        self._graph = self._graph_of(connections)
+        # Nodes are agent indices. None stands for a complete graph of unit weights whose edges are implicit.
+        self._graph: nx.Graph | None = self._graph_of(connections)
 
     def _connect_fully(self, agents: Sequence[str]) -> None:
         self.agents = list(agents)
@@ -60,8 +61,7 @@ class Topology:
         self.version = 0
         # The original weights of changed edges; None for an edge that was added.
         self._original_weights: dict[tuple[int, int], float | None] = {}
-        # Nodes are agent indices. None stands for a complete graph of unit weights whose edges are implicit.
-        self._graph: nx.Graph | None = None
+        self._graph = None
 
     def _graph_of(self, connections: Iterable[tuple[Any, ...]]) -> nx.Graph:
         import networkx as nx
