@@ -32,6 +32,7 @@ from tests.tools import forked_worker, light_ray, minimal_agent
 ROOT = Path(__file__).resolve().parent.parent
 LIBRARIES = (
     "filelock",
+    "fsspec",
     "google.protobuf.json_format",
     "gymnasium",
     "jsonschema",
