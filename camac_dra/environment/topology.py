@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any, get_args
 
@@ -46,11 +47,6 @@ class Topology:
                 unknown agent, is a self-loop, has a negative or non-finite weight, or is repeated with a
                 different weight.
         """
-        self._connect_fully(agents)
-        # Nodes are agent indices. None stands for a complete graph of unit weights whose edges are implicit.
-        self._graph: nx.Graph | None = self._graph_of(connections)
-
-    def _connect_fully(self, agents: Sequence[str]) -> None:
         self.agents = list(agents)
         self._index = {name: index for index, name in enumerate(self.agents)}
         if not self.agents:
@@ -61,7 +57,13 @@ class Topology:
         self.version = 0
         # The original weights of changed edges; None for an edge that was added.
         self._original_weights: dict[tuple[int, int], float | None] = {}
-        self._graph = None
+        if edges := list(connections):
+            self._graph = self._graph_of(edges)
+
+    @cached_property
+    def _graph(self) -> nx.Graph | None:
+        """The graph over agent indices. None stands for a complete one of unit weights and implicit edges."""
+        return self._graph_of(())
 
     def _graph_of(self, connections: Iterable[tuple[Any, ...]]) -> nx.Graph:
         import networkx as nx
@@ -107,14 +109,16 @@ class Topology:
         """
         options = options or TopologyOptions()  # type: ignore[call-arg]
         check_one_of("topology", kind, _KINDS, TopologyError)
-        topology = cls.__new__(cls)
-        topology._connect_fully(agents)
-        if kind != "fully_connected":
+        if kind == "fully_connected":
+            topology = cls(agents)
+            topology._graph = None
+        else:
             from camac_dra.environment.graphs import generate_graph, read_graphml
 
             if kind == "graphml":
-                topology._graph = topology._graph_of(read_graphml(options.file, list(agents)))
+                topology = cls(agents, read_graphml(options.file, list(agents)))
             else:
+                topology = cls(agents)
                 topology._graph = generate_graph(kind, len(agents), options)
         named: dict[int | str, str] = dict(enumerate(agents))
         for edge in options.edges:

@@ -184,7 +184,8 @@ class Trace:
             present = (cells != "").to_numpy() | (not optional)
             times = pd.to_datetime(cells, format="ISO8601", errors="coerce", utc=True).dt.tz_localize(None)
             rule = "must be a date and time as in 2019-05-01T08:15:00-07:00"
-            self._reject_cells(cells, present & times.isna().to_numpy(), column, rule)
+            is_invalid = times.isna() | cells.isin(("now", "today"))  # pandas would read the clock
+            self._reject_cells(cells, present & is_invalid.to_numpy(), column, rule)
             ahead = parse_utc_offsets(cells)
             if first_offset is None:
                 first_offset = next(iter(ahead[present]), None)

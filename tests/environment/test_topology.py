@@ -244,3 +244,13 @@ def test_invalid_graphml_error_names_the_file(tmp_path: Path) -> None:
     strangers = nx.relabel_nodes(nx.path_graph(3), {0: "agent_0", 1: "agent_1", 2: "agnet_2"})
     with pytest.raises(TopologyError, match=r"unknown node 'agnet_2'\. .*\. Did you mean 'agent_2'"):
         Topology.generate("graphml", agents, write_graphml(tmp_path / "e", strangers))
+
+
+@pytest.mark.parametrize("kind", ["fully_connected", "ring"])
+def test_generate_calls_the_constructor_of_a_subclass(kind):
+    class Labelled(Topology):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            self.label = "mine"
+
+    assert Labelled.generate(kind, ["a", "b"]).label == "mine"

@@ -74,6 +74,7 @@ def sites(path: str) -> None:
             "LONGITUDE,LATITUDE\n144.9,-37.8\n-37.8,144.9\n",
             "line 3: LATITUDE must be in degrees, from -90",
         ),
+        (sessions, SESSIONS.replace("2024-03-01T09:00Z", "now"), "line 2: departure must be a date"),
         (read_links, "src,dst,channel,pdr\n1,2,11,0.9\n1,2,12,90\n", "line 3: pdr must be from 0 to 1"),
     ],
 )
