@@ -19,15 +19,17 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from tests.training.small_runs import SHORT_EPISODES, as_options
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
-TINY = SHORT_EPISODES | {"training.batch_size": 20}
-# Enough for the algorithms that finish their updates within each iteration, unlike APPO and IMPALA.
-FEW_EPISODES = {"training.num_episodes": 8}
+TINY = {
+    "environment.max_episode_length": 5,
+    "training.fragment_length": 5,
+    "training.batch_size": 20,
+    "training.num_epochs": 1,
+}
 PRICED = {
     "environment": {
         "agent_names": ["vc3sl / large", "vc6YE / large"],
@@ -43,13 +45,13 @@ PRICED = {
 @pytest.mark.parametrize(
     ("algorithm", "overrides"),
     [
-        ("PPO", {"training.policies": "per_agent", "coordination.protocol": "centralized", **FEW_EPISODES}),
-        ("PPO", {"model.recurrent_size": 4, **FEW_EPISODES}),
-        ("PPO", {**PRICED, **FEW_EPISODES}),
+        ("PPO", {"training.policies": "per_agent", "coordination.protocol": "centralized"}),
+        ("PPO", {"model.recurrent_size": 4}),
+        ("PPO", PRICED),
         ("APPO", {"model.type": "gnn"}),
         ("IMPALA", {"environment.factory": "tests.training.foreign_environments.Signals"}),
-        ("DQN", {"training.num_envs": 8, **FEW_EPISODES}),
-        ("SAC", {"training.num_envs": 8, **FEW_EPISODES}),
+        ("DQN", {"training.num_envs": 8}),
+        ("SAC", {"training.num_envs": 8}),
     ],
 )
 def test_run_trains_and_resumes(
@@ -64,14 +66,13 @@ def test_run_trains_and_resumes(
     }
     settings["training.output_dir"] = str(tmp_path)
     config = build_config(root / "rllib_configs" / "test.yaml", settings)
-    episodes = config.training.num_episodes
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         done = experiment.algorithm.counters
         trained = experiment.algorithm.joint_policy()
         best = experiment.best_checkpoint()
-    assert done.env_steps >= episodes * 5
-    assert done.episodes >= episodes
+    assert done.env_steps >= 16 * 5
+    assert done.episodes >= 16
     metrics = json.loads((tmp_path / "run" / "metrics.json").read_text())
     assert len(metrics["training"]["episode_rewards"]) == done.episodes
     assert metrics["curves"]["loss" if algorithm not in ("DQN", "SAC") else "q_value"][-1] is not None
@@ -80,13 +81,13 @@ def test_run_trains_and_resumes(
     policy = load_policy(best, trust=config)
     assert policy.team == trained.team
     options = SessionOptions(trust=config)
-    with Experiment.resume(tmp_path / "run", {"training.num_episodes": 2 * episodes}, options) as experiment:
+    with Experiment.resume(tmp_path / "run", {"training.num_episodes": 32}, options) as experiment:
         before = experiment.algorithm.joint_policy()
         for actor, other in zip(before.actors, trained.actors, strict=True):
             for key, value in actor.inference_weights().items():
                 np.testing.assert_array_equal(value, other.inference_weights()[key], err_msg=key)
         assert experiment.train() is Status.COMPLETE
-        assert experiment.algorithm.counters.env_steps >= 2 * episodes * 5
+        assert experiment.algorithm.counters.env_steps >= 32 * 5
 
 
 @pytest.mark.slow
@@ -115,7 +116,7 @@ def test_train_and_evaluate_commands_work_with_rllib(
         "--training.trainer",
         "rllib",
     ]
-    arguments += as_options(TINY)
+    arguments += [argument for name, value in TINY.items() for argument in (f"--{name}", str(value))]
     assert main([*arguments, "--training.output_dir", str(tmp_path), "--training.name", "run"]) == 0
     assert "of optimum" in capsys.readouterr().out
     assert main(["evaluate", "--checkpoint", str(tmp_path / "run"), "--episodes", "2"]) == 0

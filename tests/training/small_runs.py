@@ -18,7 +18,7 @@ from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
 
 ITERATIONS = 6  # of 4 episodes each
-# Overrides of the configuration `test`, for runs in which it does not matter what is learned.
+# Overrides of the configuration `test`, for tests that ignore the quality of learning.
 # An iteration has 60 rows, in two minibatches.
 SHORT_EPISODES = {
     "environment.max_episode_length": 5,

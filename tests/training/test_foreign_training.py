@@ -103,8 +103,7 @@ def test_pettingzoo_environments_can_be_trained(
     section = {"policies": "training"}
     given = {f"{section.get(name, 'environment')}__{name}": value for name, value in settings.items()}
     short = {"training__num_episodes": 4, "training__num_envs": 2, "training__fragment_length": length}
-    short |= {"training__evaluation_episodes": 1, "training__report": False}
-    config = foreign(tmp_path, factory, length, **short, **given)
+    config = foreign(tmp_path, factory, length, training__report=False, **short, **given)
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         result = experiment.evaluate_against_baselines([])
@@ -112,7 +111,7 @@ def test_pettingzoo_environments_can_be_trained(
         policy = load_policy(run)
     assert [entry.name for entry in result.rows] == ["trained", "random"]
     assert all(np.isfinite(entry.returns).all() for entry in result.rows)
-    assert result.rows[0].returns.shape == (1, agents)
+    assert result.rows[0].returns.shape == (3, agents)
     assert policy.team.environment_shape == row
     assert actions in str(policy.team.action_space)
     env = ForeignFactory.of(config.environment).make()
