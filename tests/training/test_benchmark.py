@@ -328,7 +328,7 @@ def test_killed_benchmark_resumes_without_repeating_finished_runs(
     rules_finished = (rules.path / "result.json").stat().st_mtime_ns
     variables = {**os.environ, "PYTHONPATH": str(root)}
     first = subprocess.Popen([sys.executable, "-m", "camac_dra.run", *words], env=variables)
-    while not (run / "checkpoints" / "iteration_000003").exists():
+    while not any(path.name >= "iteration_000003" for path in run.glob("checkpoints/iteration_*")):
         assert first.poll() is None
         time.sleep(0.05)
     first.kill()

@@ -17,7 +17,7 @@ import pytest
 from camac_dra.training.studies import search
 from camac_dra.training.studies.search import Search, read_space, run_trial
 from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.errors import ConfigurationError, OutputError
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 
 SPACE = "model.learning_rate: {grid: [1e-3, 3e-3]}\ntraining.num_epochs: {randint: [1, 2]}\n"
 
@@ -113,6 +113,18 @@ def test_resume_requires_the_original_settings(
     (folder / "search.json").unlink()
     with pytest.raises(ConfigurationError, match=r"its settings file search.json is missing"):
         Search(small(), space, folder, samples=1).run(resume=True)
+
+
+def test_running_search_cannot_be_resumed(
+    small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fit() -> None:
+        (tmp_path / "tune").mkdir()
+        Search(small(), space, tmp_path, samples=1).run(resume=True)
+
+    monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=fit))
+    with pytest.raises(CheckpointError, match="another process"):
+        Search(small(), space, tmp_path, samples=1).run(resume=False)
 
 
 def test_search_reports_the_first_error_when_all_trials_fail(

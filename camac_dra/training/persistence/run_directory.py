@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -316,6 +317,15 @@ def lock_directory(path: Path) -> IO[str]:
             f"{path}: another process is working in this folder. Wait for it to finish, or stop it"
         )
     return file
+
+
+def wait_until_unlocked(path: Path, seconds: float) -> None:
+    """Wait up to ``seconds`` for another process to release a folder's lock, without creating any file."""
+    deadline = time.monotonic() + seconds
+    while (path / LOCK).exists() and time.monotonic() < deadline:
+        with suppress(CheckpointError), lock_directory(path):
+            return
+        time.sleep(0.1)
 
 
 _ADDED_SETTINGS = (

@@ -28,7 +28,6 @@ from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
     check_same_settings,
@@ -36,7 +35,7 @@ from camac_dra.training.persistence.run_directory import (
     lock_directory,
 )
 from camac_dra.training.studies.shared_folder import SharedFolder
-from camac_dra.training.studies.tuning import run_tuner
+from camac_dra.training.studies.tuning import open_trial, run_tuner
 from camac_dra.utils.cluster.nodes import wait_for_resources
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, ray_session, resources_of
 from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
@@ -296,7 +295,7 @@ def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
 
 def _train(config: Config) -> dict[str, Any]:
     """Start or resume training, then evaluate the best policy on the held-out episodes."""
-    with Experiment.begin_or_resume(config) as experiment:
+    with open_trial(config) as experiment:
         experiment.loop.on_evaluation = lambda evaluation: tune.report(dict(evaluation))
         status = experiment.train()
         history = experiment.loop.history

@@ -29,20 +29,20 @@ from ray.tune.search import BasicVariantGenerator
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.competition import comparable_score
-from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
     METRICS,
     check_same_settings,
     comparable_settings,
+    lock_directory,
 )
-from camac_dra.training.studies.tuning import run_tuner
+from camac_dra.training.studies.tuning import open_trial, run_tuner
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, resources_of
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, check_one_of
-from camac_dra.utils.file_handler import FileHandler, atomic_write_text
+from camac_dra.utils.file_handler import FileHandler, atomic_write_text, writable_directory
 from camac_dra.utils.schema import Config
 
 TRIALS = "trials"
@@ -96,7 +96,8 @@ class Search:
             ConfigurationError: ``resume`` is false but the folder already contains a search, or ``resume`` is
                 true but the folder contains none. Also raised if the search being resumed was started with
                 different settings, a different space or a different number of samples.
-            OutputError: no trial was ever evaluated.
+            CheckpointError: another process is using the folder.
+            OutputError: the folder cannot be written, or no trial was ever evaluated.
             KeyboardInterrupt: the search was interrupted; it can be resumed.
         """
         started = (self._folder / TUNE).is_dir()
@@ -106,6 +107,10 @@ class Search:
             raise ConfigurationError(
                 f"--output: {self._folder} already contains a search. Pass --resume, or choose another folder"
             )
+        with lock_directory(writable_directory(self._folder)):
+            return self._run_trials(resume=resume)
+
+    def _run_trials(self, *, resume: bool) -> list[Trial]:
         settings = {**comparable_settings(self._config, ("name", "output_dir")), "space": dict(self._space)}
         settings["search"] = {"samples": self._samples}
         if resume:
@@ -225,7 +230,7 @@ def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
     quiet_ray()
     name = tune.get_context().get_trial_id()
     overrides = {**settings, "training.name": name, "training.output_dir": folder}
-    with Experiment.begin_or_resume(build_config(parse_yaml(config, CONFIG), overrides)) as experiment:
+    with open_trial(build_config(parse_yaml(config, CONFIG), overrides)) as experiment:
         experiment.loop.on_evaluation = report
         experiment.train()
 

@@ -1,15 +1,20 @@
-"""Runs Ray Tune, and restores this process's signal handlers afterwards."""
+"""The use of Ray Tune that benchmarks and searches share."""
 
 from __future__ import annotations
 
 import signal
+from pathlib import Path
 
 from ray.tune import ResultGrid, Tuner
 
+from camac_dra.training.experiment import Experiment
+from camac_dra.training.persistence.run_directory import wait_until_unlocked
+from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import preserve_handlers
 
 # Tune never removes its handler for these, which would swallow the next Ctrl-C. Windows has no SIGUSR1.
 TUNE_SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGUSR1") if hasattr(signal, name)]
+ORPHAN_SECONDS = 30.0  # Ray's workers poll for their node's death, and so outlive a killed driver by seconds
 
 
 def run_tuner(tuner: Tuner) -> ResultGrid:
@@ -19,3 +24,13 @@ def run_tuner(tuner: Tuner) -> ResultGrid:
     """
     with preserve_handlers(TUNE_SIGNALS):
         return tuner.fit()
+
+
+def open_trial(config: Config) -> Experiment:
+    """Start or resume a trial's run, once the process of any earlier attempt has exited.
+
+    Raises:
+        CheckpointError: another process is still using the run after `ORPHAN_SECONDS`.
+    """
+    wait_until_unlocked(Path(config.training.output_dir) / str(config.training.name), ORPHAN_SECONDS)
+    return Experiment.begin_or_resume(config)
