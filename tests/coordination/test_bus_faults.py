@@ -115,7 +115,9 @@ def test_killed_shard_does_not_block_callers_and_recovers_its_state(
     assert bus.send("a", "b", {"n": 0})
     assert bus.receive("b") == {"n": 0}
     restarts = bus.stats()["shard_restarts"]
+    shards = set(actor_pids("ShardActor"))
     bus.kill_shard(0)
+    assert wait_until(lambda: not shards.issubset(actor_pids("ShardActor")))
     start = time.monotonic()
     assert bus.send_many("a", [(f"r{n}", {"n": n}) for n in range(8)], timeout=0.0) == [True] * 8
     assert bus.latest_many([("nobody", "t")], at_least=5, timeout=0.05) == [None]

@@ -33,6 +33,7 @@ from camac_dra.training.online_learning import (
 )
 from camac_dra.utils.errors import CheckpointError, OutputError
 from tests.deadlines import HELD_OUT_HOURS, shifting, trained_run
+from tests.real_kubernetes import eventually
 
 SETTINGS = OnlineSettings(24, 0.01, 0)
 ALL_AGENTS = np.arange(3)
@@ -391,6 +392,7 @@ def test_killed_actor_restarts_with_its_learned_state(trained: Path) -> None:
         deployment.run(125)
         before = store.get_agent_state(ALL_AGENTS)
         deployment.fleet.kill(0)
+        eventually(lambda: deployment.get_status(plant.env.agent_ids[0]) is None)
         summary = deployment.run(5)
         after = store.get_agent_state(ALL_AGENTS)
     assert before["accepted"].min() > 0

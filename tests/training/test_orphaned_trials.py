@@ -72,7 +72,7 @@ def test_trial_resumes_from_a_checkpoint_that_the_orphan_wrote_during_the_wait(t
     assert orphan.run.read_metrics()["status"] == "complete"
 
 
-def test_trial_leaves_a_run_alone_that_stays_locked(trial, config, monkeypatch):
+def test_trial_leaves_a_locked_run_alone(trial, config, monkeypatch):
     clock = Clock()
     monkeypatch.setattr(run_directory, "time", clock)
     with Experiment.start(config) as owner:
@@ -83,7 +83,7 @@ def test_trial_leaves_a_run_alone_that_stays_locked(trial, config, monkeypatch):
     assert clock.now == pytest.approx(30, abs=1)
 
 
-def test_trial_leaves_a_folder_alone_that_is_not_a_run(trial, tmp_path):
+def test_trial_leaves_an_unrelated_folder_alone(trial, tmp_path):
     """A lock file would mark the folder as a run without checkpoints, which a trial deletes."""
     file = tmp_path / "runs" / NAME / "config.yaml"
     file.parent.mkdir(parents=True)

@@ -220,6 +220,8 @@ class OpenBus:
     def kill_shard(self, number: int) -> None:
         """Kill a shard actor to simulate a crash. Ray restarts the actor, and no sent message is lost.
 
+        The call may return before the actor has exited.
+
         Args:
             number: the index of the shard, below `num_shards`.
 

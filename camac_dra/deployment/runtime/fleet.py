@@ -238,7 +238,7 @@ class Fleet:
         return self._placement.host(index)
 
     def kill(self, index: int) -> None:
-        """Kill an agent process to simulate a crash.
+        """Kill an agent process to simulate a crash, without waiting for its exit.
 
         The fleet starts a replacement when it notices that the process has died.
         """

@@ -1,4 +1,4 @@
-"""The use of Ray Tune that benchmarks and searches share."""
+"""Ray Tune helpers shared by benchmarks and searches."""
 
 from __future__ import annotations
 
