@@ -11,6 +11,7 @@ import warnings
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -61,17 +62,24 @@ def test_search_counts_as_interrupted_when_trials_are_left_unfinished(
 
     def fit() -> list[Any]:
         (tmp_path / "tune").mkdir()
+        for name in ("first", "second"):
+            (run := tmp_path / "trials" / name).mkdir(parents=True)
+            (run / "config.yaml").write_text(as_yaml(small()))
+            (run / "metrics.json").write_text('{"status": "training", "evaluations": []}')
+        (tmp_path / "trials" / "just_created").mkdir()
+        (tmp_path / "trials" / ".DS_Store").touch()
         return []
 
     trials = [
-        SimpleNamespace(is_finished=lambda: True, relative_logdir="first"),
-        SimpleNamespace(is_finished=lambda: False, relative_logdir="second"),
+        SimpleNamespace(is_finished=lambda: True, relative_logdir="trial_first_0"),
+        SimpleNamespace(is_finished=lambda: False, relative_logdir="trial_second_1"),
     ]
     monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=fit))
     monkeypatch.setattr(search.tune, "ExperimentAnalysis", lambda _: SimpleNamespace(trials=trials))
     with pytest.raises(KeyboardInterrupt, match=r"^$"):
         Search(small(), space, tmp_path, samples=1).run(resume=False)
-    assert (tmp_path / "results.csv").exists()
+    rows = csv.DictReader((tmp_path / "results.csv").read_text().splitlines())
+    assert [row["status"] for row in rows] == ["stopped by ASHA", "interrupted"]
 
 
 def test_resuming_is_rejected_if_the_folder_contains_no_search(
@@ -115,6 +123,40 @@ def test_resume_requires_the_original_settings(
         Search(small(), space, folder, samples=1).run(resume=True)
 
 
+def stop_before_first_snapshot(stopped: Search) -> None:
+    with (
+        patch.object(search, "run_tuner", side_effect=SystemExit("killed")),
+        pytest.raises(SystemExit, match="killed"),
+    ):
+        stopped.run(resume=False)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.filterwarnings("ignore::FutureWarning")
+def test_search_killed_before_its_first_snapshot_runs_all_samples(
+    ray_cluster: Any, tiny: Any, tmp_path: Path
+) -> None:
+    stopped = Search(tiny(), {"model.learning_rate": {"uniform": [1e-3, 3e-3]}}, tmp_path, samples=2)
+    stop_before_first_snapshot(stopped)
+    assert [trial.env_steps > 0 for trial in stopped.run(resume=True)] == [True, True]
+
+
+@pytest.mark.parametrize("snapshot", [None, "", '{"trial_data": [["'])
+def test_trials_without_a_readable_snapshot_are_not_repeated(
+    snapshot: str | None, small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Search, "_tuner", lambda *_, resume: (tmp_path / "tune").mkdir())
+    stopped = Search(small(), space, tmp_path, samples=1)
+    stop_before_first_snapshot(stopped)
+    (tmp_path / "trials" / "first").mkdir(parents=True)
+    (tmp_path / "trials" / "first" / "config.yaml").touch()
+    if snapshot is not None:
+        (tmp_path / "tune" / "experiment_state-1.json").write_text('{"trial_data": [[]]}')
+        (tmp_path / "tune" / "experiment_state-2.json").write_text(snapshot)
+    with pytest.raises(CheckpointError, match=r"--resume: .*experiment_state"):
+        stopped.run(resume=True)
+
+
 def test_running_search_cannot_be_resumed(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,8 +172,10 @@ def test_running_search_cannot_be_resumed(
 def test_search_reports_the_first_error_when_all_trials_fail(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    failed = SimpleNamespace(path="t1", error=ConfigurationError("model.type: there is no such model"))
-    monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=lambda: [failed]))
+    error = ConfigurationError("model.type: there is no such model")
+    failed = [SimpleNamespace(path=name, error=error) for name in ("t1", "t2")]
+    monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=lambda: failed))
+    monkeypatch.setattr(search.tune, "ExperimentAnalysis", lambda _: SimpleNamespace(trials=[]))
     with pytest.raises(OutputError, match=r"no trial was evaluated.* The first error was: .*no such model"):
         Search(small(), space, tmp_path / "search", samples=1).run(resume=False)
 

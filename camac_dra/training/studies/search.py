@@ -41,7 +41,7 @@ from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, resources_o
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.config.validation import shown
-from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, check_one_of
+from camac_dra.utils.errors import CamacError, CheckpointError, ConfigurationError, OutputError, check_one_of
 from camac_dra.utils.file_handler import FileHandler, atomic_write_text, writable_directory
 from camac_dra.utils.schema import Config
 
@@ -50,10 +50,14 @@ TUNE = "tune"
 RESULTS = "results.csv"
 BEST = "best.yaml"
 SEARCH = "search.json"
+SNAPSHOTS = "experiment_state-*.json"  # Tune's records of the trials; it restores the last by name
 SCORE = "score"
 TIME = "env_steps"
 REDUCTION = 3  # ASHA promotes one in this many trials at each rung (Li et al. 2020)
 FIRST_RUNG = 8  # the first trials are stopped after 1/8 of the training steps
+
+Outcomes: TypeAlias = dict[str, Exception | None]
+"""Each ended trial's error or None, by the name of its Tune folder, which contains the trial's name."""
 
 
 @dataclass(frozen=True)
@@ -96,7 +100,7 @@ class Search:
             ConfigurationError: ``resume`` is false but the folder already contains a search, or ``resume`` is
                 true but the folder contains none. Also raised if the search being resumed was started with
                 different settings, a different space or a different number of samples.
-            CheckpointError: another process is using the folder.
+            CheckpointError: another process is using the folder, or Tune's record of the trials is damaged.
             OutputError: the folder cannot be written, or no trial was ever evaluated.
             KeyboardInterrupt: the search was interrupted; it can be resumed.
         """
@@ -117,25 +121,36 @@ class Search:
             check_same_settings(self._folder, self._load_settings(), settings)
         else:
             atomic_write_text(self._folder / SEARCH, json.dumps(settings, indent=2) + "\n")
-        results = run_tuner(self._tuner(resume=resume))
-        errors = {Path(result.path).name: result.error for result in results if result.error}
-        if self._is_finished(errors):
-            return self._report(errors)
+        results = run_tuner(self._tuner(resume=resume and self._has_snapshot()))
+        trials = tune.ExperimentAnalysis(str((self._folder / TUNE).resolve())).trials
+        outcomes: Outcomes = {trial.relative_logdir: None for trial in trials if trial.is_finished()}
+        # Tune's snapshot can show a trial as running although its process was killed.
+        outcomes |= {Path(result.path).name: result.error for result in results if result.error}
+        if len(outcomes) >= self._samples * num_grid_points(self._space):
+            return self._report(outcomes)
         with suppress(OutputError):  # possibly no trial has been evaluated yet
-            self._report(errors)
+            self._report(outcomes)
         raise KeyboardInterrupt  # Tune returns as usual after Ctrl-C
 
-    def _is_finished(self, errors: Mapping[str, Exception]) -> bool:
-        """Return whether every trial has finished or is in ``errors``; True if Tune has no saved state.
+    def _has_snapshot(self) -> bool:
+        """Return whether Tune can restore the trials. If it cannot, it starts again with a single sample.
 
-        Tune's saved state can show a trial as running although its process was killed.
+        Raises:
+            CheckpointError: it cannot, although trials have begun.
         """
-        record = (self._folder / TUNE).resolve()
-        if not record.is_dir():
-            return True
-        trials = tune.ExperimentAnalysis(str(record)).trials
-        finished = sum(trial.is_finished() or trial.relative_logdir in errors for trial in trials)
-        return finished >= self._samples * num_grid_points(self._space)
+        if snapshots := sorted((self._folder / TUNE).glob(SNAPSHOTS)):
+            with suppress(ValueError):  # Tune does not write the file atomically
+                if json.loads(snapshots[-1].read_bytes())["trial_data"]:
+                    return True
+        if self._trial_folders():
+            raise CheckpointError(
+                f"--resume: the newest {SNAPSHOTS} in {self._folder / TUNE} is missing or damaged. Start a "
+                f"new search in another folder; the trials so far remain in {self._folder / TRIALS}"
+            )
+        return False
+
+    def _trial_folders(self) -> list[Path]:
+        return sorted(path.parent for path in (self._folder / TRIALS).glob(f"*/{CONFIG}"))
 
     def _load_settings(self) -> dict[str, Any]:
         try:
@@ -175,16 +190,9 @@ class Search:
             run_config=RunConfig(name=TUNE, storage_path=str(folder), verbose=0),
         )
 
-    def _report(self, errors: Mapping[str, Exception]) -> list[Trial]:
-        """Read the trials' results, and write the results table and the best configuration.
-
-        ``errors`` holds the exception of each trial that crashed. It is keyed by the name of the folder that
-        Ray Tune created for the trial. That folder name contains the trial's name.
-        """
-        trials = []
-        for path in sorted((self._folder / TRIALS).glob("*")):  # empty if the folder is missing
-            error = next((error for name, error in errors.items() if f"_{path.name}_" in name), None)
-            trials.append(self._read(path, error))
+    def _report(self, outcomes: Outcomes) -> list[Trial]:
+        """Read the trials' results, and write the results table and the best configuration."""
+        trials = [self._read(path, outcomes) for path in self._trial_folders()]
         trials.sort(key=lambda trial: (trial.score is None, -(trial.score or 0.0)))
         rows = [
             {
@@ -198,7 +206,8 @@ class Search:
         ]
         FileHandler.save(pd.DataFrame(rows), self._folder / RESULTS)
         if not trials or trials[0].score is None:
-            first = f". The first error was: {in_short(next(iter(errors.values())))}" if errors else ""
+            errors = [error for error in outcomes.values() if error]
+            first = f". The first error was: {in_short(errors[0])}" if errors else ""
             raise OutputError(
                 f"{self._folder}: no trial was evaluated. See the logs in {self._folder / TUNE}{first}"
             )
@@ -209,7 +218,9 @@ class Search:
         atomic_write_text(self._folder / BEST, as_yaml(best))
         return trials
 
-    def _read(self, path: Path, error: Exception | None) -> Trial:
+    def _read(self, path: Path, outcomes: Outcomes) -> Trial:
+        key = next((name for name in outcomes if f"_{path.name}_" in name), None)
+        error = None if key is None else outcomes[key]
         config = build_config(path / CONFIG)
         settings = {name: config.value_at(name) for name in self._space}
         try:
@@ -221,7 +232,8 @@ class Search:
         steps = evaluations[-1][TIME] if evaluations else 0
         status = _failed(error) or metrics["status"]
         if status == "training":  # Tune ends a trial at its last report, before the final status is written
-            status = "complete" if steps >= total_env_steps(self._config) else "stopped by ASHA"
+            stopped = "interrupted" if key is None else "stopped by ASHA"
+            status = "complete" if steps >= total_env_steps(self._config) else stopped
         return Trial(path.name, max(scores, default=None), steps, status, settings)
 
 
