@@ -86,6 +86,7 @@ def test_a_leaked_actor_fails_the_test_that_leaked_it(
     monkeypatch.setattr(conftest, "GRACE_SECONDS", 0.0)
     fixture = conftest.ray_cluster.__wrapped__(ray_cluster, request)  # type: ignore[attr-defined]
     leaked = next(fixture).remote(Leaky).remote()
+    ray_cluster.get(leaked.__ray_ready__.remote(), timeout=120)  # Ray registers actors asynchronously
     with pytest.raises(pytest.fail.Exception, match=r"left 1 Ray actors alive: .*Leaky"):
         next(fixture)
     ray_cluster.kill(leaked)
