@@ -283,3 +283,21 @@ def test_terminated_agent_stays_absent_until_reported_as_running_again(reported,
     later = {"rewards": {"b": 1.0}, "terminations": reported, "truncations": reported}
     results = run_episode({1: {"terminations": {"a": True, "b": False}}, 2: later})
     assert [result.active[0].tolist() for result in results] == [[True, True], [False, True], [returns, True]]
+
+
+def test_a_non_finite_observation_is_reported_with_the_seed_of_its_own_environment() -> None:
+    instances = iter([Scripted({}), Scripted({1: {"observations": {"a": [0, 0], "b": [0, np.nan]}}})])
+    env = ForeignVectorEnvironment(lambda: next(instances), 2)
+    env.reset()
+    with pytest.raises(ConfigurationError, match=rf"'b' must be finite.* seed {env.copies[1].seed}$"):
+        env.step(np.zeros((2, 2), int))
+
+
+def test_a_non_finite_observation_of_an_absent_agent_is_cleared_in_steps_and_replays() -> None:
+    script: dict[int, Any] = {1: B_LEAVES, 2: {"observations": {"a": [1, 2], "b": [3, np.nan]}}}
+    env = ForeignVectorEnvironment(lambda: Scripted(script))
+    env.reset()
+    env.step(NOTHING)
+    assert env.step(NOTHING).observations.tolist() == [[[1, 2], [0, 0]]]
+    env.set_state(env.get_state())
+    assert env.observations.tolist() == [[[1, 2], [0, 0]]]

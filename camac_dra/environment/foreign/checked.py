@@ -149,6 +149,7 @@ class CheckedEnvironment:
         self._max_steps = max_steps
         self._index = {name: index for index, name in enumerate(spaces.names)}
         self._has_masks = False  # `masks` needs no update until the first mask appears
+        self._observed: list[Hashable] = []  # agents whose latest observations are used in training
         self._warned: set[str] = set()
         self._ended: set[Hashable] = set()  # agents that are done, but still in ``env.agents``
         self._unfinished: set[Hashable] = set()  # those not done; updated when the acting agents change
@@ -178,10 +179,13 @@ class CheckedEnvironment:
             self._read_observations(present, [])
         except ConfigurationError as error:
             raise self._add_step_and_seed(error) from error.__cause__
+        self.check_finite()
         self.present = present
 
     def step(self, actions: dict[Hashable, Any]) -> Transition:
         """Advance by one step with actions in the agents' own spaces.
+
+        Call `check_finite` afterwards, unless ``rows`` is known to be finite.
 
         Raises:
             ConfigurationError: the environment raised an exception or returned an invalid result.
@@ -356,8 +360,7 @@ class CheckedEnvironment:
         """
         if self._has_masks or not self._spaces.keeps_observations or not self._copy_observations():
             self._convert_observations(acting, cut)
-        if not all_finite(self.rows):
-            self._check_finite(acting + cut + self.present)
+        self._observed = acting + cut + self.present
 
     def _copy_observations(self) -> bool:
         """Store the observations and return True if every agent has one in the common format, and no mask."""
@@ -410,17 +413,19 @@ class CheckedEnvironment:
         elif _contains_mask(info):
             self._warn("mask", f"{MASK!r} in infos has no effect with continuous actions")
 
-    def _check_finite(self, participants: list[Hashable]) -> None:
-        """Check that the stored observations are finite.
+    def check_finite(self) -> None:
+        """Check that ``rows`` is finite. An absent agent's observation that is not is replaced with zeros.
 
-        ``participants`` are the agents whose observations are used in training. A non-finite observation of
-        one of these agents raises an error. For any other agent, it is replaced with zeros.
+        Raises:
+            ConfigurationError: an observation that is used in training is not finite.
         """
+        if all_finite(self.rows):
+            return
         for name, row in zip(self._index, self.rows, strict=True):
             if all_finite(row):
                 continue
-            if name in participants:
-                raise non_finite_error(name, row)
+            if name in self._observed:
+                raise self._add_step_and_seed(non_finite_error(name, row))
             row[...] = 0.0
             self._warn("cleared", f"the observation of absent agent {name!r} is not finite and is set to 0")
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.environment.finite import all_finite
 from camac_dra.environment.foreign.actions import fit_action
 from camac_dra.environment.foreign.base import (
     EPISODES_LOST,
@@ -205,7 +206,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         ``actions`` has one dict per environment. The actions must already be valid in the agents' own spaces.
         """
         active = self._present.copy()
-        rewards = np.zeros(active.shape)  # (B, N)
+        rewards = [[0.0] * len(self._names)] * self.num_envs  # (B, N)
         terminated = np.zeros(active.shape, bool)  # (B, N)
         truncated = np.zeros(self.num_envs, bool)  # (B,)
         done = np.zeros(self.num_envs, bool)  # (B,)
@@ -213,14 +214,16 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         masks = []
         states = []
         episodes = []
-        for env_index in np.flatnonzero(active.any(axis=1)).tolist():
-            env = self.copies[env_index]
+        for env_index, env in enumerate(self.copies):
+            if not env.present:
+                continue
             transition = self._step_one(env_index, actions[env_index])
             rewards[env_index] = transition.rewards
             if transition.terminated:
                 terminated[env_index, transition.terminated] = True
             if env.present:
                 continue
+            env.check_finite()
             done[env_index] = True
             truncated[env_index] = transition.truncated
             final.append(env.rows.copy())
@@ -235,8 +238,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             if self._autoreset:
                 self._begin_episode(env_index)
         return StepResult(
-            observations=self.observations,
-            rewards=rewards,
+            observations=self._finite_observations(),
+            rewards=np.array(rewards),
             terminated=terminated,
             truncated=truncated,
             active=active,
@@ -247,6 +250,15 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             final_states=np.stack(states) if states else None,
             episodes=episodes,
         )
+
+    def _finite_observations(self) -> np.ndarray:
+        """Return `observations` after one check of the whole batch, which is faster than B checks."""
+        observations = self.observations
+        if all_finite(observations):
+            return observations
+        for env in self.copies:
+            env.check_finite()
+        return self.observations
 
     def get_state(self) -> dict[str, Any]:
         """Return the random generator's state and each running episode's seed, actions and observations."""
@@ -348,6 +360,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             self._action_history[env_index].append(actions.copy())
             converted = self.spaces.to_own(actions)
             self._step_one(env_index, {name: converted[self._index[name]] for name in present})
+            self.copies[env_index].check_finite()
 
     def _step_one(self, env_index: int, actions: dict[Hashable, Any]) -> Transition:
         """Step one environment with actions in the agents' own spaces."""
