@@ -80,7 +80,7 @@ setup(
         "ray[rllib,default]>=2.59,<2.62",
         "torch>=2.9",
         "numpy>=2.3",
-        "numba>=0.68,<0.69",  # planning/compilation.py uses private options and classes
+        "numba>=0.68,<0.69",  # utils/compilation*.py use private options and classes
         "scipy>=1.16",
         "highspy>=1.16",
         "pandas>=3.0",

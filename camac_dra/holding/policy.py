@@ -16,8 +16,8 @@ from dataclasses import dataclass
 import numpy as np
 
 from camac_dra.holding.outlook import Outlook
-from camac_dra.planning.compilation import compiled, inlined
 from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.utils.compilation import compiled, inlined
 from camac_dra.utils.errors import ConfigurationError
 
 WAIT_COST = 0.5  # per cent of the mean job's cost, per hour that a job is held

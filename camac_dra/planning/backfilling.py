@@ -32,7 +32,7 @@ from typing import cast
 
 import numpy as np
 
-from camac_dra.planning.compilation import compiled
+from camac_dra.utils.compilation import compiled
 
 _MICROSECONDS = 1e6  # in a second
 _GRAIN_BITS = 52  # a pool has about 2 ** 52 grains

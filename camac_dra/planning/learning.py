@@ -22,8 +22,8 @@ from dataclasses import replace
 import numpy as np
 
 from camac_dra.environment.allocation.deadlines import Order
-from camac_dra.planning.compilation import compiled
 from camac_dra.planning.queues import Rule, Work, simulate_queues
+from camac_dra.utils.compilation import compiled
 
 _LOADS = np.array([0.09, 0.125, 0.21, 0.33, 0.5, 0.67, 0.83])  # backlog / capacity / longest deadline
 _CAPACITIES = np.geomspace(0.6, 1.7, 12)  # multiples of mean demand, simulated together

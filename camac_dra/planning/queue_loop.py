@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from camac_dra.planning.compilation import compiled, inlined
+from camac_dra.utils.compilation import compiled, inlined
 
 _ROUNDING = 1e-13  # relative tolerance by which work may exceed the capacity and still fit
 _VISITS = 1_000_000  # maximum queue visits per call, since Ctrl-C takes effect only between calls

@@ -2,25 +2,29 @@
 
 import errno
 import runpy
+import subprocess
+import sys
+from enum import IntEnum
 from pathlib import Path
 
 import numba
+import numpy as np
 import pytest
 from numba.core.caching import IndexDataCacheFile
 
-from camac_dra.planning.compilation import compiled
+from camac_dra.utils.compilation import compiled
 
 
 @pytest.fixture
 def load(tmp_path, monkeypatch):
     """Return a function that writes and loads a compiled function, as a new process would."""
 
-    def load(increment):
-        source = tmp_path / "loop.py"
+    def load(increment, file="loop.py", **imported):
+        source = tmp_path / file
         text = f"def advance(step):\n    return step + {increment}\n"
         if not source.exists() or source.read_text() != text:
             source.write_text(text)
-        return compiled(runpy.run_path(str(source), run_name=__name__)["advance"])
+        return compiled(runpy.run_path(str(source), imported, run_name=__name__)["advance"])
 
     monkeypatch.setattr(numba.config, "CACHE_DIR", str(tmp_path / "cache"))
     return load
@@ -42,7 +46,7 @@ def test_an_unusable_file_is_replaced(load, tmp_path, pattern, damage):
     for hits in (0, 1):
         advance = load(1)
         assert advance(1) == 2
-        assert advance.stats.cache_hits.total() == hits
+        assert advance.dispatcher.stats.cache_hits.total() == hits
 
 
 def test_a_disk_that_fills_after_the_index_is_written_does_not_revive_old_code(load, monkeypatch):
@@ -55,3 +59,30 @@ def test_a_disk_that_fills_after_the_index_is_written_does_not_revive_old_code(l
     open_for_write = IndexDataCacheFile._open_for_write
     monkeypatch.setattr(IndexDataCacheFile, "_open_for_write", open_unless_code)
     assert [load(10)(1), load(10)(1)] == [11, 11]
+
+
+@pytest.mark.parametrize(
+    ("expression", "make"),
+    [
+        ("other(0)", lambda load, size: load(size, "other.py")),
+        ("other", lambda load, size: size),
+        ("other[0]", lambda load, size: np.array([size])),
+        ("other.SIZE.value", lambda load, size: IntEnum("Sizes", {"SIZE": size})),
+    ],
+    ids=["function", "number", "array", "enumeration"],
+)
+def test_a_change_in_another_file_compiles_again(load, expression, make):
+    for size, hits in [(1, 0), (1, 1), (10, 0)]:
+        advance = load(expression, other=make(load, size))
+        assert advance(1) == 1 + size
+        assert advance.dispatcher.stats.cache_hits.total() == hits
+
+
+def test_a_process_with_old_source_does_not_cache_its_code_for_the_new(load):
+    old, new = load(1), load(10)
+    assert [old(1), new(1)] == [2, 11]
+
+
+def test_importing_compiled_functions_does_not_load_numba():
+    code = "import sys, camac_dra.planning.queue_loop; assert 'numba' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=120)

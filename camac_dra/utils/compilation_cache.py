@@ -1,4 +1,4 @@
-"""Compilation of the simulators' inner loops with Numba."""
+"""The cache of machine code on disk."""
 
 from __future__ import annotations
 
@@ -7,47 +7,23 @@ import pickle
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any
 
-import numba
 from numba.core.caching import FunctionCache, IndexDataCacheFile
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 _CHECKSUM_BYTES = hashlib.sha256().digest_size
 
 
-def compiled(function: Function) -> Function:
-    """Compile a function at its first call, and cache the machine code on disk if possible.
-
-    The compiled function releases the GIL. Ctrl-C takes effect only after the function returns, so keep calls
-    short. Numba refreshes the cache only when the function's own file changes, so a compiled function must
-    not call functions in other files.
-    """
-    dispatcher: Any = numba.njit(function, nogil=True)
-    with suppress(RuntimeError, OSError):  # neither the package's folder nor the user's cache is writable
-        dispatcher._cache = _OptionalCache(function)
-    return cast(Function, dispatcher)
-
-
-def inlined(function: Function) -> Function:
-    """Compile a helper for inlining into other compiled functions. The result cannot be called from Python.
-
-    The helper must not allocate arrays, because reference counting is disabled to keep tight loops fast.
-    """
-    options: dict[str, Any] = {"no_cpython_wrapper": True, "no_cfunc_wrapper": True, "_nrt": False}
-    return cast(Function, numba.njit(function, error_model="numpy", forceinline=True, **options))
-
-
-class _OptionalCache(FunctionCache):
+class OptionalCache(FunctionCache):
     """Numba's cache, except that a full disk or a damaged or outdated file only costs a compilation."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., Any], source_stamp: str) -> None:
+        """Use only machine code that was saved with the same ``source_stamp``."""
         super().__init__(function)
-        source_stamp = self._impl.locator.get_source_stamp()
         self._cache_file = _CheckedFiles(self.cache_path, self._impl.filename_base, source_stamp)
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:
+        """Return the machine code for a signature, or None."""
         try:
             return super().load_overload(sig, target_context)
         except Exception:  # noqa: BLE001 (unpickling can raise anything)
@@ -56,6 +32,7 @@ class _OptionalCache(FunctionCache):
             return None
 
     def save_overload(self, sig: Any, data: Any) -> None:
+        """Save the machine code for a signature, if possible."""
         with suppress(Exception):
             super().save_overload(sig, data)
 
