@@ -1,6 +1,9 @@
-"""Compile the simulators and the policy ahead of their use: ``python -m camac_dra.holding.precompile``."""
+"""Compile all inner loops ahead of their use: ``python -m camac_dra.holding.precompile``."""
 
 from __future__ import annotations
+
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 
 import numpy as np
 
@@ -9,7 +12,17 @@ from camac_dra.holding.prices import HORIZON
 from camac_dra.holding.replay import Holder, replay
 from camac_dra.planning.precompile import precompile
 
+
+def _compile_forecasts() -> None:
+    from camac_dra.models.forecasting.network import compile_loops  # only this process needs torch
+
+    compile_loops()
+
+
 if __name__ == "__main__":
-    precompile()
-    job = job_records(team=0, size=1.0, submit=0.0, deadline=1.0)
-    replay(job, runtime=np.ones(1), capacity=1.0, holder=Holder(0.0, np.ones((1, HORIZON))))
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        forecasts = pool.submit(_compile_forecasts)
+        precompile()
+        job = job_records(team=0, size=1.0, submit=0.0, deadline=1.0)
+        replay(job, runtime=np.ones(1), capacity=1.0, holder=Holder(0.0, np.ones((1, HORIZON))))
+        forecasts.result()

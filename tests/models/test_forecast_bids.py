@@ -10,7 +10,7 @@ from scipy.optimize import linprog
 from camac_dra.environment.observations.timeline import Timeline
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.hedging import PRICE_SCENARIOS, hedged_amount
-from camac_dra.models.forecasting.pool import interval_demand, work_to_run_now
+from camac_dra.models.forecasting.pool import add_interval_demand, work_to_run_now
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.online_learning import LearningPolicy
 from tests.coordination.priced_plants import Service
@@ -55,7 +55,9 @@ def test_closed_form_equals_the_linear_programme_with_mixed_patience(seed):
     matrix = np.vstack([job == np.arange(len(jobs))[:, None], step == np.arange(1, steps + 1)[:, None]])
     plan = linprog(price[step] - 100, matrix, [*np.array(jobs)[:, 2], *capacity]).x
 
-    demand = sum(interval_demand(work, p, np.arange(steps + 1)) for p, work in arrivals.items())
+    demand = np.zeros((steps, steps))
+    for patience, work in arrivals.items():
+        add_interval_demand(demand, work, patience, np.arange(steps + 1))
     amount = work_to_run_now(backlog.cumsum(), demand, capacity * (price[1:] < price[0]))
     assert amount == pytest.approx(plan[step == 0].sum())
 

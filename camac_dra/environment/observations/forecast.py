@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import lru_cache
+from itertools import accumulate, pairwise
 from typing import Any
 
 import numpy as np
@@ -56,6 +58,13 @@ def _row_counts(periods: int) -> list[int]:
 
 
 _NUM_ROWS = sum(_row_counts(MAX_PERIODS))  # with padding, so that a policy fits any deadline and step length
+_horizon = lru_cache(Horizon)  # keeps its arrays
+
+
+def _parts(table: np.ndarray, horizon: Horizon) -> list[np.ndarray]:
+    """Return views of the parts of a ``table`` (B, N, R, rows), in the order of `_row_counts`."""
+    bounds = accumulate(_row_counts(len(horizon.middles)), initial=0)
+    return [table[..., start:end] for start, end in pairwise(bounds)]
 
 
 def observation_size(num_resources: int) -> int:
@@ -86,17 +95,20 @@ class ForecastView:
     @classmethod
     def of(cls, observations: np.ndarray, num_resources: int) -> ForecastView:
         """Decode the observations (B, n, F) of one step."""
-        table = observations.reshape(*observations.shape[:2], -1, num_resources).swapaxes(2, 3)
-        horizon = Horizon(int(table[0, 0, 0, Scalar.DAY]), int(table[0, 0, 0, Scalar.HORIZON]))
-        bounds = np.cumsum(_row_counts(len(horizon.middles)))
-        scalars, price, error, published, arrivals, due, pool_due, _ = np.split(table, bounds, axis=-1)
+        table = observations.reshape(*observations.shape[:2], _NUM_ROWS, num_resources).swapaxes(2, 3)
+        horizon = _horizon(int(table[0, 0, 0, Scalar.DAY]), int(table[0, 0, 0, Scalar.HORIZON]))
+        scalars, price, error, published, arrivals, due, pool_due = _parts(table, horizon)
         series = Series(horizon, *map(_decode, (price[:, 0], error[:, 0], published[:, 0], arrivals)))
         return cls(scalars.astype(float), series, due.astype(float), pool_due.astype(float))
 
 
+def _encode(values: np.ndarray) -> np.ndarray:
+    return np.fmax(values.astype(np.float32), _UNKNOWN)
+
+
 def _decode(values: np.ndarray) -> np.ndarray:
     decoded = values.astype(float)
-    decoded[values == _UNKNOWN] = np.nan
+    np.putmask(decoded, decoded == _UNKNOWN, np.nan)
     return decoded
 
 
@@ -130,20 +142,21 @@ class ForecastObserver:
         series = self._timeline.series()
         unit = self._constraints.unit[:, None]
         centre, scale = _price_scale(series)
-        prices = np.concatenate([series.price - centre, series.error, series.published - centre], axis=-1)
-        prices = np.nan_to_num(np.clip(prices / scale, -2.0, 2.0), nan=_UNKNOWN)
+        prices = (series.price - centre, series.error, series.published - centre)
         due = work_due_by_slack(state, self._dynamics, self._patience, series.horizon.edges)
         due = due.swapaxes(2, 3) / unit  # (B, N, R, T + 1)
         self._write_scalars(state, series, scale[:, None, :, 0])
-        parts = [
+        contents = [
             self._scalars,
-            np.broadcast_to(prices[:, None], (*due.shape[:3], prices.shape[-1])),
-            np.fmax(series.arrivals / unit, _UNKNOWN),
+            *(_encode((part / scale).clip(-2.0, 2.0))[:, None] for part in prices),
+            _encode(series.arrivals / unit),
             due,
             self._pool_total(due),
         ]
-        parts.append(np.zeros((*due.shape[:3], _NUM_ROWS - sum(part.shape[-1] for part in parts))))
-        return np.concatenate(parts, axis=-1, dtype=np.float32).swapaxes(2, 3).reshape(*due.shape[:2], -1)
+        table = np.zeros((*due.shape[:3], _NUM_ROWS), np.float32)
+        for part, values in zip(_parts(table, series.horizon), contents, strict=True):
+            part[:] = values
+        return table.swapaxes(2, 3).reshape(*due.shape[:2], -1)
 
     def _write_scalars(self, state: EnvironmentState, series: Series, price_scale: np.ndarray) -> None:
         groups = self._constraints.groups
@@ -172,8 +185,9 @@ def _price_scale(series: Series) -> tuple[np.ndarray, np.ndarray]:
     """Return a centre and a scale, (B, R, 1) each, that map all known prices into [-1, 1].
 
     Around the median, float32 keeps the differences between ordinary prices, however large a spike is.
+    The centre is NaN if no price is known.
     """
     prices = np.concatenate([series.price, series.published], axis=-1)
-    centre = np.nan_to_num(known_median(prices, axis=-1))
+    centre = known_median(prices, axis=-1)
     scale = np.fmax.reduce(np.abs(prices - centre), axis=-1, keepdims=True)
     return centre, np.where(scale > 0.0, scale, 1.0)

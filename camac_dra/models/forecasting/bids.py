@@ -4,32 +4,45 @@ The premium expresses priority. Work with less slack bids more, and due work alw
 value, whatever the price.
 
 Axes: S scenarios, B environments, n bidding agents, m announcing agents, R resources, T coming periods,
-P premiums.
+H coming steps, P premiums. Compiled functions handle one resource of one environment.
 """
 
 from __future__ import annotations
+
+from functools import cache
+from itertools import product
+from typing import NamedTuple
 
 import numpy as np
 
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.forecast import ForecastView, Scalar
-from camac_dra.environment.observations.timeline import Horizon, known_mean
-from camac_dra.models.forecasting.arrivals import daily_variance, forecast_std
+from camac_dra.models.forecasting.arrivals import ERROR_GROWTH, arrival_moments
 from camac_dra.models.forecasting.hedging import BUSIEST, DEMAND_SCENARIOS, PRICE_SCENARIOS, hedged_amount
-from camac_dra.models.forecasting.pool import RESERVE, arrivals_by_step, interval_demand, work_to_run_now
+from camac_dra.models.forecasting.pool import RESERVE, add_interval_demand, forecast_hours, work_to_run_now
 from camac_dra.models.forecasting.prices import PriceForecast
+from camac_dra.models.forecasting.vectors import clip
+from camac_dra.utils.compilation import compiled, dense
 
 _POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # in an announcement; the forecast fills the rest
 _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
 _VALUE_RANKS = np.linspace(0.0, 1.0, len(PRICES) - _SLACK_LEVELS)  # of the higher premiums, for due work
 _ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
+_SCENARIOS = len(DEMAND_SCENARIOS)
+
+
+class _Outlook(NamedTuple):
+    """The announced arrivals of some agents, and the horizon of a plan for them."""
+
+    announcements: np.ndarray  # (m, 52)
+    hours: np.ndarray  # (H,) the `forecast_hours`
+    edges: np.ndarray  # (T + 1,) the `Horizon.edges`
 
 
 def announcements_of(view: ForecastView, forecast: np.ndarray) -> np.ndarray:
     """Return messages (B, n, R, 52) in which agents share their ``forecast`` (B, n, R, 48) of arrivals."""
-    history = view.series.arrivals
-    moments = np.stack([known_mean(history, axis=-1), daily_variance(history)], axis=-1)
+    moments = arrival_moments(view.series.arrivals)
     return np.concatenate([view.scalars[..., [Scalar.POOL, Scalar.PATIENCE]], moments, forecast], axis=-1)
 
 
@@ -38,88 +51,197 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
 
     ``announcements`` (B, m, R, 52) include the agents' own. The usual load of silent agents counts as urgent.
     """
-    costs = _cost_scenarios(view, prices)
-    amount = view.pool_due[..., 0].copy()  # agents that cannot wait need no plan
-    pools = view.scalars[0, :, 0, Scalar.POOL]
-    headroom = _common_headroom(view, announcements)
-    for pool in np.unique(pools[view.can_wait]):
-        members = np.flatnonzero(view.can_wait & (pools == pool))
-        heard = announcements[:, announcements[0, :, 0, _POOL] == pool]
-        cost = costs[:, :, members]
-        if (cost == cost[:, :, :1]).all():  # one plan serves all members
-            cost = cost[:, :, :1]
-        limit = headroom * _deferrable_load(heard)
-        amount[:, members] = _pool_amount(view, members[:1], heard, cost, limit)
-    return _bid_by_urgency(view, amount)
-
-
-def _cost_scenarios(view: ForecastView, prices: PriceForecast) -> np.ndarray:
-    """Return the extra cost (S, B, n, R, T) of running a unit in each period rather than now, in spreads."""
-    holding_cost = view.scalars[..., Scalar.HOLDING_COST, None] * view.series.horizon.middles
-    surprise = np.multiply.outer(PRICE_SCENARIOS, prices.error)
-    return (prices.change + holding_cost + surprise) / (prices.spread + 1e-100)
-
-
-def _common_headroom(view: ForecastView, announcements: np.ndarray) -> np.ndarray:
-    """Return the capacity (S, B, 1, R, steps) that all urgent work leaves, per unit of `_deferrable_load`."""
-    is_urgent = announcements[0, :, 0, _PATIENCE] == 1
-    urgent = _arrival_scenarios(announcements[:, is_urgent], view.series.horizon)
-    return (view.scalars[:, :1, :, Scalar.COMMON_CAPACITY, None] - urgent) / _deferrable_load(announcements)
-
-
-def _deferrable_load(announcements: np.ndarray) -> np.ndarray:
-    """Return the mean arrivals (B, 1, R, 1) of the announcing agents whose work can wait; never zero."""
-    load = announcements[..., _LOAD] * (announcements[..., _PATIENCE] > 1)
-    return load.sum(axis=1, keepdims=True)[..., None] + SMALLEST
-
-
-def _pool_amount(
-    view: ForecastView, member: np.ndarray, heard: np.ndarray, cost: np.ndarray, limit: np.ndarray
-) -> np.ndarray:
-    """Return the work (B, n or 1, R) that a pool should run now, for its cost or for its deadlines.
-
-    ``limit`` (S, B, 1, R, steps) is the pool's part of the `_common_headroom`.
-    """
     horizon = view.series.horizon
-    scalars = view.scalars[:, member]
-    due = view.pool_due[:, member]
-    patience = heard[0, :, 0, _PATIENCE].astype(int)
-
-    def by_period(free: np.ndarray) -> np.ndarray:
-        return np.add.reduceat(np.maximum(free, 0.0), horizon.edges[:-1], axis=-1)
-
-    capacity = scalars[..., Scalar.POOL_CAPACITY, None]
-    silent = np.maximum(scalars[..., Scalar.POOL_LOAD] - heard[..., _LOAD].sum(axis=1, keepdims=True), 0.0)
-    urgent = silent[..., None] + _arrival_scenarios(heard[:, patience == 1], horizon)
-    free = np.minimum(capacity - urgent, limit)
-    periods = len(horizon.middles)
-    demand = np.zeros((*free.shape[:-1], periods, periods))
-    for steps in np.unique(patience[patience > 1]):
-        arrivals = _arrival_scenarios(heard[:, patience == steps], horizon)
-        demand += interval_demand(arrivals, steps, horizon.edges)
-    # Whatever the prices, the backlog must meet its deadlines and leave the reserve unused.
-    end = max(1, horizon.edges.searchsorted(patience.max() - 1))
-    dependable = by_period(free[BUSIEST] - RESERVE * capacity)
-    at_risk = work_to_run_now(due[..., : end + 1], demand[BUSIEST, ..., :end, :end], dependable[..., :end])
-    return np.maximum(hedged_amount(due, demand, by_period(free), cost), at_risk)
+    hours = forecast_hours(horizon)
+    periods = _periods_by_premium(len(horizon.edges))
+    costs = _expected_costs(view, prices)
+    envs, agents, resources, _ = view.due.shape
+    bids = np.empty((envs, agents, len(PRICES), resources), np.float32)
+    for env, resource in product(range(envs), range(resources)):
+        scalars, due, pool_due, cost, heard = (
+            dense(part[env, :, resource])
+            for part in (view.scalars, view.due, view.pool_due, costs, announcements)
+        )
+        amounts = _pool_amounts(scalars, pool_due, cost, _Outlook(heard, hours, horizon.edges))
+        bids[env, ..., resource] = _bid_by_urgency(scalars, due, pool_due, amounts, periods)
+    return bids
 
 
-def _arrival_scenarios(announcements: np.ndarray, horizon: Horizon) -> np.ndarray:
-    """Return the total arrivals (S, B, 1, R, steps) of the announcing agents, taken as independent."""
-    total = announcements.sum(axis=1, keepdims=True)
-    surprise = np.multiply.outer(DEMAND_SCENARIOS, forecast_std(total[..., _VARIANCE]))
-    return arrivals_by_step(np.maximum(total[..., _FORECAST:] + surprise, 0.0), horizon)
+def _expected_costs(view: ForecastView, prices: PriceForecast) -> np.ndarray:
+    """Return a unit's extra cost in each period over now, and its error: (B, n, R, 2, T), in spreads."""
+    holding_cost = view.scalars[..., Scalar.HOLDING_COST, None] * view.series.horizon.middles
+    spread = prices.spread + 1e-100
+    costs = np.empty((*holding_cost.shape[:-1], 2, holding_cost.shape[-1]))
+    costs[..., 0, :] = (prices.change + holding_cost) / spread
+    costs[..., 1, :] = prices.error / spread
+    return costs
 
 
-def _bid_by_urgency(view: ForecastView, amount: np.ndarray) -> np.ndarray:
-    """Return bids (B, n, P, R) for each agent's part of the most urgent ``amount`` (B, n, R) in its pool."""
-    pool_work = np.diff(view.pool_due, prepend=0.0)
-    taken = np.clip(amount[..., None] - (view.pool_due - pool_work), 0.0, pool_work)
-    wanted = (np.diff(view.due, prepend=0.0) * (taken / np.maximum(pool_work, SMALLEST))).cumsum(axis=-1)
-    shares = np.maximum(wanted, 0.0) / np.maximum(view.due[..., -1:], SMALLEST)  # (B, n, R, T + 1)
-    shares = np.where(shares < _ROUNDED_DOWN, _ROUNDED_DOWN * shares, 1.0)
+@cache
+def _periods_by_premium(count: int) -> np.ndarray:
+    """Return the last of ``count`` deadlines whose work bids each of the lower premiums."""
     urgency = np.arange(_SLACK_LEVELS, 0, -1)
-    periods = np.maximum(np.rint(shares.shape[-1] ** (urgency / _SLACK_LEVELS)).astype(int), urgency)
-    deferrable = shares.take(periods, axis=-1, mode="clip")
-    due = shares[..., :1] * (view.scalars[..., Scalar.VALUE_RANK, None] + 1e-6 >= _VALUE_RANKS)
-    return np.concatenate([deferrable, due], axis=-1).swapaxes(2, 3).astype(np.float32)
+    return np.rint(count ** (urgency / _SLACK_LEVELS)).astype(int).clip(urgency, count - 1)
+
+
+def _pool_amounts(
+    scalars: np.ndarray, pool_due: np.ndarray, costs: np.ndarray, outlook: _Outlook
+) -> np.ndarray:
+    """Return the work (n,) that each agent's pool should run now, by that agent's ``costs`` (n, 2, T)."""
+    amounts = pool_due[:, 0].copy()  # agents that cannot wait need no plan
+    headroom = _common_headroom(scalars[0, Scalar.COMMON_CAPACITY], outlook)
+    can_wait = scalars[:, Scalar.PATIENCE] > 1
+    pools = scalars[:, Scalar.POOL]
+    for pool in set(pools[can_wait].tolist()):
+        (members,) = (can_wait & (pools == pool)).nonzero()
+        own = outlook._replace(announcements=outlook.announcements[outlook.announcements[:, _POOL] == pool])
+        cost = costs[members]
+        if (cost == cost[0]).all():  # one plan serves all members
+            cost = cost[:1]
+        amounts[members] = _plan_pool(scalars[members[0]], pool_due[members[0]], cost, headroom, own)
+    return amounts
+
+
+@compiled
+def _common_headroom(capacity: float, outlook: _Outlook) -> np.ndarray:
+    """Return the ``capacity`` (S, H) that all urgent work leaves, per unit of deferrable load."""
+    urgent = _arrival_scenarios(outlook, 1.0)
+    _, deferrable = _loads(outlook.announcements)
+    headroom = np.empty(urgent.shape)
+    for scenario in range(_SCENARIOS):
+        for step in range(len(outlook.hours)):
+            headroom[scenario, step] = (capacity - urgent[scenario, step]) / deferrable
+    return headroom
+
+
+@compiled
+def _loads(announcements: np.ndarray) -> tuple[float, float]:
+    """Return the mean arrivals of all announcing agents, and of those that can wait, which are never zero."""
+    total = deferrable = 0.0
+    for agent in range(len(announcements)):
+        total += announcements[agent, _LOAD]
+        if announcements[agent, _PATIENCE] > 1:
+            deferrable += announcements[agent, _LOAD]
+    return total, deferrable + SMALLEST
+
+
+@compiled
+def _plan_pool(
+    scalars: np.ndarray, due: np.ndarray, costs: np.ndarray, headroom: np.ndarray, outlook: _Outlook
+) -> np.ndarray:
+    """Return the work (n,) that a pool should run now, for each of ``costs`` (n, 2, T) or for its deadlines.
+
+    ``scalars`` are those of any member, and ``outlook`` has only the pool's own announcements.
+    """
+    edges = outlook.edges
+    demand, patience = _deferrable_demand(outlook)
+    # Whatever the prices, the backlog must meet its deadlines and leave the reserve unused.
+    end = 1
+    while end < len(edges) and edges[end] < patience - 1:
+        end += 1
+    dependable = _free_capacity(scalars, headroom, outlook, RESERVE)[BUSIEST]
+    at_risk = work_to_run_now(due, demand[BUSIEST], dependable[:end])
+    free = _free_capacity(scalars, headroom, outlook, 0.0)
+    amounts = np.empty(len(costs))
+    cost = np.empty(free.shape)
+    for member in range(len(costs)):
+        expected, error = costs[member, 0], costs[member, 1]
+        for scenario in range(_SCENARIOS):
+            for period in range(len(expected)):
+                cost[scenario, period] = expected[period] + PRICE_SCENARIOS[scenario] * error[period]
+        amounts[member] = max(hedged_amount(due, demand, free, cost), at_risk)
+    return amounts
+
+
+@compiled
+def _free_capacity(
+    scalars: np.ndarray, headroom: np.ndarray, outlook: _Outlook, reserve: float
+) -> np.ndarray:
+    """Return a pool's capacity (S, T) for deferrable work, less the share ``reserve`` of all its capacity."""
+    edges = outlook.edges
+    capacity = scalars[Scalar.POOL_CAPACITY.value]
+    announced, deferrable = _loads(outlook.announcements)
+    silent = max(scalars[Scalar.POOL_LOAD.value] - announced, 0.0)
+    urgent = _arrival_scenarios(outlook, 1.0)
+    free = np.zeros((_SCENARIOS, len(edges) - 1))
+    for scenario in range(_SCENARIOS):
+        for period in range(len(edges) - 1):
+            for step in range(edges[period], edges[period + 1]):
+                left = min(capacity - silent - urgent[scenario, step], headroom[scenario, step] * deferrable)
+                free[scenario, period] += max(left - reserve * capacity, 0.0)
+    return free
+
+
+@compiled
+def _deferrable_demand(outlook: _Outlook) -> tuple[np.ndarray, float]:
+    """Return the demand by interval (S, T, T) of the agents that can wait, and their longest patience."""
+    periods = len(outlook.edges) - 1
+    demand = np.zeros((_SCENARIOS, periods, periods))
+    longest = 1.0
+    patience = _next_patience(outlook.announcements, longest)
+    while patience <= len(outlook.hours):
+        arrivals = _arrival_scenarios(outlook, patience)
+        for scenario in range(_SCENARIOS):
+            add_interval_demand(demand[scenario], arrivals[scenario], int(patience), outlook.edges)
+        longest = patience
+        patience = _next_patience(outlook.announcements, longest)
+    return demand, longest
+
+
+@compiled
+def _next_patience(announcements: np.ndarray, previous: float) -> float:
+    """Return the shortest announced patience above ``previous``, or infinity."""
+    shortest = np.inf
+    for agent in range(len(announcements)):
+        if previous < announcements[agent, _PATIENCE] < shortest:
+            shortest = announcements[agent, _PATIENCE]
+    return shortest
+
+
+@compiled
+def _arrival_scenarios(outlook: _Outlook, patience: float) -> np.ndarray:
+    """Return the total arrivals (S, H) of the agents with this ``patience``, taken as independent."""
+    announcements = outlook.announcements
+    total = np.zeros(announcements.shape[1])
+    for agent in range(len(announcements)):
+        if announcements[agent, _PATIENCE] == patience:
+            for index in range(len(total)):
+                total[index] += announcements[agent, index]
+    deviation = np.sqrt(total[_VARIANCE])
+    arrivals = np.empty((_SCENARIOS, len(outlook.hours)))
+    for scenario in range(_SCENARIOS):
+        for step, hour in enumerate(outlook.hours):
+            surprise = DEMAND_SCENARIOS[scenario] * deviation * ERROR_GROWTH[hour]
+            arrivals[scenario, step] = max(total[_FORECAST + hour] + surprise, 0.0)
+    return arrivals
+
+
+@compiled
+def _bid_by_urgency(
+    scalars: np.ndarray, due: np.ndarray, pool_due: np.ndarray, amounts: np.ndarray, periods: np.ndarray
+) -> np.ndarray:
+    """Return bids (n, P) for each agent's part of the most urgent ``amounts`` (n,) in its pool."""
+    bids = np.empty((len(due), len(PRICES)))
+    for agent in range(len(due)):
+        shares = _wanted_shares(due[agent], pool_due[agent], amounts[agent])
+        for level in range(_SLACK_LEVELS):
+            bids[agent, level] = shares[periods[level]]
+        rank = scalars[agent, Scalar.VALUE_RANK.value] + 1e-6
+        for level in range(len(_VALUE_RANKS)):
+            bids[agent, _SLACK_LEVELS + level] = shares[0] * (rank >= _VALUE_RANKS[level])
+    return bids
+
+
+@compiled
+def _wanted_shares(due: np.ndarray, pool_due: np.ndarray, amount: float) -> np.ndarray:
+    """Return the share (T + 1,) of an agent's queue that is part of ``amount``, up to each deadline."""
+    shares = np.empty(len(due))
+    wanted = earlier = pool_earlier = 0.0
+    for period in range(len(due)):
+        pool_work = pool_due[period] - pool_earlier
+        taken = clip(amount - pool_earlier, 0.0, pool_work)
+        wanted += (due[period] - earlier) * (taken / max(pool_work, SMALLEST))
+        share = max(wanted, 0.0) / max(due[-1], SMALLEST)
+        shares[period] = _ROUNDED_DOWN * share if share < _ROUNDED_DOWN else 1.0
+        earlier, pool_earlier = due[period], pool_due[period]
+    return shares

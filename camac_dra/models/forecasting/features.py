@@ -6,11 +6,26 @@ Axes: M windows, D days, L lead times (1 to 24 hours), F features.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
 from camac_dra.environment.observations.timeline import HOURS, known_median
+from camac_dra.models.forecasting.vectors import (
+    clip,
+    column,
+    difference,
+    dot,
+    mean,
+    mean_distance,
+    median,
+    product,
+    row_means,
+    running_sums,
+    variance,
+)
+from camac_dra.utils.compilation import compiled, dense
 
 LEADS = np.arange(1.0, HOURS + 1.0)
 LOOKBACK = 15 * HOURS  # two weeks, and the day before them
@@ -30,7 +45,6 @@ _SHAPE_RECENCY = 0.7**_HOUR_AGES
 _AMPLITUDE_RECENCY = 0.85**_HOUR_AGES
 _AMPLITUDE_PRIOR = 0.2  # in squared spreads; shrinks today's amplitude towards the usual one
 _ANALOGUE_RECENCY = 0.95**_DAY_AGES
-_LEAD_FEATURES = np.stack([2.0 / LEADS, 2.0 * np.exp(-LEADS / 6.0), LEADS / HOURS], axis=1)
 
 
 def _profile_weights() -> np.ndarray:
@@ -54,17 +68,12 @@ class Features:
     @classmethod
     def of(cls, windows: np.ndarray) -> Features:
         """Describe the last `LOOKBACK` hours of ``windows`` (M, hours), in which NaN marks a gap."""
-        days = _fill_gaps(windows[:, -LOOKBACK:].reshape(len(windows), -1, HOURS).astype(float))
+        days = dense(_fill_gaps(windows[:, -LOOKBACK:].reshape(len(windows), LOOKBACK // HOURS, HOURS)))
         last_week = np.sort(days[:, -7:].reshape(-1, _WEEK), axis=1)
-        low, high = last_week[:, _SPIKE_RANKS].T[..., None, None]
-        margin = _SPIKE_MARGIN * (high - low)
-        days = np.minimum(np.maximum(days, low - margin), high + margin)
-        spreads = np.abs(days - days.mean(axis=2, keepdims=True)).mean(axis=2)  # (M, D)
-        spread = spreads[:, 1:] @ _PROFILE_WEIGHTS[_RECENT, :, None] * (high > low)[:, 0]
-        unit = np.where(spread > 0.0, spread, np.inf)
-        level = days[:, -1, -1:]
-        values = _features((days - level[..., None]) / unit[..., None], spreads / unit)
-        return cls(values.clip(-_MAX_FEATURE, _MAX_FEATURE), level, spread)
+        values, level, spread = _describe(days, dense(last_week[:, _SPIKE_RANKS]))
+        return cls(
+            values.clip(-_MAX_FEATURE, _MAX_FEATURE).astype(np.float32), level[:, None], spread[:, None]
+        )
 
     def targets(self, outcomes: np.ndarray) -> np.ndarray:
         """Return ``outcomes`` (M, L) in spreads from the level, with spikes clipped; NaN without a spread."""
@@ -81,11 +90,15 @@ def without_absurd(history: np.ndarray) -> np.ndarray:
     count = (~np.isnan(history)).sum(axis=1, keepdims=True)
     tenth = (count + 7) // 10  # at least one of three values
     ordered = np.sort(history, axis=1)
-    low, high = (np.take_along_axis(ordered, rank, axis=1) for rank in (tenth, count - 1 - tenth))
+    rows = np.arange(len(history))[:, None]
+    low, high = ordered[rows, tenth], ordered[rows, count - 1 - tenth]
+    distance = np.maximum(low - history, history - high)
+    is_absurd = (distance > _ABSURD * (high - low)) & (high > low)
+    if not is_absurd.any():
+        return history
     days = np.where(np.isnan(history), low, history).reshape(len(history), -1, HOURS)
     daily_range = np.ptp(known_median(days, axis=1), axis=2)
-    margin = np.where(high > low, np.maximum(_ABSURD * (high - low), 2.0 * daily_range), np.inf)
-    return np.where((history < low - margin) | (history > high + margin), np.nan, history)
+    return np.where(is_absurd & (distance > 2.0 * daily_range), np.nan, history)
 
 
 def _fill_gaps(days: np.ndarray) -> np.ndarray:
@@ -110,81 +123,224 @@ def last_day_of_examples(history: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     return windows, np.where(is_usable, outcomes, np.nan)
 
 
-def within_two_days(hours: np.ndarray) -> np.ndarray:
-    """Map lead times beyond 48 hours to the same hour of the second day."""
-    return np.minimum(hours, HOURS + 1 + (hours - 1) % HOURS)
+@compiled
+def _describe(windows: np.ndarray, ranges: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the fields of `Features` for ``windows`` (M, D, 24) with usual ``ranges`` (M, 2) of values."""
+    values = np.empty((len(windows), HOURS, NUM_FEATURES))
+    levels = np.empty(len(windows))
+    spreads = np.empty(len(windows))
+    for index in range(len(windows)):
+        days, levels[index], spreads[index] = _normalise(windows[index], ranges[index, 0], ranges[index, 1])
+        patterns = _find_patterns(days)
+        _write_predictors(patterns, values[index])
+        _write_context(patterns, values[index])
+    return values, levels, spreads
 
 
-def _features(days: np.ndarray, spreads: np.ndarray) -> np.ndarray:
-    """Return features (M, L, F) from days (M, D, 24) that end at 0, and from their spreads (M, D)."""
-    changes = np.diff(days.reshape(len(days), -1), prepend=days[:, 0, :1]).reshape(days.shape)
-    # Rescaling keeps a volatile day, or those before a jump in prices, from dominating the profiles.
-    rescaled = changes / (0.4 * spreads + 0.6)[..., None]
-    profiles = _PROFILE_WEIGHTS @ rescaled[:, 1:]  # (M, 4, L) hourly changes
-    drifts = profiles.mean(axis=2, keepdims=True)
-    paths = (profiles - drifts).cumsum(axis=2)
-    surprises = changes[:, -1:] - _PROFILE_WEIGHTS @ rescaled[:, :-1]  # against the profiles of a day ago
-    surprise_since = surprises[..., ::-1].cumsum(axis=2)  # (M, 4, 24) over the last 1, 2, ... hours
-    levels = days.mean(axis=2)
-    predictors = [
-        *paths.swapaxes(0, 1),
-        np.roll(profiles[:, _RECENT], -1, axis=1) - profiles[:, _RECENT],
-        drifts[:, _WEEKLY] * LEADS,
-        *(_PROFILE_WEIGHTS[:_WEEKLY] @ days[:, :-1, -1].T),  # earlier values at this hour
-        levels[:, -1],
-        *surprise_since[:, _USUAL, [0, 1, 3, 7]].T,
-        surprise_since[:, _RECENT, 0],
-        changes[:, -1, -1],
-        *surprise_since[:, _RECENT:].mean(axis=2).T,
-        *_profile_corrections(days, changes[:, -1], rescaled),
-        known_median(days[:, -7:], axis=1),
-    ]
-    shapes = days - levels[..., None]
-    variability = np.abs(shapes - shapes.mean(axis=1, keepdims=True)).mean(axis=1)  # (M, L)
-    noise = rescaled - rescaled.mean(axis=1, keepdims=True)
-    path_errors = (rescaled[:, 1:] - profiles[:, [_USUAL]]).cumsum(axis=2)
-    variance = np.square(noise).mean(axis=(1, 2)) + 1e-6
-    context = [
-        *surprise_since[:, [_LAST, _USUAL, _WEEKLY]].std(axis=2).T,
-        3.0 * np.sqrt(variance),
-        *(3.0 * (noise[..., lag:] * noise[..., :-lag]).mean(axis=(1, 2)) / variance for lag in (1, 3)),
-        np.abs(np.diff(levels)).mean(axis=1),
-        np.abs(np.diff(levels[:, 7:] - levels[:, :-7])).mean(axis=1),
-        spreads[:, -1],
-        variability,
-        variability[:, -1],
-        np.abs(path_errors).mean(axis=1),
-        days[:, -7:].min(axis=(1, 2)),
-        days[:, -7:].max(axis=(1, 2)),
-    ]
-    values = np.empty((len(days), HOURS, NUM_FEATURES), np.float32)
-    for index, column in enumerate(predictors + context):
-        values[..., index] = column.reshape(len(days), -1)
-    values[..., -_LEAD_FEATURES.shape[1] :] = _LEAD_FEATURES
-    return values
+@compiled
+def _normalise(window: np.ndarray, low: float, high: float) -> tuple[np.ndarray, float, float]:
+    """Return days (D, 24) without spikes, in spreads from the last value, with that level and the spread."""
+    margin = _SPIKE_MARGIN * (high - low)
+    days = np.empty(window.shape)
+    spreads = np.empty(len(days))
+    for day in range(len(days)):
+        for hour in range(HOURS):
+            days[day, hour] = clip(window[day, hour], low - margin, high + margin)
+        spreads[day] = _spread(days[day])
+    spread = dot(spreads[1:], _PROFILE_WEIGHTS[_RECENT]) * (high > low)
+    unit = spread if spread > 0.0 else np.inf
+    level = days[-1, -1]
+    for day in range(len(days)):
+        for hour in range(HOURS):
+            days[day, hour] = (days[day, hour] - level) / unit
+    return days, level, spread
 
 
-def _profile_corrections(days: np.ndarray, latest: np.ndarray, rescaled: np.ndarray) -> list[np.ndarray]:
-    """Return the differences (M, L) between four other forecasts and the usual daily profile.
-
-    They follow the days with a similar level, those with a similar shape, the median day, and today's
-    amplitude. ``latest`` (M, 24) are the last hourly changes, and ``rescaled`` (M, D, 24) those of all days.
-    """
-    paths = rescaled[:, 1:].cumsum(axis=2)
-    usual = _PROFILE_WEIGHTS[_USUAL] @ paths
-    offsets = days[:, :-1] - days[:, -1:]  # (M, D - 1, 24) from today
-    by_level = _analogue_mean(days[:, 1:] - days[:, :-1, -1:], np.square(offsets) @ _LEVEL_RECENCY)
-    by_shape = _analogue_mean(paths, np.square(offsets - offsets[..., -1:]) @ _SHAPE_RECENCY)
-    median = known_median(rescaled[:, 1:], axis=1)[:, 0].cumsum(axis=1)
-    expected = _PROFILE_WEIGHTS[_USUAL] @ rescaled[:, :-1]  # (M, 24)
-    covariance = (latest * expected) @ _AMPLITUDE_RECENCY
-    variance = np.square(expected) @ _AMPLITUDE_RECENCY
-    amplitude = (covariance + _AMPLITUDE_PRIOR) / (variance + _AMPLITUDE_PRIOR)
-    return [forecast - usual for forecast in (by_level, by_shape, median, amplitude[:, None] * usual)]
+@compiled
+def _spread(values: np.ndarray) -> float:
+    return mean_distance(values, mean(values))
 
 
+class _Patterns(NamedTuple):
+    """The intermediate results from which the features of one window are read."""
+
+    days: np.ndarray  # (D, 24) normalised
+    levels: np.ndarray  # (D,) their means
+    latest: np.ndarray  # (24,) the last hourly changes
+    rescaled: np.ndarray  # (D, 24) all hourly changes, damped on volatile days
+    day_paths: np.ndarray  # (D - 1, L) their running sums, without the first day
+    profiles: np.ndarray  # (4, L) hourly changes
+    paths: np.ndarray  # (4, L) their running sums
+    expected: np.ndarray  # (4, 24) the profiles of a day ago
+    surprises: np.ndarray  # (4, 24) against those, over the last 1, 2, ... hours
+
+
+@compiled
+def _find_patterns(days: np.ndarray) -> _Patterns:
+    changes = np.empty(days.shape)
+    rescaled = np.empty(days.shape)
+    previous = days[0, 0]
+    for day in range(len(days)):
+        # Rescaling keeps a volatile day, or those before a jump in prices, from dominating the profiles.
+        scale = 0.4 * _spread(days[day]) + 0.6
+        for hour in range(HOURS):
+            changes[day, hour] = days[day, hour] - previous
+            rescaled[day, hour] = changes[day, hour] / scale
+            previous = days[day, hour]
+    profiles = product(_PROFILE_WEIGHTS, rescaled[1:])
+    expected = product(_PROFILE_WEIGHTS, rescaled[:-1])
+    surprises = np.empty(expected.shape)
+    for profile in range(len(expected)):
+        for hour in range(HOURS):
+            surprises[profile, HOURS - 1 - hour] = changes[-1, hour] - expected[profile, hour]
+    return _Patterns(
+        days=days,
+        levels=row_means(days),
+        latest=changes[-1],
+        rescaled=rescaled,
+        day_paths=running_sums(rescaled[1:]),
+        profiles=profiles,
+        paths=running_sums(profiles),
+        expected=expected,
+        surprises=running_sums(surprises),
+    )
+
+
+@compiled
+def _write_predictors(patterns: _Patterns, values: np.ndarray) -> None:
+    """Fill the first `NUM_PREDICTORS` columns of ``values`` (L, F)."""
+    days, profiles, paths, surprises = patterns.days, patterns.profiles, patterns.paths, patterns.surprises
+    drifts = row_means(profiles)
+    earlier = product(_PROFILE_WEIGHTS, days[:-1])
+    mean_surprises = row_means(surprises)
+    by_level, by_shape = _analogue_forecasts(days, patterns.day_paths)
+    amplitude = _amplitude(patterns.latest, patterns.expected[_USUAL])
+    median_path = 0.0
+    for lead in range(HOURS):
+        hours = lead + 1
+        usual = paths[_USUAL, lead]
+        median_path += median(column(patterns.rescaled, lead)[1:])
+        predictors = (
+            paths[_LAST, lead] - drifts[_LAST] * hours,
+            paths[_RECENT, lead] - drifts[_RECENT] * hours,
+            usual - drifts[_USUAL] * hours,
+            paths[_WEEKLY, lead] - drifts[_WEEKLY] * hours,
+            profiles[_RECENT, hours % HOURS] - profiles[_RECENT, lead],
+            drifts[_WEEKLY] * hours,
+            earlier[_LAST, -1],  # at the current hour of the day
+            earlier[_RECENT, -1],
+            earlier[_USUAL, -1],
+            patterns.levels[-1],
+            surprises[_USUAL, 0],
+            surprises[_USUAL, 1],
+            surprises[_USUAL, 3],
+            surprises[_USUAL, 7],
+            surprises[_RECENT, 0],
+            patterns.latest[-1],
+            mean_surprises[_RECENT],
+            mean_surprises[_USUAL],
+            mean_surprises[_WEEKLY],
+            by_level[lead] - usual,
+            by_shape[lead] - usual,
+            median_path - usual,
+            amplitude * usual - usual,
+            median(column(days, lead)[-7:]),
+        )
+        for index in range(len(predictors)):
+            values[lead, index] = predictors[index]
+
+
+@compiled
+def _write_context(patterns: _Patterns, values: np.ndarray) -> None:
+    """Fill the other columns of ``values`` (L, F), which describe how regular the series is."""
+    days, levels, surprises = patterns.days, patterns.levels, patterns.surprises
+    covariances = _noise_covariances(patterns.rescaled)
+    noise = covariances[0] + 1e-6
+    variability = np.empty(HOURS)
+    lowest, highest = np.inf, -np.inf  # of the last week
+    for hour in range(HOURS):
+        variability[hour] = _spread(difference(column(days, hour), levels))
+        for day in range(len(days) - 7, len(days)):
+            lowest = min(lowest, days[day, hour])
+            highest = max(highest, days[day, hour])
+    steps = difference(levels[1:], levels[:-1])
+    overall = (
+        np.sqrt(variance(surprises[_LAST])),
+        np.sqrt(variance(surprises[_USUAL])),
+        np.sqrt(variance(surprises[_WEEKLY])),
+        3.0 * np.sqrt(noise),
+        3.0 * covariances[1] / noise,
+        3.0 * covariances[3] / noise,
+        mean_distance(steps, 0.0),
+        mean_distance(difference(steps[7:], steps[:-7]), 0.0),
+        _spread(days[-1]),
+    )
+    for lead in range(HOURS):
+        hours = lead + 1
+        context = (
+            *overall,
+            variability[lead],
+            variability[-1],
+            mean_distance(column(patterns.day_paths, lead), patterns.paths[_USUAL, lead]),
+            lowest,
+            highest,
+            2.0 / hours,
+            2.0 * np.exp(-hours / 6.0),
+            hours / HOURS,
+        )
+        for index in range(len(context)):
+            values[lead, NUM_PREDICTORS + index] = context[index]
+
+
+@compiled
+def _noise_covariances(changes: np.ndarray) -> np.ndarray:
+    """Return the covariances of ``changes`` (D, 24) around their mean day, at lags of 0 to 3 hours."""
+    mean_day = np.empty(HOURS)
+    for hour in range(HOURS):
+        mean_day[hour] = mean(column(changes, hour))
+    covariances = np.zeros(4)
+    for day in range(len(changes)):
+        noise = difference(changes[day], mean_day)
+        for lag in range(len(covariances)):
+            covariances[lag] += dot(noise[lag:], noise[: HOURS - lag]) / ((HOURS - lag) * len(changes))
+    return covariances
+
+
+@compiled
+def _amplitude(latest: np.ndarray, expected: np.ndarray) -> float:
+    """Return the size of the ``latest`` hourly changes (24,), relative to the ``expected`` ones."""
+    covariance = power = _AMPLITUDE_PRIOR
+    for hour in range(HOURS):
+        covariance += _AMPLITUDE_RECENCY[hour] * expected[hour] * latest[hour]
+        power += _AMPLITUDE_RECENCY[hour] * expected[hour] * expected[hour]
+    return covariance / power
+
+
+@compiled
+def _analogue_forecasts(days: np.ndarray, day_paths: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the paths (L,) that followed the days with today's level, and those with today's shape."""
+    sequels = np.empty(day_paths.shape)
+    level_distances = np.zeros(len(sequels))
+    shape_distances = np.zeros(len(sequels))
+    for day in range(len(sequels)):
+        for hour in range(HOURS):
+            sequels[day, hour] = days[day + 1, hour] - days[day, -1]
+            offset = days[day, hour] - days[-1, hour]
+            shift = offset - days[day, -1]  # today ends at 0
+            level_distances[day] += _LEVEL_RECENCY[hour] * offset * offset
+            shape_distances[day] += _SHAPE_RECENCY[hour] * shift * shift
+    return _analogue_mean(sequels, level_distances), _analogue_mean(day_paths, shape_distances)
+
+
+@compiled
 def _analogue_mean(paths: np.ndarray, distances: np.ndarray) -> np.ndarray:
-    """Return a mean (M, L) of ``paths`` (M, days, L) that favours recent days and small ``distances``."""
-    bandwidth = (known_median(distances, axis=1) + 1e-6) / 2.0
-    weights = np.exp(-distances / bandwidth) * _ANALOGUE_RECENCY
-    return np.einsum("md,mdl->ml", weights / weights.sum(axis=1, keepdims=True), paths)
+    """Return a mean (L,) of ``paths`` (D - 1, L) that favours recent days and small ``distances``."""
+    bandwidth = (median(distances) + 1e-6) / 2.0
+    weights = np.empty(len(paths))
+    for day in range(len(paths)):
+        weights[day] = np.exp(-distances[day] / bandwidth) * _ANALOGUE_RECENCY[day]
+    total = mean(weights) * len(weights)
+    path = np.empty(HOURS)
+    for lead in range(HOURS):
+        path[lead] = dot(weights, column(paths, lead)) / total
+    return path

@@ -113,10 +113,12 @@ class Forecaster(nn.Module):
         return loss.detach().numpy(), accepted.numpy()
 
     def _network(self, features: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        hidden = features.flatten(1, 2).asinh()
-        for weight, bias in zip(self.weights, self.biases, strict=True):
-            outputs = hidden @ weight + bias
-            hidden = outputs.relu()
-        gates, offset, error = outputs.unflatten(1, (-1, HOURS)).split([NUM_PREDICTORS, 1, 1], -1)
-        mean = offset[..., 0] + _GATE_GAIN * (gates * features[..., :NUM_PREDICTORS]).sum(-1)
-        return mean, nn.functional.softplus(error[..., 0])
+        # NumPy's arcsinh is vectorised, and torch's is not.
+        hidden = torch.from_numpy(np.arcsinh(features.numpy())).flatten(1, 2)
+        outputs = hidden.expand(len(self.regression.prior), -1, -1)
+        for layer, (weight, bias) in enumerate(zip(self.weights, self.biases, strict=True)):
+            outputs = torch.baddbmm(bias, outputs.relu_() if layer else outputs, weight)
+        outputs = outputs.view(len(outputs), -1, HOURS, NUM_PREDICTORS + 2)
+        gates, offset, error = outputs[..., :NUM_PREDICTORS], outputs[..., -2], outputs[..., -1]
+        mean = offset.add((gates * features[..., :NUM_PREDICTORS]).sum(-1), alpha=_GATE_GAIN)
+        return mean, nn.functional.softplus(error)

@@ -5,7 +5,7 @@ its cost later exceeds a threshold if the periods below that threshold have no r
 of thresholds and over scenarios therefore makes the best amount a weighted median of their plans.
 The bands make it approximate: a period whose cost lies within a band offers a part of its capacity there.
 
-Axes: K price bands, S scenarios, T coming periods; ``...`` stands for axes that broadcast.
+Axes: K price bands, S scenarios, T coming periods.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.models.forecasting.pool import work_to_run_now
+from camac_dra.models.forecasting.vectors import clip
+from camac_dra.utils.compilation import compiled, inlined
 
 # Equally likely quantiles of a standard normal, paired so that price and demand are nearly uncorrelated.
 DEMAND_SCENARIOS = np.array([-1.28, -0.52, 0.0, 0.52, 1.28])
@@ -27,17 +29,36 @@ _WEIGHTS = np.repeat(_BAND_WIDTHS, len(DEMAND_SCENARIOS))  # (K * S,)
 _MAJORITY = (0.5 + 1e-9) * _WEIGHTS.sum()  # in a tie, work runs now
 
 
-def hedged_amount(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray, cost: np.ndarray) -> np.ndarray:
-    """Return the amount (...) of the backlog that is not expected to run more cheaply later.
+@compiled
+def hedged_amount(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray, cost: np.ndarray) -> float:
+    """Return the amount of the backlog that is not expected to run more cheaply later.
 
     Args:
-        due: (..., T + 1) the backlog that is due now, and by the end of each period.
-        demand: (S, ..., T, T) the `interval_demand` of all future arrivals.
-        capacity: (S, ..., T) the capacity of each period.
-        cost: (S, ..., T) each period's cost above the current step's, in spreads.
+        due: (T + 1,) the backlog that is due now, and by the end of each period.
+        demand: (S, T, T) all future arrivals, from `add_interval_demand`.
+        capacity: (S, T) the capacity of each period.
+        cost: (S, T) each period's cost above the current step's, in spreads.
     """
-    usable = ((_BAND_EDGES[1:, None] - cost[..., None, :]) / _BAND_WIDTHS[:, None]).clip(0.0, 1.0)
-    plans = work_to_run_now(due[..., None, :], demand[..., None, :, :], usable * capacity[..., None, :])
-    amounts = np.moveaxis(plans, -1, 0).reshape(-1, *plans.shape[1:-1])  # (K * S, ...)
-    is_upper_half = _WEIGHTS[amounts.argsort(axis=0)].cumsum(axis=0) > _MAJORITY
-    return np.sort(amounts, axis=0).min(axis=0, where=is_upper_half, initial=np.inf)
+    scenarios, periods = capacity.shape
+    amounts = np.empty(len(_WEIGHTS))
+    usable = np.empty(periods)
+    for scenario in range(scenarios):
+        for band in range(len(_BAND_WIDTHS)):
+            for period in range(periods):
+                share = (_BAND_EDGES[band + 1] - cost[scenario, period]) / _BAND_WIDTHS[band]
+                usable[period] = clip(share, 0.0, 1.0) * capacity[scenario, period]
+            amounts[band * scenarios + scenario] = work_to_run_now(due, demand[scenario], usable)
+    return _weighted_median(amounts)
+
+
+@inlined
+def _weighted_median(amounts: np.ndarray) -> float:
+    """Return the smallest of ``amounts`` (K * S,) that covers a majority of the plans."""
+    median = np.inf
+    for amount in amounts:
+        covered = 0.0
+        for plan in range(len(amounts)):
+            covered += _WEIGHTS[plan] * (amounts[plan] <= amount)
+        if covered > _MAJORITY:
+            median = min(median, amount)
+    return median

@@ -5,11 +5,14 @@ Axes: B environments, n agents, R resources, F observed values, P premiums.
 
 from __future__ import annotations
 
+from functools import cache
+from typing import Any
+
 import numpy as np
 from torch import nn
 
-from camac_dra.environment.observations.forecast import ForecastView
-from camac_dra.environment.observations.timeline import Series
+from camac_dra.environment.observations.forecast import ForecastView, Scalar, observation_size
+from camac_dra.environment.observations.timeline import HOURS, Series
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.bids import announcements_of, make_bids
 from camac_dra.models.forecasting.forecaster import Forecaster
@@ -31,6 +34,11 @@ class ForecastNetwork(nn.Module):
         self.num_resources = num_resources
         self.price = Forecaster.pretrained()
         self.arrivals = ArrivalForecaster()
+        compile_loops()
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        super().__setstate__(state)
+        compile_loops()
 
     def view(self, observations: np.ndarray) -> ForecastView:
         """Decode observations (B, n, F)."""
@@ -63,3 +71,13 @@ class ForecastNetwork(nn.Module):
             return self.price.descend(*examples, learning_rate)
         count = len(self.price.regression.prior)
         return np.full(count, np.nan), np.zeros(count, bool)
+
+
+@cache
+def compile_loops() -> None:
+    """Compile the loops of a decision, or load them from disk, so that no deadline has to cover that."""
+    observations = np.zeros((1, 1, observation_size(1)), np.float32)
+    observations[..., [Scalar.DAY, Scalar.HORIZON, Scalar.PATIENCE]] = HOURS
+    view = ForecastView.of(observations, 1)
+    announcements = announcements_of(view, ArrivalForecaster()(view.series.arrivals))
+    make_bids(view, forecast_prices(view.series, Forecaster()), announcements)

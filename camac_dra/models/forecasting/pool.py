@@ -4,54 +4,63 @@ With divisible work, the cheapest schedule fills the steps in order of price. Th
 the work that the cheaper steps cannot take. By the max-flow min-cut theorem, that work is the largest total
 excess of demand over capacity in any disjoint intervals of time, which a dynamic programme finds.
 
-Axes: T coming periods, S coming steps; ``...`` stands for leading axes that broadcast.
+Axes: T coming periods, H coming steps.
 """
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 import numpy as np
 
 from camac_dra.environment.observations.timeline import HOURS, Horizon
-from camac_dra.models.forecasting.features import within_two_days
+from camac_dra.utils.compilation import compiled
 
 RESERVE = 0.03  # share of the future capacity that a plan leaves for unexpected work
 
 
-def arrivals_by_step(hourly: np.ndarray, horizon: Horizon) -> np.ndarray:
-    """Spread a forecast (..., 48) over the steps of the horizon (..., steps)."""
+@lru_cache
+def forecast_hours(horizon: Horizon) -> np.ndarray:
+    """Return the index (H,) of each step in a forecast of 48 hours. Later days repeat the second one."""
     hours = np.ceil(np.arange(1, horizon.steps + 1) * HOURS / horizon.day).astype(int)
-    return hourly[..., within_two_days(hours) - 1]
+    return np.minimum(hours - 1, HOURS + (hours - 1) % HOURS)
 
 
-def interval_demand(arrivals: np.ndarray, patience: int, edges: np.ndarray) -> np.ndarray:
-    """Return the work (..., T, T) that arrives in period s or later, and is due in period t or earlier.
+@compiled
+def add_interval_demand(demand: np.ndarray, arrivals: np.ndarray, patience: int, edges: np.ndarray) -> None:
+    """Add to ``demand`` (T, T) at [t, s] the work that is due by period t, and arrives in period s or later.
 
-    ``arrivals`` (..., S) must each run within ``patience`` steps. ``edges`` are `Horizon.edges`.
+    ``arrivals`` (H,) must each run within ``patience`` steps, at least 1. ``edges`` are `Horizon.edges`.
     """
-    arrived = np.concatenate([np.zeros_like(arrivals[..., :1]), arrivals.cumsum(axis=-1)], axis=-1)
-    due = arrived[..., np.maximum(edges[1:] + 1 - patience, 0)]
-    return np.maximum(due[..., None, :] - arrived[..., edges[:-1], None], 0.0)
+    arrived = np.zeros(len(arrivals) + 1)
+    for step in range(len(arrivals)):
+        arrived[step + 1] = arrived[step] + arrivals[step]
+    for end in range(len(demand)):
+        due = arrived[max(edges[end + 1] + 1 - patience, 0)]
+        for start in range(end + 1):
+            demand[end, start] += max(due - arrived[edges[start]], 0.0)
 
 
-def work_to_run_now(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray) -> np.ndarray:
-    """Return the amount (...) of the backlog that cannot run more cheaply later.
+@compiled
+def work_to_run_now(due: np.ndarray, demand: np.ndarray, capacity: np.ndarray) -> float:
+    """Return the amount of the backlog that cannot run more cheaply later.
 
     Args:
-        due: (..., T + 1) the backlog that is due now, and by the end of each period.
-        demand: (..., T, T) the `interval_demand` of all future arrivals.
-        capacity: (..., T) the capacity that is cheaper than the current step's, with all leading axes.
+        due: (T + 1,) the backlog that is due now, and by the end of each period.
+        demand: (T, T) all future arrivals, from `add_interval_demand`.
+        capacity: the capacity that is cheaper than the current step's, in up to T periods. The plan ignores
+            work that is due after them.
     """
-    # Time goes first, because NumPy reduces a short last axis slowly.
-    others = range(capacity.ndim - 1)
-    due, capacity = (
-        np.array(values, ndmin=capacity.ndim).transpose(-1, *others) for values in (due, capacity)
-    )
-    demand = np.array(demand, ndmin=capacity.ndim + 1, copy=None).transpose(-2, -1, *others)
-    # At t: the excess of the work that arrives in period t or later, less the capacity before that period.
-    balance = np.empty((len(capacity) + 1, *capacity.shape[1:]))
-    balance[-1] = -capacity.sum(axis=0)
-    for start in reversed(range(len(capacity))):
-        worst = (demand[start, start:] + balance[start + 1 :]).max(axis=0)
-        balance[start] = np.maximum(worst, balance[start + 1] + capacity[start])
-    with_backlog = (due[1:] + demand[0] + balance[1:]).max(axis=0)
-    return np.maximum(with_backlog - balance[0], due[0])
+    # The excess of the work that arrives after period `end`, less the capacity up to that period.
+    balance = 0.0
+    worst = np.empty(len(capacity))  # the largest balance with an interval that starts in each period
+    for period in range(len(capacity)):
+        balance -= capacity[period]
+        worst[period] = -np.inf
+    with_backlog = -np.inf
+    for end in range(len(capacity) - 1, -1, -1):
+        for start in range(end + 1):
+            worst[start] = max(worst[start], demand[end, start] + balance)
+        with_backlog = max(with_backlog, due[end + 1] + demand[end, 0] + balance)
+        balance = max(worst[end], balance + capacity[end])
+    return max(with_backlog - balance, due[0])

@@ -3,7 +3,8 @@
 A published value may be the price itself or a forecast of it. Both are treated alike: they are corrected by
 their expected error, which is always zero for true prices.
 
-Axes: n stacked forecasters, B environments, R resources, M = B * R series, T coming periods.
+Axes: n stacked forecasters, B environments, R resources, M = B * R series, L lead times,
+T coming periods.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ from camac_dra.models.forecasting.features import (
     NUM_PREDICTORS,
     Features,
     last_day_of_examples,
-    within_two_days,
     without_absurd,
 )
 from camac_dra.models.forecasting.forecaster import Forecaster
+from camac_dra.utils.compilation import compiled, dense, inlined
 
 _ERROR_QUANTILES = (0.01, 0.99)  # beyond which an error is a spike
-_TREND_DECAY = 0.9  # per hour of the second day
+_TREND_DECAY = 0.9**LEADS  # by hour of the second day
 _RISK_PREMIUM = 0.1  # in expected errors; a robust fit underestimates the mean of prices that spike upwards
 
 Examples = tuple[torch.Tensor, torch.Tensor]  # the features and targets that `Forecaster.loss` takes
@@ -95,26 +96,47 @@ def _extend_history(
     history: np.ndarray, published: np.ndarray, horizon: Horizon
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return windows (M, LOOKBACK) that end at the last published hour, and the lead (M, 1) of that hour."""
+    if np.isnan(published).all():
+        return history[:, -LOOKBACK:], np.zeros((len(history), 1))
     hours = np.arange(1, horizon.steps * HOURS // horizon.day + 1)
     hourly = published[:, horizon.edges[1:].searchsorted(hours * horizon.day / HOURS)]
     last = (hours * ~np.isnan(hourly)).max(axis=1, keepdims=True, initial=0)
     extended = np.concatenate([history[:, -LOOKBACK:], hourly], axis=1)
-    return np.take_along_axis(extended, last + np.arange(LOOKBACK), axis=1), last
+    return extended[np.arange(len(last))[:, None], last + np.arange(LOOKBACK)], last
 
 
 @torch.inference_mode()
 def _forecast_at(forecaster: Forecaster, features: Features, hours: np.ndarray) -> tuple[np.ndarray, ...]:
-    """Return the forecast and its expected error, (n, M, T) each, at the lead times ``hours`` (M or 1, T).
+    """Return the forecast and its expected error, (n, M, T) each, at the lead times ``hours`` (M, T).
 
     The forecast includes the risk premium.
     """
-    mean, error = (part.numpy() for part in forecaster(torch.from_numpy(features.values)[None]))
-    now = np.zeros_like(mean[..., :1])
-    # The second day repeats the first, but starts where that ended.
-    means = np.concatenate([now, mean, mean + mean[..., -1:] * _TREND_DECAY**LEADS], axis=-1)
-    errors = np.concatenate([now, error, error], axis=-1)
-    rows = np.arange(len(features.values))[:, None]
-    paths = np.stack([means, errors])
-    before, after = (paths[:, :, rows, within_two_days(hours.astype(int) + shift)] for shift in (0, 1))
-    mean, error = features.spread * (before + hours % 1.0 * (after - before))
+    means, errors = (dense(part.numpy()) for part in forecaster(torch.from_numpy(features.values[None])))
+    mean, error = features.spread * _interpolate(means, errors, dense(hours))
     return features.level + mean + _RISK_PREMIUM * error, error
+
+
+@compiled
+def _interpolate(means: np.ndarray, errors: np.ndarray, hours: np.ndarray) -> np.ndarray:
+    """Return hourly forecasts and their errors, (n, M, L) each, at the lead times ``hours``: (2, n, M, T)."""
+    result = np.empty((2, len(means), *hours.shape))
+    for member in range(len(means)):
+        for row in range(len(hours)):
+            mean, error = means[member, row], errors[member, row]
+            for period, lead in enumerate(hours[row]):
+                hour = int(lead)
+                before, after = _at_hour(mean, error, hour), _at_hour(mean, error, hour + 1)
+                for part in range(2):
+                    slope = after[part] - before[part]
+                    result[part, member, row, period] = before[part] + (lead - hour) * slope
+    return result
+
+
+@inlined
+def _at_hour(mean: np.ndarray, error: np.ndarray, hour: int) -> tuple[float, float]:
+    """Return a forecast (L,) and its error. Later days repeat the first, but start where that ended."""
+    if hour <= 0:
+        return 0.0, 0.0
+    lead = (hour - 1) % HOURS
+    trend = mean[-1] * _TREND_DECAY[lead] if hour > HOURS else 0.0
+    return mean[lead] + trend, error[lead]

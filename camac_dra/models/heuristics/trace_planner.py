@@ -19,7 +19,7 @@ from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.timeline import Series, Timeline
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.forecasting.pool import RESERVE, arrivals_by_step
+from camac_dra.models.forecasting.pool import RESERVE, forecast_hours
 from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
@@ -122,7 +122,7 @@ class TracePlanner(Heuristic):
         hourly = [
             network.arrivals(series.of_env(index).arrivals) for index, network in enumerate(self._networks)
         ]
-        return np.moveaxis(arrivals_by_step(np.concatenate(hourly), series.horizon), -1, 0)
+        return np.moveaxis(np.concatenate(hourly)[..., forecast_hours(series.horizon)], -1, 0)
 
     def _constraint_matrix(self, env: VectorEnvironment) -> scipy.sparse.csc_array:
         """Return the constraint matrix of the linear programme.

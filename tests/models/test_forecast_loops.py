@@ -1,0 +1,72 @@
+"""The compiled loops of a forecast and its bids."""
+
+import pickle
+from unittest.mock import Mock
+
+import numpy as np
+import pytest
+
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.forecasting import arrivals, bids, features, network, prices
+from camac_dra.utils.compilation import CompiledFunction
+from tests.forecasting import forecast_problem, held_out_env, new_agents
+
+
+def test_the_features_keep_the_order_and_scale_that_saved_weights_expect():
+    hours = np.arange(360.0)
+    window = np.sin(hours * np.pi / 12) + 0.5 * np.sin(hours * hours / 50) + hours / 300
+    window[[100, 330, 340]] = np.nan, 30.0, np.nan
+    expected = """
+        0.1283 1.106 1.5698 2.1658 0.4412 0.1229 -0.14 -0.8943 -1.504 -0.4749 0.9213 1.2493
+        -0.0857 0.0235 0.8482 1.416 0.5743 0.7126 0.9375 -0.4352 -0.2294 0.1181 -0.6951 0.3477
+        1.4124 0.6771 0.6949 2.5331 -1.4208 -0.0341 0.1524 0.1976 1.0275
+        0.4639 0.5395 0.7421 -3.5517 2.8909 0.4 0.8692 0.2083
+    """
+    values = features.Features.of(window[None]).values
+    np.testing.assert_allclose(values[0, 4], np.array(expected.split(), float), atol=1e-4)
+
+
+def test_the_moments_of_arrivals_leave_out_gaps():
+    history = np.random.default_rng(0).random((2, 17 * 24))
+    history[0, -30] = history[1] = np.nan
+    daily_means = history[0].reshape(17, 24)[2:].mean(axis=1)
+    expected = [[np.nanmean(history[0]), np.nanvar(daily_means)], [0.0, 0.0]]
+    np.testing.assert_allclose(arrivals.arrival_moments(history), expected)
+
+
+@pytest.mark.parametrize(("published", "num_envs"), [(None, 1), ("13:00", 3)])
+def test_no_decision_or_update_has_to_compile(tmp_path, monkeypatch, published, num_envs):
+    def signatures():
+        return {loop.__qualname__ + loop.__module__: loop.dispatcher.signatures for loop in loops}
+
+    members = [value for module in (arrivals, bids, features, prices) for value in vars(module).values()]
+    loops = [value for value in members if isinstance(value, CompiledFunction)]
+    for loop in loops:
+        monkeypatch.delitem(vars(loop), "dispatcher", raising=False)
+    network.compile_loops.cache_clear()
+    config = forecast_problem(tmp_path, published=published)
+    agents = new_agents(config).actors[0].torso
+    ready = signatures()
+    observations = VectorEnvironment(config.environment.held_out(), num_envs).reset(0)
+    observations.flags.writeable = False  # as Ray delivers arrays
+    view = agents.view(observations)
+    agents.bid(view, agents.announce(view))
+    agents.learn(view.series, 1e-4)
+    assert signatures() == ready
+
+
+def test_a_network_that_arrives_in_another_process_compiles_there(monkeypatch):
+    sent = pickle.dumps(network.ForecastNetwork(1))
+    monkeypatch.setattr(network, "compile_loops", Mock())
+    pickle.loads(sent)
+    network.compile_loops.assert_called_once()
+
+
+@pytest.mark.parametrize("value", [-1e300, 0.0, 1.5, 1e300, np.nan])
+def test_any_announced_patience_gives_valid_bids(tmp_path, value):
+    agents = network.ForecastNetwork(1)
+    view = agents.view(held_out_env(forecast_problem(tmp_path)).observations)
+    heard = agents.announce(view)
+    heard[:, 1, :, bids._PATIENCE] = value
+    shares = agents.bid(view, heard)
+    assert ((shares >= 0.0) & (shares <= 1.0)).all()
