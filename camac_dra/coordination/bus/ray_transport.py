@@ -19,6 +19,7 @@ from camac_dra.coordination.bus.client import BusClient
 from camac_dra.coordination.bus.ray_connection import RayConnection
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.shard_actor import HELLO_REQUIRED
+from camac_dra.coordination.bus.shard_socket import ShardSockets
 from camac_dra.coordination.bus.wire import Latest, Slot
 from camac_dra.utils.errors import BusArgumentError
 
@@ -52,6 +53,7 @@ class RayTransport:
         self._closing = threading.Event()
         self._stopped = False
         self._events = [threading.Event() for _ in actors]
+        self._sockets = [ShardSockets(self._closing) for _ in actors]
         self._threads: list[threading.Thread] = []
         self._connection = RayConnection(self._interrupt)
 
@@ -203,6 +205,8 @@ class RayTransport:
         self._closing.set()
         for event in self._events:
             event.set()
+        for sockets in self._sockets:
+            sockets.close()
         if running:
             for actor in self._actors:
                 actor.call_shard.remote("forget", self.client.name)  # wakes the polls too
@@ -292,14 +296,13 @@ class RayTransport:
         uploads = {index: self.client.collect_values(index) for index in requests}
         self.client.release_values()  # those for other shards
 
-        def exchange(index: int) -> Any:
+        def request(index: int) -> bytes:
             remaining = max(deadline - time.monotonic(), 0.0)
-            request = uploads[index], requests[index], at_least, remaining
-            return self._actors[index].exchange.remote(pickle.dumps(request))
+            return pickle.dumps((uploads[index], requests[index], at_least, remaining))
 
         latest: dict[Slot, Latest] = {}
         try:
-            for index, reply in self._query(list(requests), exchange, timeout).items():
+            for index, reply in self._exchange(list(requests), request, deadline).items():
                 latest.update(zip(requests[index], pickle.loads(reply), strict=True))
                 del uploads[index]
         finally:
@@ -307,6 +310,28 @@ class RayTransport:
                 if upload is not None:
                     self.client.requeue_values(index, upload)
         return latest
+
+    def _exchange(
+        self, indices: list[int], request: Callable[[int], bytes], deadline: float
+    ) -> dict[int, Any]:
+        """Return the replies of `ShardActor.exchange`. Ray carries the requests that no socket answers."""
+
+        def through_ray(shards: list[int]) -> dict[int, Any]:
+            seconds = deadline - time.monotonic()
+            if not shards or seconds <= -REPLY_SECONDS:
+                return {}
+            return self._query(shards, lambda n: self._actors[n].exchange.remote(request(n)), seconds)
+
+        connections = {}
+        for index in indices:
+            link = self.client.links[index]
+            if link.ready and (connection := self._sockets[index].send(link.incarnation, request(index))):
+                connections[index] = connection
+        replies = through_ray([index for index in indices if index not in connections])
+        for index, connection in connections.items():
+            if reply := self._sockets[index].receive(connection, deadline + REPLY_SECONDS):
+                replies[index] = reply
+        return replies | through_ray([index for index in connections if index not in replies])
 
     def kill(self, index: int) -> None:
         """Kill an actor to simulate a crash."""
