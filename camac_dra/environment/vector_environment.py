@@ -190,7 +190,7 @@ class VectorEnvironment:
             ActionError: a request is negative or NaN, or the shape does not fit.
         """
         clipped = self._reader.from_amounts(requests, self.state)
-        step = self._current_step(copy.deepcopy(self._rngs["mechanism"]))
+        step = self._trial_step()
         return replace(step, agree=None).simulate(clipped).resolution.grants
 
     def agreed(self, requests: np.ndarray) -> np.ndarray:
@@ -200,7 +200,7 @@ class VectorEnvironment:
         one is set. Bids (B, N, P, R) are turned into requests by clearing the market.
         """
         clipped = self._reader.from_amounts(requests, self.state)
-        return self._current_step(copy.deepcopy(self._rngs["mechanism"])).simulate(clipped).requests
+        return self._trial_step().simulate(clipped).requests
 
     def worth(self, grants: np.ndarray) -> np.ndarray:
         """Return the value (B, N) that each agent would earn from ``grants`` (B, N, R), without stepping."""
@@ -415,6 +415,11 @@ class VectorEnvironment:
         if step_outcome.outcome.ended is not None:
             result.terminated = step_outcome.outcome.ended
         return result
+
+    def _trial_step(self) -> Step:
+        """Return the `_current_step` without advancing any generator."""
+        rng = self._rngs["mechanism"]
+        return self._current_step(copy.deepcopy(rng) if self._contention_model.is_random else rng)
 
     def _current_step(self, rng: np.random.Generator) -> Step:
         """Return a `Step` object, which simulates the outcome of any requests in the current state.

@@ -34,7 +34,7 @@ FALLBACKS = {  # reasons for falling back to the fair share
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)  # slots would slow its pickling down
 class DecisionInputs:
     """The inputs sent to one agent process for a decision."""
 
@@ -45,7 +45,7 @@ class DecisionInputs:
     episode_start: int = 0  # first step of the episode, which a process may have missed
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class AgentAnswer:
     """An agent process's reply for one step: the resource requests that its agents have agreed on."""
 

@@ -53,9 +53,9 @@ class ContentionModel:
         self._nominal_inverse = _inverse(self._nominal)
         self.contention = config.contention
         self.mechanism = config.mechanism
-        self._is_random = not is_deterministic(self.mechanism)
+        self.is_random = not is_deterministic(self.mechanism)
         # The lottery is drawn once per step, so that counterfactual steps use the same order.
-        self._allocate = get_mechanism("first_come" if self._is_random else self.mechanism)
+        self._allocate = get_mechanism("first_come" if self.is_random else self.mechanism)
         if isinstance(self._allocate, CustomMechanism):
             sample = (
                 2.0 * constraints.fair_share * (1.0 if constraints.access is None else constraints.access)
@@ -76,7 +76,7 @@ class ContentionModel:
         ``offered`` is the order that the caller proposes, or None. It is returned unchanged, unless the
         allocation mechanism is a lottery. A lottery draws a random order instead.
         """
-        return lottery(rng, weights.shape, weights) if self._is_random else offered
+        return lottery(rng, weights.shape, weights) if self.is_random else offered
 
     def resolve(
         self,

@@ -42,7 +42,7 @@ def deferrable_backlog(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
     ``recent[..., p]`` is the total work that arrived during the last p steps. ``patience`` (N,) is the number
     of steps within which each agent's work must be served.
     """
-    return np.take_along_axis(recent, (patience - 1)[None, :, None, None], axis=3)[..., 0]
+    return arrived_within(recent, patience[:, None] - 1)[..., 0]
 
 
 def late_prices(price: np.ndarray, patience: np.ndarray | None) -> np.ndarray:
