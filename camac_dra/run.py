@@ -9,7 +9,6 @@ diverged or a check failed, and 2 for bad input. After a signal, a checkpoint is
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import sys
@@ -34,6 +33,7 @@ from camac_dra.cli import (
 )
 from camac_dra.cli.main_job import run_main_job
 from camac_dra.utils.command_line import Command, make_parser, run_command, run_subcommand
+from camac_dra.utils.machine import collect_garbage_rarely
 
 # Each command's options and handler are in its module in cli/.
 COMMANDS: dict[str, Command] = {
@@ -70,7 +70,7 @@ def command() -> int:
     """Run the ``camac-dra`` console script, with the current folder on the import path."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.path.insert(0, os.getcwd())
-    gc.set_threshold(*gc.get_threshold()[:2], 200)  # full collections would add 0.6 s to loading torch
+    collect_garbage_rarely()
     return main(sys.argv[1:]) if sys.argv[1:] else run_command(run_main_job)
 
 

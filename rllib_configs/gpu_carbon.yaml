@@ -47,7 +47,7 @@ model:
 
 training:
   num_episodes: 10
-  evaluation_interval: 1
+  evaluation_interval: 5
   evaluation_episodes: 1
 
 coordination:

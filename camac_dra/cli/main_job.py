@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -31,6 +33,7 @@ def run_main_job() -> int:
 
     The screen shows the progress, the table, the verdict and the next step. The report has the rest.
     """
+    atexit.register(gc.freeze)  # saves a second; no code of the user's is left to finalise
     config = build_config(MAIN_JOB)
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics

@@ -43,7 +43,7 @@ class ChildProcess:
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if quiet else None,
             env={**os.environ, **(variables or {})},
-            start_new_session=True,
+            process_group=0,  # Linux would give a new session as much CPU time as all of the parent's
             creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # the same, on Windows
         )
         self._to_child = cast("IO[bytes]", self.process.stdin)

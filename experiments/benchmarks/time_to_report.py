@@ -1,8 +1,9 @@
 """Measure the time from the command to the final report, optionally relative to another commit.
 
 Run it with ``python experiments/benchmarks/time_to_report.py [--only CONFIG ...] [--against COMMIT]
-[--repeats N] [--quick] [--json FILE]`` in a clone, on idle cores. ``main`` is the command without arguments.
-Every run starts with an empty cache of baselines. Two versions take turns, each with its own settings.
+[--repeats N] [--uncompiled] [--quick] [--json FILE]`` in a clone, on idle cores. ``main`` is the command
+without arguments. Every run starts with an empty cache of baselines. Two versions take turns, each with its
+own settings.
 """
 
 from __future__ import annotations
@@ -44,11 +45,13 @@ def busy_seconds() -> float:
     return times.user + times.system + getattr(times, "nice", 0.0)
 
 
-def run_command(source: Path, *arguments: str) -> Run:
-    """Run ``python -m camac_dra.run`` with the package in ``source``."""
+def run_command(source: Path, *arguments: str, uncompiled: bool = False) -> Run:
+    """Run ``python -m camac_dra.run`` from ``source``; if ``uncompiled``, with an empty cache for Numba."""
     command = [sys.executable, "-m", "camac_dra.run", *arguments]
     with tempfile.TemporaryDirectory() as folder:
         variables = {**os.environ, "PYTHONPATH": str(source), "CAMAC_DRA_CACHE_DIR": f"{folder}/cache"}
+        if uncompiled:
+            variables["NUMBA_CACHE_DIR"] = f"{folder}/numba"
         busy = busy_seconds()
         started = time.perf_counter()
         subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.DEVNULL, check=True)
@@ -61,8 +64,10 @@ def run_command(source: Path, *arguments: str) -> Run:
 
 def precompile(source: Path) -> None:
     """Compile the package in ``source``, as its installation would."""
-    for arguments in (("compileall", "-q", "camac_dra"), ("camac_dra.planning.precompile",)):
-        subprocess.run([sys.executable, "-m", *arguments], cwd=source, check=True)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", "camac_dra"], cwd=source, check=True)
+    for script in source.glob("camac_dra/*/precompile.py"):
+        module = f"camac_dra.{script.parent.name}.precompile"
+        subprocess.run([sys.executable, "-m", module], cwd=source, check=True)
 
 
 def main() -> None:
@@ -71,6 +76,7 @@ def main() -> None:
     parser.add_argument("--only", choices=CONFIGS, nargs="+", help="Measure only these configurations.")
     parser.add_argument("--against", metavar="COMMIT", help="Also measure this commit.")
     parser.add_argument("--repeats", type=positive(int), default=1, metavar="N", help="Run each N times.")
+    parser.add_argument("--uncompiled", action="store_true", help="Include Numba's compilation in each run.")
     parser.add_argument("--quick", action="store_true", help="Run only a few episodes of one configuration.")
     parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()
@@ -84,7 +90,10 @@ def main() -> None:
             precompile(source)
         for name in (options.only or (["fast"] if options.quick else list(CONFIGS))) * options.repeats:
             arguments = () if name == MAIN_JOB else ("--config", name, *(QUICK if options.quick else ()))
-            runs = {version: run_command(source, *arguments) for version, source in sources.items()}
+            runs = {
+                version: run_command(source, *arguments, uncompiled=options.uncompiled)
+                for version, source in sources.items()
+            }
             for version, run in runs.items():
                 print(f"{name}, {version}: {run}", flush=True)
                 results.append({"config": name, "version": version, **asdict(run)})

@@ -19,7 +19,7 @@ def echo(receive, send):
 
 
 def describe(receive, send):
-    send((os.getsid(0), os.environ["GREETING"], set(sys.modules)))
+    send((os.getpgrp(), os.getsid(0), os.environ["GREETING"], set(sys.modules)))
 
 
 def fail(receive, send):

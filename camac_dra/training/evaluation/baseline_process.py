@@ -24,13 +24,14 @@ from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.log_forwarding import LogCollector, emit_records
-from camac_dra.utils.machine import keep_freed_memory
+from camac_dra.utils.machine import collect_garbage_rarely, keep_freed_memory
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.time_limit import check_time_left, time_limit
 
 _log = logging.getLogger(__name__)
 _POLL_SECONDS = 0.1  # on Windows, Ctrl-C does not interrupt a wait
 _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
+_NICENESS = 5  # beside a deployment, whose decisions are sequential; more would starve it on a busy machine
 _Job = BaselineJob | PolicyJob
 
 
@@ -168,6 +169,9 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
     logging.getLogger("camac_dra").setLevel(request.log_level)
     log = LogCollector("")
     keep_freed_memory()
+    collect_garbage_rarely()
+    if request.awaits_policy and hasattr(os, "nice"):  # not on Windows
+        os.nice(_NICENESS)
     results: dict[_Job, Result] = {}
 
     def work_on(jobs: Iterable[_Job]) -> None:
