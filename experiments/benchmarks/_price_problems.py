@@ -123,7 +123,8 @@ class Problem:
             "max_episode_length": WEEK * steps,
             "dynamics": {"kind": "replay", "replay": replay},
         }
-        return main_job(seed, {"environment": environment, **settings})
+        as_after_init = {"environment": environment, "training.evaluation_interval": 1}
+        return main_job(seed, {**as_after_init, **settings})
 
     def _prices(self, series: str, data: Path) -> pd.DataFrame:
         """Return the hourly price, and perhaps its forecast, for whole days from local midnight on 4 May."""

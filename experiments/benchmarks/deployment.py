@@ -144,12 +144,13 @@ def overhead(quick: bool) -> dict[str, float]:
         for kind in (Deployment, DeploymentWithoutRay)
     )
     actor = ray.remote(num_cpus=0, enable_task_events=False)(Echo).remote()
+    ray.get(actor.echo.remote(b""), timeout=60.0)  # its start must not count towards the first variant
     variants: dict[str, tuple[Callable[[], object], Callable[[], float]]] = {
         "on_ray": (on_ray.step, cpu_seconds),
         "without_ray": (without_ray.step, time.process_time),
         "empty_call": (lambda: ray.get(actor.echo.remote(b""), timeout=60.0), cpu_seconds),
     }
-    rounds, calls = (1, 20) if quick else (3, 150)
+    rounds, calls = (1, 20) if quick else (3, 300)
     milliseconds = dict.fromkeys(variants, 0.0)
     with on_ray, without_ray:
         for name, (call, clock) in list(variants.items()) * rounds:

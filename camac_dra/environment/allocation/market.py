@@ -55,7 +55,7 @@ def demand_at(demand: FloatArray, level: FloatArray) -> FloatArray:
 
     The result is interpolated from the demand at each grid price (..., P, R).
     """
-    if demand.shape[-2] == 1:
+    if demand.shape[-2] == 1 or not level.any():
         return demand[..., 0, :] * (1.0 - level)
     low = np.minimum(level.astype(np.intp), demand.shape[-2] - 1)  # (..., R)
     whole = _demand_at_index(demand, low)
